@@ -15,10 +15,11 @@ use std::time::Instant;
 
 use etchd_testing::backups;
 use etchd_testing::checkers::{histories, traces};
-use etchd_testing::history::{TraceHash, TraceEvent, Violation};
+use etchd_testing::history::{TraceEvent, TraceHash, Violation};
 use etchd_testing::injected_bug::InjectedBug;
 use etchd_testing::world::{
-    CHANGING_FROM, CORRUPT_FROM, LIMITED_FROM, MISTAKES_FROM, RunOptions, REMOVABLE_FAULTS, SeedReport, plan, run,
+    CHANGING_FROM, CORRUPT_FROM, LIMITED_FROM, MISTAKES_FROM, REMOVABLE_FAULTS, RunOptions, SeedReport, plan,
+    run,
 };
 use libtest_mimic::Trial;
 

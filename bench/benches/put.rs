@@ -5,7 +5,9 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd_bench::in_process::{RepeatingClient, InProcessServer, TOGETHER, field, key, put_request, scattered};
+use etchd_bench::in_process::{
+    InProcessServer, RepeatingClient, TOGETHER, field, key, put_request, scattered,
+};
 use etchd_clients::front::resolve;
 use etchd_protocol::session::{self, Session, SessionEvent, Transmit};
 use etchd_state::api::requests::PutView;
@@ -91,7 +93,8 @@ fn whole(criterion: &mut Criterion) {
         }
         assert_eq!(server.revision(), 1 + filled as i64);
         let path = if keys == 0 { "/etcdserverpb.KV/Range" } else { put };
-        let mut clients: Vec<_> = (0..CONNECTIONS).map(|_| (server.connect(), RepeatingClient::new(path))).collect();
+        let mut clients: Vec<_> =
+            (0..CONNECTIONS).map(|_| (server.connect(), RepeatingClient::new(path))).collect();
         for (connection, client) in &clients {
             server.receive(*connection, &client.hello());
         }

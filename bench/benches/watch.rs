@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use etchd_bench::in_process::scattered;
-use etchd_clients::watch::{WatchEncoder, HeaderIds, WatchHub, HubConfig, StreamKey, WatchCreate};
+use etchd_clients::watch::{HeaderIds, HubConfig, StreamKey, WatchCreate, WatchEncoder, WatchHub};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::{SliceStep, WorkBudget};

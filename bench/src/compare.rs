@@ -192,16 +192,18 @@ pub fn compare(
 
 /// Compares a server with the first one. Failures come first.
 pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> Vec<ComparisonLine> {
-    let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| ComparisonLine {
-        quantity,
-        server: own.name.clone(),
-        first: of_first,
-        own: of_own,
-        ratio: ratio.map(|ratio| ratio.mean),
-        between: ratio.and_then(|ratio| ratio.between),
-        is_different: ratio.is_some_and(|ratio| ratio.is_different()),
-        interrupted,
-        measure,
+    let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| {
+        ComparisonLine {
+            quantity,
+            server: own.name.clone(),
+            first: of_first,
+            own: of_own,
+            ratio: ratio.map(|ratio| ratio.mean),
+            between: ratio.and_then(|ratio| ratio.between),
+            is_different: ratio.is_some_and(|ratio| ratio.is_different()),
+            interrupted,
+            measure,
+        }
     };
     let loads = first.reports[0].requests.iter().enumerate();
     let failures = loads

@@ -184,8 +184,10 @@ mod tests {
     fn the_process_behind_an_endpoint() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one");
-        let endpoint = ServerEndpoint { authority: address.to_string(), address, is_secure: true, source: None };
-        let pids = || MemberProcesses::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
+        let endpoint =
+            ServerEndpoint { authority: address.to_string(), address, is_secure: true, source: None };
+        let pids =
+            || MemberProcesses::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
         assert_eq!(pids(), [std::process::id()]);
         let own = used(std::process::id()).expect("it is there");
         assert!(own.cpu_seconds > 0.0 && own.memory_bytes > 1 << 20 && own.written_bytes.is_some());
@@ -202,10 +204,15 @@ mod tests {
 
     #[test]
     fn differences_add_up() {
-        let used =
-            |cpu_seconds, written_bytes, syncs| ProcessUsage { cpu_seconds, memory_bytes: 10, written_bytes, syncs };
+        let used = |cpu_seconds, written_bytes, syncs| ProcessUsage {
+            cpu_seconds,
+            memory_bytes: 10,
+            written_bytes,
+            syncs,
+        };
         let earlier = UsageSample([(1, used(1.0, Some(100), Some(5))), (2, used(9.0, Some(9), None))].into());
-        let later = UsageSample([(1, used(1.5, Some(300), Some(9))), (3, used(0.5, Some(50), Some(1)))].into());
+        let later =
+            UsageSample([(1, used(1.5, Some(300), Some(9))), (3, used(0.5, Some(50), Some(1)))].into());
         let difference = later.since(&earlier).expect("there are processes");
         let expected = UsageDelta {
             processes: 2,

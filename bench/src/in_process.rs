@@ -13,7 +13,7 @@ use etchd_clients::front::{self, ClientFrontend, ConnectionAction, RemotePeer};
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::wal::{
-    BatchBuffer, WalConfig, WalIdentity, RecoveryOutcome, WalRecovery, RecoveryStart, WriteBatch, WalWriter,
+    BatchBuffer, RecoveryOutcome, RecoveryStart, WalConfig, WalIdentity, WalRecovery, WalWriter, WriteBatch,
 };
 use etchd_member::recovery::bootstrap_raft;
 use etchd_protocol::session::Transmit;
@@ -23,7 +23,7 @@ use etchd_state::checkpoint::RestoredState;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 use etchd_store::mvcc::Store;
 
@@ -180,7 +180,8 @@ impl InProcessServer {
             client_urls: Vec::new(),
             is_learner: false,
         };
-        let raft_config = raft::RaftConfig { forces_sole_vote: true, ..raft::RaftConfig::standard(MemberId(1), 1) };
+        let raft_config =
+            raft::RaftConfig { forces_sole_vote: true, ..raft::RaftConfig::standard(MemberId(1), 1) };
         let raft = bootstrap_raft(raft_config, &[member]);
         let node_config = node::NodeConfig {
             name: "m".into(),

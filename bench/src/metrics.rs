@@ -83,11 +83,12 @@ mod tests {
 
     use super::*;
     use crate::control::ClientSettings;
-    use crate::suite::certificates::{TestCertificates, KeyAlgorithm};
+    use crate::suite::certificates::{KeyAlgorithm, TestCertificates};
 
     #[test]
     fn metrics_over_tls_come_in_several_frames() {
-        let certificates = TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
+        let certificates =
+            TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("https://{}", listener.local_addr().expect("it has one"));
         let session = ServerConnection::new(certificates.server_config()).expect("the settings are whole");

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, SystemTime};
 
-use crate::checks::{self, ObservationLog, ConsistencyVerdict};
+use crate::checks::{self, ConsistencyVerdict, ObservationLog};
 use crate::control::{ClientCredentials, ControlConnection, ServerEndpoint};
-use crate::cost::{UsageDelta, MemberProcesses, UsageSample};
+use crate::cost::{MemberProcesses, UsageDelta, UsageSample};
 use crate::load::order::{WatchBaseline, WatchViolations};
 use crate::load::plan::{self, ThreadShare};
-use crate::load::{Nanos, LoadStats, ConnectionUse, IntervalStats, ValueGenerator, MeasuredWindow};
+use crate::load::{ConnectionUse, IntervalStats, LoadStats, MeasuredWindow, Nanos, ValueGenerator};
 use crate::report::escape::printable;
 use crate::report::table::number;
 use crate::report::{
-    ResourceUsage, LatencyDistribution, RunEnvironment, FORMAT, LoadPacing, ScenarioReport, RequestReport, EndpointReport, WatchReport, disturbances, rounded,
+    EndpointReport, FORMAT, LatencyDistribution, LoadPacing, RequestReport, ResourceUsage, RunEnvironment,
+    ScenarioReport, WatchReport, disturbances, rounded,
 };
 use crate::scenario::{FaultCommand, KeySet, LoadPace, Scenario};
 use crate::threads::{self, RunClock, ThreadResult, ThreadSettings};
@@ -221,7 +222,12 @@ struct RunObservations {
 
 impl RunContext<'_> {
     /// A thread's connections, each with the headers that `make` builds for its endpoint.
-    fn links<H>(&self, share: ThreadShare, roles: Vec<ConnectionUse>, make: impl Fn(&ServerEndpoint) -> H) -> Vec<(H, ConnectionUse)> {
+    fn links<H>(
+        &self,
+        share: ThreadShare,
+        roles: Vec<ConnectionUse>,
+        make: impl Fn(&ServerEndpoint) -> H,
+    ) -> Vec<(H, ConnectionUse)> {
         // Thread `n` starts at endpoint `n`, and continues round-robin.
         let endpoints = self.target.endpoints.iter().cycle().skip(share.thread as usize);
         endpoints.zip(roles).map(|(endpoint, role)| (make(endpoint), role)).collect()
@@ -240,7 +246,12 @@ impl RunContext<'_> {
         }
     }
 
-    fn orders(&self, warmup: Duration, duration: Duration, interval: Duration) -> (ThreadSettings, Receiver<Nanos>) {
+    fn orders(
+        &self,
+        warmup: Duration,
+        duration: Duration,
+        interval: Duration,
+    ) -> (ThreadSettings, Receiver<Nanos>) {
         let (begun, heard) = channel();
         let (endpoints, access) = (self.target.endpoints.clone(), self.target.access.clone());
         (
@@ -446,7 +457,10 @@ fn have_responses(done: &[ThreadResult]) -> bool {
 }
 
 /// Merges the threads' records. `after` holds the final key versions.
-fn collect(done: Vec<ThreadResult>, after: &KeyspaceSnapshot) -> (Vec<LoadStats>, Vec<(LoadStats, WatchViolations)>) {
+fn collect(
+    done: Vec<ThreadResult>,
+    after: &KeyspaceSnapshot,
+) -> (Vec<LoadStats>, Vec<(LoadStats, WatchViolations)>) {
     // A write without a response may have been applied after the watchers stopped, so its event is not missing.
     let after = if have_responses(&done) { after } else { &KeyspaceSnapshot::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
@@ -564,7 +578,14 @@ mod tests {
                         watchers = 5\n";
 
     fn run_at(endpoint: &str) -> Result<ScenarioReport, String> {
-        run_text(TEXT, RunTarget { endpoints: vec![endpoint.parse()?], access: ClientCredentials::default(), threads: 2 })
+        run_text(
+            TEXT,
+            RunTarget {
+                endpoints: vec![endpoint.parse()?],
+                access: ClientCredentials::default(),
+                threads: 2,
+            },
+        )
     }
 
     fn run_text(text: &str, target: RunTarget) -> Result<ScenarioReport, String> {
@@ -602,7 +623,8 @@ mod tests {
         let endpoints = vec![server.endpoint.parse().expect("an address")];
         let text = "duration = '200ms'\nconnections = 1\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n";
         let report =
-            run_text(text, RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 }).expect("it runs");
+            run_text(text, RunTarget { endpoints, access: ClientCredentials::default(), threads: 1 })
+                .expect("it runs");
         let RequestReport { departure, own_delay, .. } = &report.requests[0];
         assert!(
             own_delay.count() == 20 && in_time(2.0 * own_delay.at(0.5) < departure.at(0.5)),
@@ -689,8 +711,8 @@ mod tests {
     /// Covers auth, TLS, single-request and slow connections, and a fault command.
     #[test]
     fn everything_over_tls() {
-        let certificates =
-            TestCertificates::new(&std::env::temp_dir(), certificates::KeyAlgorithm::P256).expect("they can be written");
+        let certificates = TestCertificates::new(&std::env::temp_dir(), certificates::KeyAlgorithm::P256)
+            .expect("they can be written");
         let server = listen_secure(StubServer::new(1_000_000, &[], None), certificates.server_config());
         let endpoints = vec![format!("https://{}", server.endpoint).parse().expect("an address")];
         let access = |authorities| {

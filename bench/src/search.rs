@@ -6,7 +6,7 @@
 use std::str::FromStr;
 use std::sync::mpsc::Sender;
 
-use crate::report::{ScenarioReport, RequestReport};
+use crate::report::{RequestReport, ScenarioReport};
 use crate::run::{RunEvent, RunTarget, run};
 use crate::scenario::{Scenario, TimeSpan};
 

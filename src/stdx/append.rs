@@ -524,7 +524,7 @@ mod loom {
     use ::loom::thread;
 
     use super::*;
-    use crate::sync::{AtomicU64, AccessTracker, check};
+    use crate::sync::{AccessTracker, AtomicU64, check};
 
     /// Appends while another thread reads. Each byte below the length was written before it becomes visible,
     /// and is not written again.

@@ -582,7 +582,8 @@ mod tests {
             let weight = before.clone().map(|(_, v)| v.0).sum::<u64>();
             let last = before.clone().next_back();
             let ranked = last.map(|(key, value)| {
-                let totals = EntryTotals { entries: before.clone().count() as u64 - 1, weight: weight - value.0 };
+                let totals =
+                    EntryTotals { entries: before.clone().count() as u64 - 1, weight: weight - value.0 };
                 (totals, key, value)
             });
             assert_eq!(map.ranked_last_while(|k| *k < at), ranked);

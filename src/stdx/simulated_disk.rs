@@ -370,7 +370,11 @@ impl SimDisk {
 
     /// Cuts the power. The first `names_kept` unsynced directory changes survive, and `choose` picks the outcome
     /// of each volatile sector. Afterwards programs see the content of the medium.
-    pub fn power_cut(&mut self, names_kept: usize, mut choose: impl FnMut(&VolatileSector) -> SectorSurvival) {
+    pub fn power_cut(
+        &mut self,
+        names_kept: usize,
+        mut choose: impl FnMut(&VolatileSector) -> SectorSurvival,
+    ) {
         for place in self.volatile_sectors() {
             let file = self.files.get_mut(&self.names[&place.name]).expect("names lead to files");
             let range = sector_range(place.sector, file.current.len());

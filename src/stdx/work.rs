@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::append::AppendBuf;
-use crate::fetch::{self, FileExtent, Fetch};
+use crate::fetch::{self, Fetch, FileExtent};
 use crate::limits::fetch::BYTES_PER_UNIT;
 
 /// The cost of a page residency query to the kernel, in units.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::history::{StoredChange, RecordedRange, KeyValue, RecordedRequest, ResponseBody};
+use super::history::{KeyValue, RecordedRange, RecordedRequest, ResponseBody, StoredChange};
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -66,7 +66,11 @@ impl KvModel {
 
     /// The correct response to a request that is evaluated directly after `revision`, and the changes that it
     /// makes.
-    pub fn evaluate(&self, request: &RecordedRequest, revision: Revision) -> (ResponseBody, Vec<StoredChange>) {
+    pub fn evaluate(
+        &self,
+        request: &RecordedRequest,
+        revision: Revision,
+    ) -> (ResponseBody, Vec<StoredChange>) {
         let mut draft = DraftTxn { model: self, revision, after: BTreeMap::new(), changes: Vec::new() };
         let response = match request {
             RecordedRequest::Range(range) => ResponseBody::Range(draft.range(range)),

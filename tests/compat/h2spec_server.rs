@@ -18,7 +18,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use etchd_protocol::session::{Code, SessionConfig, RpcKind, Session, SessionEvent, Transmit};
+use etchd_protocol::session::{Code, RpcKind, Session, SessionConfig, SessionEvent, Transmit};
 use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_protocol::wire::h2;
 use etchd_protocol::wire::h2::connection::{H2Connection, H2Event};

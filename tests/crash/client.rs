@@ -11,7 +11,7 @@ use bytes::Bytes;
 use etchd_protocol::wire::grpc::message;
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{

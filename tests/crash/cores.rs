@@ -13,7 +13,8 @@ use etchd_state::api::requests::{
 use etchd_stdx::prng::Prng;
 use etchd_testing::checkers::replay;
 use etchd_testing::history::{
-    RecordedCall, StoredChange, GroundTruth, History, LeadershipPeriod, CallOutcome, PublishedRevision, RecordedRequest, ResponseBody, SimTime,
+    CallOutcome, GroundTruth, History, LeadershipPeriod, PublishedRevision, RecordedCall, RecordedRequest,
+    ResponseBody, SimTime, StoredChange,
 };
 use etchd_testing::world::responses;
 
@@ -44,7 +45,11 @@ fn request(random: &mut Prng, value: String) -> RecordedRequest {
         0..4 => RecordedRequest::Put(PutRequest { prev_kv: random.chance(1, 2), ..put }),
         4..7 => RecordedRequest::Range(range),
         7 => RecordedRequest::Range(RangeRequest { key: "key/".into(), range_end: "key0".into(), ..range }),
-        8 => RecordedRequest::Delete(DeleteRangeRequest { key, prev_kv: true, ..DeleteRangeRequest::default() }),
+        8 => RecordedRequest::Delete(DeleteRangeRequest {
+            key,
+            prev_kv: true,
+            ..DeleteRangeRequest::default()
+        }),
         _ => RecordedRequest::Txn(TxnRequest {
             compare: vec![Compare {
                 // This compares whether the version is greater than the operand.

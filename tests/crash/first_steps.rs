@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::client::{Endpoint, compaction, path, put};
 use super::server::{Server, bare_program, on};
 use super::system::{Scratch, free_port};
-use etchd_platform::grpc_client::{ClientOptions, AuthenticatedConnection};
+use etchd_platform::grpc_client::{AuthenticatedConnection, ClientOptions};
 use etchd_platform::tls;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
@@ -302,9 +302,15 @@ fn a_stream_outlives_idle_times_but_not_a_silent_server() {
         Server::start_with(on(&scratch.0.join("data"), port).arg("--grpc-keepalive-min-time=1ms"), port);
     let (timeout, security) = (Duration::from_secs(1), tls::ClientSettings::default());
     let tls = tls::TlsClient::new(&security).unwrap();
-    let access =
-        ClientOptions { dial_timeout: timeout, request_timeout: timeout, login: None, security, is_secure: false };
-    let mut connection = AuthenticatedConnection::open(&access, &tls, &format!("127.0.0.1:{port}")).ok().unwrap();
+    let access = ClientOptions {
+        dial_timeout: timeout,
+        request_timeout: timeout,
+        login: None,
+        security,
+        is_secure: false,
+    };
+    let mut connection =
+        AuthenticatedConnection::open(&access, &tls, &format!("127.0.0.1:{port}")).ok().unwrap();
     let request = WatchRequest::Create(WatchCreateRequest { key: "a".into(), ..Default::default() });
     connection.open_stream(path::WATCH, &encode(&request)).unwrap().unwrap();
     let mut writer = server.connect();

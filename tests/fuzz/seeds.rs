@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use etchd_consensus::raft::{
-    ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta, PersistTicket,
+    ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, PersistTicket, SnapshotMeta,
 };
-use etchd_consensus::wal::{WalIdentity, RecoveryOutcome, WalRecovery, RecoveryStart, SEGMENT_HEADER_BYTES, WalWriter};
+use etchd_consensus::wal::{
+    RecoveryOutcome, RecoveryStart, SEGMENT_HEADER_BYTES, WalIdentity, WalRecovery, WalWriter,
+};
 use etchd_protocol::wire::dns;
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::grpc::{gzip, message, status};

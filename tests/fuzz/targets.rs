@@ -14,27 +14,30 @@ use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, DiscoveryRegistry};
-use etchd_consensus::peers::{self, ConnectionId, MemberContact, PeerEffect, PeerResponse, PeerTransport, SnapshotEvent};
+use etchd_consensus::peers::{
+    self, ConnectionId, MemberContact, PeerEffect, PeerResponse, PeerTransport, SnapshotEvent,
+};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{
-    self, RecoveryOutcome, WalRecovery, RecoveryStart, WalError, SEGMENT_HEADER_BYTES, SegmentBlock,
+    self, RecoveryOutcome, RecoveryStart, SEGMENT_HEADER_BYTES, SegmentBlock, WalError, WalRecovery,
 };
 use etchd_member::config::HostFacts;
 use etchd_member::config::options::{self, RequestedCommand};
 use etchd_protocol::session::{
-    Code, SessionConfig, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, RequestMetadata, ResponsePiece, MemoryPressure,
-    AcceptedProtocols, RpcKind, Session, SessionEvent, TextReader, Transmit, SocketUpgrade,
+    AcceptedProtocols, Code, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, MemoryPressure,
+    RequestMetadata, ResponsePiece, RpcKind, Session, SessionConfig, SessionEvent, SocketUpgrade, TextReader,
+    Transmit,
 };
 use etchd_protocol::wire::client::GrpcClient;
 use etchd_protocol::wire::dns;
 use etchd_protocol::wire::grpc::gzip;
 use etchd_protocol::wire::grpc::message::MessageAssembler;
-use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_protocol::wire::protobuf;
 use etchd_sequencer::etcd::received::InstallMark;
 use etchd_sequencer::etcd::schema::KeyRecord;
-use etchd_sequencer::etcd::source::{SourceFiles, EtcdSource};
+use etchd_sequencer::etcd::source::{EtcdSource, SourceFiles};
 use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName};
 use etchd_state::api::canonical;
 use etchd_state::api::codec::{Decode, Encode, decode, decode_txn, encode};
@@ -224,7 +227,8 @@ fn respond(session: &mut Session, event: SessionEvent, turn: usize, now: Monoton
             let call = JsonCall { route: 0, kind, meta, messages, deadline, fields, writer };
             if is_upgrade {
                 let rpc = if kind == RpcKind::ClientStream { Rpc::Watch } else { Rpc::Txn };
-                let upgrade = SocketUpgrade { fields: Vec::new(), reader: Box::new(SocketText::new(rpc, 1_000)) };
+                let upgrade =
+                    SocketUpgrade { fields: Vec::new(), reader: Box::new(SocketText::new(rpc, 1_000)) };
                 return session.begin_socket(stream, JsonCall { messages: Vec::new(), ..call }, upgrade);
             }
             session.begin_json(stream, call);
@@ -461,7 +465,12 @@ pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 /// The WAL configuration in these tests.
 pub(crate) fn log_config() -> wal::WalConfig {
     let (segment_bytes_first, segment_bytes) = (SEGMENT_BYTES, SEGMENT_BYTES);
-    wal::WalConfig { segment_bytes_first, segment_bytes, batch_bytes_max: 6 << 10, ..wal::WalConfig::standard() }
+    wal::WalConfig {
+        segment_bytes_first,
+        segment_bytes,
+        batch_bytes_max: 6 << 10,
+        ..wal::WalConfig::standard()
+    }
 }
 
 /// The concatenated segments of a WAL. All but the last have `SEGMENT_BYTES`.
@@ -541,7 +550,9 @@ pub(crate) fn etcd_files(input: &[u8]) {
         snapshots: vec![Bytes::copy_from_slice(snapshot)],
         log: vec![EtcdWalSegment { name, bytes: Bytes::copy_from_slice(log) }],
     };
-    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::of_database(database)) else { return };
+    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::of_database(database)) else {
+        return;
+    };
     while let Ok(Some((key, value))) = source.records.next() {
         if KeyRecord::decode(key, value).is_err() {
             return;
@@ -586,7 +597,9 @@ pub(crate) fn carry_out(peers: &mut PeerTransport) -> (Vec<ConnectionId>, Vec<u8
                 written.extend(pieces.concat());
                 peers.handle_written(NOW, connection);
             }
-            PeerEffect::Requested { request, .. } => peers.respond(NOW, request, &PeerResponse::InternalError),
+            PeerEffect::Requested { request, .. } => {
+                peers.respond(NOW, request, &PeerResponse::InternalError)
+            }
             PeerEffect::Snapshot(SnapshotEvent::Ends(connection)) => {
                 peers.respond_to_snapshot(NOW, connection, Ok(()))
             }
@@ -632,16 +645,23 @@ pub(crate) fn backups(input: &[u8]) {
         objects.push(object);
         rest = &rest[end + 1..];
     }
-    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::of(last, Bytes::copy_from_slice(rest))) {
+    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::of(last, Bytes::copy_from_slice(rest)))
+    {
         changes.commits.iter().flat_map(|commit| &commit.events).for_each(|event| drop(event.key_value()));
     }
     let catalogue = BackupCatalogue::new(objects);
     for span in catalogue.spans() {
         let chain = catalogue.chain(span.chain);
-        for point in [RestorePoint::Revision(span.oldest), RestorePoint::Revision(span.last.revision), RestorePoint::Newest] {
+        for point in [
+            RestorePoint::Revision(span.oldest),
+            RestorePoint::Revision(span.last.revision),
+            RestorePoint::Newest,
+        ] {
             assert!(chain.plan(point).is_some(), "{point:?} of {span:?}");
         }
-        for point in [RestorePoint::Revision(span.oldest), RestorePoint::Time(span.last.time), RestorePoint::Newest] {
+        for point in
+            [RestorePoint::Revision(span.oldest), RestorePoint::Time(span.last.time), RestorePoint::Newest]
+        {
             let catalogue = &mut catalogue.clone();
             assert!(
                 StateSearch { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use etchd_reclaim::mesh::{Publisher, EpochReader, SleepState, mailbox, notice, published};
+use etchd_reclaim::mesh::{EpochReader, Publisher, SleepState, mailbox, notice, published};
 use etchd_reclaim::mvcc::{
-    KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, RetiredMemory, SortOrder, Store,
-    KeyVersion,
+    KeyRange, KeyVersion, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, RetiredMemory,
+    SortOrder, Store,
 };
 use etchd_reclaim::prng::Prng;
 use etchd_reclaim::shard::slot::ShardSlot;

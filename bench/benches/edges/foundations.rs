@@ -26,7 +26,7 @@ use etchd_platform::io::{Completion, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
 
-use super::{CONNECTIONS, VariantCost, SEGMENT_BYTES, compare, epoll, ring_all};
+use super::{CONNECTIONS, SEGMENT_BYTES, VariantCost, compare, epoll, ring_all};
 
 /// Small enough that one message from every connection fits in a block.
 const MESSAGE_BYTES: usize = 64;
@@ -282,7 +282,8 @@ fn on_tokio(job: EchoParameters<'_>) {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_io().build().expect("epoll works here");
     tokio::task::LocalSet::new().block_on(&runtime, async {
-        let (listener, log) = (tokio::net::TcpListener::bind(ANY).await.expect("binds"), WriteQueue::new(&job));
+        let (listener, log) =
+            (tokio::net::TcpListener::bind(ANY).await.expect("binds"), WriteQueue::new(&job));
         if let Some(file) = job.file() {
             let (file, log, (mut space, first)) = (Arc::new(file), log.clone(), aligned_block());
             // tokio writes files on a thread of its pool.

@@ -125,7 +125,11 @@ fn echo<I: HostIo>(io: &mut I) {
     }
 }
 
-fn echo_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Copy, bytes: usize, depth: usize) -> VariantCost {
+fn echo_cost<I: HostIo>(
+    make: impl Fn(HostOptions) -> I + Send + Copy,
+    bytes: usize,
+    depth: usize,
+) -> VariantCost {
     thread::scope(|scope| {
         let (report, address) = mpsc::channel::<SocketAddr>();
         let server = scope.spawn(move || {
@@ -230,7 +234,10 @@ struct WalWriteMode<'a> {
     flag: bool,
 }
 
-fn log_cost<I: HostIo + FaultInjection>(make: impl Fn(HostOptions) -> I, disk: WalWriteMode<'_>) -> VariantCost {
+fn log_cost<I: HostIo + FaultInjection>(
+    make: impl Fn(HostOptions) -> I,
+    disk: WalWriteMode<'_>,
+) -> VariantCost {
     // Each variant has its own file, because pages in the cache slow down direct writes.
     let name = format!("{}-{}", disk.direct, disk.flag);
     let options = DiskOptions { data_dir: disk.directory.join(name), wal_dir: None, syncs: SyncPolicy::On };
@@ -283,7 +290,9 @@ fn logs() {
             ("ring: O_DIRECT, then fdatasync", &|| log_cost(ring_all, synced)),
             ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| log_cost(epoll, disk)),
             ("epoll: page cache + RWF_DSYNC", &|| log_cost(epoll, cached)),
-            ("epoll: page cache, then fdatasync", &|| log_cost(epoll, WalWriteMode { flag: false, ..cached })),
+            ("epoll: page cache, then fdatasync", &|| {
+                log_cost(epoll, WalWriteMode { flag: false, ..cached })
+            }),
         ],
     );
     fs::remove_dir_all(&directory).expect("removes the directory");

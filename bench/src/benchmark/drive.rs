@@ -9,7 +9,7 @@ use etchd_stdx::prng::Prng;
 use crate::control::ControlConnection;
 use crate::load::kinds::RequestKind;
 use crate::load::plan::ThreadShare;
-use crate::load::{Nanos, RequestSchedule, ConnectionUse, RequestSource, ThreadWatchers, LoadWorker};
+use crate::load::{ConnectionUse, LoadWorker, Nanos, RequestSchedule, RequestSource, ThreadWatchers};
 use crate::run::RunTarget;
 use crate::threads::{self, RunClock, ThreadSettings};
 use crate::wire::HeaderEncoder;
@@ -79,7 +79,11 @@ impl LoadDriver {
     ///
     /// # Errors
     /// Fails if a server is unreachable.
-    pub fn send(&self, load: LoadShape, make: impl Fn(ThreadShare) -> Box<dyn RequestKind>) -> Result<Nanos, String> {
+    pub fn send(
+        &self,
+        load: LoadShape,
+        make: impl Fn(ThreadShare) -> Box<dyn RequestKind>,
+    ) -> Result<Nanos, String> {
         // A client has one request in flight, so it can't use more than one connection.
         let connections = load.connections.min(load.clients).max(1);
         let threads = self.target.threads.min(connections);
@@ -94,7 +98,8 @@ impl LoadDriver {
             }
             let endpoints = self.target.endpoints.iter().cycle().skip(thread as usize);
             let links = endpoints.take(share.of(connections) as usize).map(|endpoint| {
-                let headers = HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref());
+                let headers =
+                    HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref());
                 (headers, ConnectionUse::Shared)
             });
             let source = RequestSource { kind: make(share), pace, is_fresh: false };

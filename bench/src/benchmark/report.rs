@@ -39,7 +39,12 @@ impl RunSamples {
     pub fn new(samples: RequestSamples, total: u64) -> RunSamples {
         let mut latencies: Vec<f64> = samples.responded.iter().map(|one| one.took as f64 / 1e9).collect();
         latencies.sort_unstable_by(f64::total_cmp);
-        RunSamples { total: total as f64 / 1e9, samples: samples.responded, errors: samples.errors, latencies }
+        RunSamples {
+            total: total as f64 / 1e9,
+            samples: samples.responded,
+            errors: samples.errors,
+            latencies,
+        }
     }
 
     /// Each percentile with its latency, which is 0 if there are too few requests to compute it.
@@ -161,7 +166,8 @@ mod tests {
     /// The expected text is the original's output for the same requests.
     #[test]
     fn the_form_is_the_originals() {
-        let text = result().text(ReportFormat { is_precise: false, by_second: Some(1_700_000_000_000_000_000) });
+        let text =
+            result().text(ReportFormat { is_precise: false, by_second: Some(1_700_000_000_000_000_000) });
         let expected = "
 Summary:
   Total:\t4.0000 secs.
@@ -214,7 +220,8 @@ Error distribution:
     fn no_responses_and_equal_ones() {
         assert_eq!(RunSamples::new(RequestSamples::default(), 1).text(ReportFormat::default()), "");
         let responded = vec![RequestSample { began: 0, took: 0 }; 3];
-        let text = RunSamples::new(RequestSamples { responded, ..RequestSamples::default() }, 1).text(ReportFormat::default());
+        let text = RunSamples::new(RequestSamples { responded, ..RequestSamples::default() }, 1)
+            .text(ReportFormat::default());
         assert!(text.contains("  0.0000 [3]\t|∎"), "{text}");
     }
 }

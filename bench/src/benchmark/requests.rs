@@ -7,7 +7,9 @@ use super::go::put_varint;
 use super::samples::ThreadSamples;
 use crate::load::Nanos;
 use crate::load::kinds::slots::OperationSlots;
-use crate::load::kinds::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use crate::load::kinds::{
+    CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, int_field, path, revision,
+};
 use crate::load::plan::ThreadShare;
 use crate::wire::GrpcError;
 
@@ -200,7 +202,11 @@ struct PagedListState {
 impl PagedRangeLoad {
     /// Creates a workload that records into `report`.
     pub fn new(read: RangeSpec, report: ThreadSamples) -> PagedRangeLoad {
-        PagedRangeLoad { read: RangeSpec { limit: PAGE_KEYS, ..read }, report, lists: OperationSlots::default() }
+        PagedRangeLoad {
+            read: RangeSpec { limit: PAGE_KEYS, ..read },
+            report,
+            lists: OperationSlots::default(),
+        }
     }
 }
 

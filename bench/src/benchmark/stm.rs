@@ -10,7 +10,9 @@ use super::samples::ThreadSamples;
 use crate::load::Nanos;
 use crate::load::keys::range_end;
 use crate::load::kinds::slots::OperationSlots;
-use crate::load::kinds::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use crate::load::kinds::{
+    CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, int_field, path, revision,
+};
 use crate::wire::{CallFollowUp, GrpcError};
 
 /// The gRPC path for deletes, which no other workload sends.
@@ -341,7 +343,11 @@ impl RequestKind for StmLoad {
 
     fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
-        if running.step == StmStep::Wait && running.before.is_none() { CallFollowUp::Cancel } else { CallFollowUp::Wait }
+        if running.step == StmStep::Wait && running.before.is_none() {
+            CallFollowUp::Cancel
+        } else {
+            CallFollowUp::Wait
+        }
     }
 
     fn rejected(&mut self, note: u64, rejection: &GrpcError) {
@@ -360,7 +366,9 @@ impl RequestKind for StmLoad {
                 Some(StmStep::Look)
             }
             StmStep::Look if running.before.is_some() => Some(StmStep::Wait),
-            StmStep::Lock | StmStep::Enter | StmStep::Look | StmStep::Wait | StmStep::Read => Some(running.first()),
+            StmStep::Lock | StmStep::Enter | StmStep::Look | StmStep::Wait | StmStep::Read => {
+                Some(running.first())
+            }
             StmStep::Commit if !running.has_succeeded => Some(running.first()),
             StmStep::Commit => has_lock.then_some(StmStep::Unlock),
             StmStep::Unlock => None,

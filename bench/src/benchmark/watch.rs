@@ -10,7 +10,7 @@ use super::requests::error_text;
 use super::samples::ThreadSamples;
 use crate::load::Nanos;
 use crate::load::kinds::slots::OperationSlots;
-use crate::load::kinds::{PendingCall, RequestKind, CallTimes, for_each_field, int_field, path};
+use crate::load::kinds::{CallTimes, PendingCall, RequestKind, for_each_field, int_field, path};
 use crate::wire::{CallFollowUp, GrpcError};
 
 /// The watchers of one stream.
@@ -80,8 +80,19 @@ struct OpenWatchStream {
 
 impl WatchLoad {
     /// The streams of one thread, numbered from `first`.
-    pub fn new(streams: VecDeque<WatchStreamSpec>, first: u64, progress: &Arc<WatchProgress>, report: ThreadSamples) -> WatchLoad {
-        WatchLoad { streams, progress: progress.clone(), report, running: OperationSlots::default(), number: first }
+    pub fn new(
+        streams: VecDeque<WatchStreamSpec>,
+        first: u64,
+        progress: &Arc<WatchProgress>,
+        report: ThreadSamples,
+    ) -> WatchLoad {
+        WatchLoad {
+            streams,
+            progress: progress.clone(),
+            report,
+            running: OperationSlots::default(),
+            number: first,
+        }
     }
 
     fn fail(&self, why: String) {
@@ -106,8 +117,13 @@ impl RequestKind for WatchLoad {
         message.extend(stream.create().expect("a stream has a watcher"));
         let number = self.number;
         self.number += 1;
-        let note =
-            self.running.add(OpenWatchStream { number, stream, requested: None, is_next: false, seen: Vec::new() });
+        let note = self.running.add(OpenWatchStream {
+            number,
+            stream,
+            requested: None,
+            is_next: false,
+            seen: Vec::new(),
+        });
         PendingCall { path: path::WATCH, note }
     }
 

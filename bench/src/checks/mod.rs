@@ -18,7 +18,7 @@ use crate::load::{Nanos, STAMP_BYTES};
 use crate::scenario::KeySet;
 
 pub use history::KeyObservation;
-pub use written::{FinalKeyState, AcknowledgedPuts};
+pub use written::{AcknowledgedPuts, FinalKeyState};
 
 /// How many keys of each key group have all their reads and writes recorded.
 const SAMPLED_KEYS: u64 = 16;
@@ -110,7 +110,13 @@ impl ObservationLog {
         let stride = (keys.count / SAMPLED_KEYS).max(1);
         let value_bytes = keys.value_size.0;
         let is_stamped = value_bytes >= STAMP_BYTES;
-        ObservationLog { prefix: keys.prefix.clone(), stride, is_stamped, value_bytes, ..ObservationLog::default() }
+        ObservationLog {
+            prefix: keys.prefix.clone(),
+            stride,
+            is_stamped,
+            value_bytes,
+            ..ObservationLog::default()
+        }
     }
 
     /// Sets whether the log records every put.

@@ -1,6 +1,6 @@
 //! Checks that acknowledged writes are still present at the end.
 
-use super::{ObservationLog, ConsistencyVerdict};
+use super::{ConsistencyVerdict, ObservationLog};
 use crate::load::stamp::ValueGenerator;
 use crate::load::{Nanos, order::KeyVersions};
 
@@ -42,7 +42,13 @@ pub struct FinalKeyState<'a> {
 impl ObservationLog {
     /// Compares a key with its acknowledged puts, and removes it from the log. `before` holds the versions from
     /// before the run.
-    pub fn find(&mut self, found: FinalKeyState<'_>, before: &KeyVersions, values: &ValueGenerator, verdict: &mut ConsistencyVerdict) {
+    pub fn find(
+        &mut self,
+        found: FinalKeyState<'_>,
+        before: &KeyVersions,
+        values: &ValueGenerator,
+        verdict: &mut ConsistencyVerdict,
+    ) {
         let Some(written) = self.written.remove(&found.key) else { return };
         verdict.writes += written.count;
         let name = || format!("{}{:08}", self.prefix, found.key);

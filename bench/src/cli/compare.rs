@@ -80,7 +80,8 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     })?;
     measured.iter().flat_map(ServerReports::failures).for_each(|failure| println!("warning: {failure}"));
     let (first, interrupted) = (&measured[0], measured[0].reports.len() < rounds as usize);
-    let lines: Vec<ComparisonLine> = measured[1..].iter().flat_map(|own| lines(first, own, interrupted)).collect();
+    let lines: Vec<ComparisonLine> =
+        measured[1..].iter().flat_map(|own| lines(first, own, interrupted)).collect();
     for ServerReports { name, .. } in &measured[1..] {
         println!("{:<23} {:>9} {name:>9}  {:<15} verdict", "", first.name, "ratio (95 %)");
         for line in lines.iter().filter(|line| line.server == *name) {

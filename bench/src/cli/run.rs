@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 
 use super::files;
 use super::progress::{Verbosity, with_progress};
-use crate::control::{ClientCredentials, ClientSettings, ServerEndpoint, LoginCredentials};
+use crate::control::{ClientCredentials, ClientSettings, LoginCredentials, ServerEndpoint};
 use crate::report::{DiskLatencies, LatencyDistribution, ScenarioReport, hdrlog, html, table};
 use crate::run::{RunTarget, run};
 use crate::scenario::Scenario;
@@ -142,7 +142,8 @@ pub fn target_of<'a>(
     endpoints: impl Iterator<Item = &'a str>,
     arguments: &ArgMatches,
 ) -> Result<RunTarget, String> {
-    let endpoints = endpoints.map(|text| text.trim().parse::<ServerEndpoint>()).collect::<Result<Vec<_>, _>>()?;
+    let endpoints =
+        endpoints.map(|text| text.trim().parse::<ServerEndpoint>()).collect::<Result<Vec<_>, _>>()?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name).cloned();
     let security = ClientSettings {
         identity: [file("cert").unwrap_or_default(), file("key").unwrap_or_default()],
@@ -158,7 +159,8 @@ pub fn target_of<'a>(
             Some(user.split_once(':').ok_or("--user needs a password: NAME:PASSWORD, or --password")?)
         }
     };
-    let login = login.map(|(user, password)| LoginCredentials { user: user.to_owned(), password: password.to_owned() });
+    let login = login
+        .map(|(user, password)| LoginCredentials { user: user.to_owned(), password: password.to_owned() });
     let access = ClientCredentials::new(&endpoints, &security, login)?;
     Ok(RunTarget { endpoints, access, threads: threads(arguments) })
 }

@@ -13,7 +13,7 @@ use crate::report::table::number;
 use crate::scenario::TimeSpan;
 use crate::suite::catalog::{GROUPS, RowSelection};
 use crate::suite::machine::Machine;
-use crate::suite::result::{RowResult, SuiteResults, MeasuredServer};
+use crate::suite::result::{MeasuredServer, RowResult, SuiteResults};
 use crate::suite::servers::ServerProgram;
 use crate::suite::{self, SuiteSettings, page, picture};
 use crate::system;
@@ -104,7 +104,10 @@ pub fn programs(arguments: &ArgMatches) -> Result<Vec<ServerProgram>, String> {
 }
 
 /// Describes the servers and the machine, and warns if the machine is busy.
-pub fn describe(programs: &[ServerProgram], directory: &Path) -> Result<(Vec<MeasuredServer>, Machine), String> {
+pub fn describe(
+    programs: &[ServerProgram],
+    directory: &Path,
+) -> Result<(Vec<MeasuredServer>, Machine), String> {
     let mut servers = Vec::new();
     for one in programs {
         let command = without_dir(&one.command).to_owned();

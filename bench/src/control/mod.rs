@@ -31,7 +31,7 @@ use crate::load::keys::{key_number, range_end};
 use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision};
 use crate::load::order::WatchBaseline;
 use crate::wire::gateway::CommonHeaders;
-use crate::wire::{GrpcConnection, AnyConnection, HeaderEncoder, WireProtocol, ResponseHandler, GrpcError};
+use crate::wire::{AnyConnection, GrpcConnection, GrpcError, HeaderEncoder, ResponseHandler, WireProtocol};
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -263,7 +263,11 @@ impl ControlConnection {
         }
     }
 
-    fn dial(endpoint: &ServerEndpoint, access: &ClientCredentials, token: Option<String>) -> Result<ControlConnection, String> {
+    fn dial(
+        endpoint: &ServerEndpoint,
+        access: &ClientCredentials,
+        token: Option<String>,
+    ) -> Result<ControlConnection, String> {
         let authority = endpoint.authority.clone();
         let connect = |new: Socket| {
             new.connect_timeout(&endpoint.address.into(), TIMEOUT).map(|()| TcpStream::from(new))
@@ -321,7 +325,9 @@ impl ControlConnection {
     }
 
     fn grpc(&mut self) -> &mut GrpcConnection<()> {
-        let AnyConnection::Grpc(connection) = &mut self.connection else { panic!("the gateway has no streams") };
+        let AnyConnection::Grpc(connection) = &mut self.connection else {
+            panic!("the gateway has no streams")
+        };
         connection
     }
 
@@ -625,7 +631,12 @@ impl ControlConnection {
                 if let Some(key) = key_number(prefix, bytes_field(kv, 1)) {
                     let version = int_field(kv, 4);
                     baseline.versions.insert(key, version);
-                    look(FinalKeyState { key, revision: int_field(kv, 3), version, value: bytes_field(kv, 5) });
+                    look(FinalKeyState {
+                        key,
+                        revision: int_field(kv, 3),
+                        version,
+                        value: bytes_field(kv, 5),
+                    });
                 }
             });
             match next {
@@ -665,11 +676,12 @@ fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::stub::{StubServer, listen, listen_secure};
-    use crate::suite::certificates::{TestCertificates, KeyAlgorithm};
+    use crate::suite::certificates::{KeyAlgorithm, TestCertificates};
 
     #[test]
     fn endpoints() {
-        let read = |text: &str| text.parse::<ServerEndpoint>().map(|one| (one.host().to_owned(), one.is_secure));
+        let read =
+            |text: &str| text.parse::<ServerEndpoint>().map(|one| (one.host().to_owned(), one.is_secure));
         assert_eq!(read("127.0.0.1:2379"), Ok(("127.0.0.1".to_owned(), false)));
         assert_eq!(read("http://127.0.0.1:2379/"), Ok(("127.0.0.1".to_owned(), false)));
         assert_eq!(read("https://[::1]:2379"), Ok(("::1".to_owned(), true)));
@@ -684,13 +696,15 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one").to_string();
         let endpoint = address.parse().expect("an address");
-        let mut control = ControlConnection::open(&endpoint, &ClientCredentials::default()).expect("it connects");
+        let mut control =
+            ControlConnection::open(&endpoint, &ClientCredentials::default()).expect("it connects");
         assert_eq!(control.version(), Err(format!("{address}: the server did not respond")));
     }
 
     #[test]
     fn mistakes_with_tls_get_a_hint() {
-        let certificates = TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
+        let certificates =
+            TestCertificates::new(&std::env::temp_dir(), KeyAlgorithm::P256).expect("they can be written");
         let plain = listen(StubServer::new(0, &[], None));
         let secure = listen_secure(StubServer::new(0, &[], None), certificates.server_config());
         for (scheme, server, authority, hint) in [
@@ -702,7 +716,8 @@ mod tests {
             let authorities = Some(certificates.file(authority));
             let security = ClientSettings { authorities, ..ClientSettings::default() };
             let access = ClientCredentials::new(&endpoints, &security, None).expect("the file is there");
-            let version = ControlConnection::open(&endpoints[0], &access).and_then(|mut control| control.version());
+            let version =
+                ControlConnection::open(&endpoints[0], &access).and_then(|mut control| control.version());
             assert!(version.as_ref().is_err_and(|why| why.contains(hint)), "{version:?}");
         }
     }

@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::message::{PODS, SMALL_BYTES, key, message, put};
-use super::session::{OperationCost, CostSession, path};
-use super::{TimedOperation, CostSetup};
+use super::session::{CostSession, OperationCost, path};
+use super::{CostSetup, TimedOperation};
 use crate::control::LoginCredentials;
 use crate::load::kinds::{bytes_field, int_field};
 use crate::metrics;

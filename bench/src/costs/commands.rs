@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use super::message::{PODS, SETTINGS, key};
 use super::session::{CostSession, path};
-use super::{TimedOperation, CostSetup};
+use super::{CostSetup, TimedOperation};
 use crate::load::kinds::bytes_field;
 use crate::report::escape::printable;
 use crate::suite::directory::TempDirectory;

@@ -5,7 +5,7 @@ use super::message::{
     value,
 };
 use super::session::CostSession;
-use super::{TimedOperation, CostSetup};
+use super::{CostSetup, TimedOperation};
 use crate::load::kinds::{bytes_field, count_fields, revision};
 
 /// The prefixes of keys that rows create, and of those that they delete.
@@ -39,10 +39,12 @@ fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSessio
 }
 
 pub fn reads() -> Vec<TimedOperation> {
-    let range =
-        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Range", count, request);
-    let txn =
-        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Txn", count, request);
+    let range = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
+        TimedOperation::unary(name, "Range", count, request)
+    };
+    let txn = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
+        TimedOperation::unary(name, "Txn", count, request)
+    };
     fn old(session: &CostSession) -> Vec<u8> {
         message! { 4: session.old_revision }
     }
@@ -78,7 +80,12 @@ pub fn reads() -> Vec<TimedOperation> {
 }
 
 /// Deletes `keys` keys, one at a time or as one range.
-fn delete(name: &'static str, keys: fn(&CostSession) -> u64, is_range: bool, options: Vec<u8>) -> TimedOperation {
+fn delete(
+    name: &'static str,
+    keys: fn(&CostSession) -> u64,
+    is_range: bool,
+    options: Vec<u8>,
+) -> TimedOperation {
     TimedOperation::new(name, "DeleteRange", move |session| {
         session.fill(DELETED, keys(session), SMALL_BYTES, 0)?;
         session.time(if is_range { 1 } else { keys(session) }, |session, number| {
@@ -93,10 +100,12 @@ fn delete(name: &'static str, keys: fn(&CostSession) -> u64, is_range: bool, opt
 }
 
 pub fn writes() -> Vec<TimedOperation> {
-    let put_of =
-        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Put", count, request);
-    let txn =
-        |name, count, request: fn(&CostSession, u64) -> Vec<u8>| TimedOperation::unary(name, "Txn", count, request);
+    let put_of = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
+        TimedOperation::unary(name, "Put", count, request)
+    };
+    let txn = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
+        TimedOperation::unary(name, "Txn", count, request)
+    };
     vec![
         put_of("put-new", 100, |s, n| put(WRITTEN, 100 * s.turn + n, SMALL_BYTES)),
         put_of("put-existing", 100, |_, n| put(PODS, n, SMALL_BYTES)),

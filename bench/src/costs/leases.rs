@@ -2,7 +2,7 @@
 
 use super::message::{SMALL_BYTES, message, put, value};
 use super::session::CostSession;
-use super::{TimedOperation, CostSetup};
+use super::{CostSetup, TimedOperation};
 use crate::load::kinds::{bytes_field, int_field};
 
 const LEASED: &str = "/leased/";

@@ -22,7 +22,7 @@ use crate::report::escape::printable;
 use crate::suite::catalog::begins_with_words;
 use crate::suite::servers::ServerProgram;
 use crate::system;
-use session::{OperationCost, CostSession};
+use session::{CostSession, OperationCost};
 
 /// The CPU gain that every operation should reach, without taking longer.
 pub const CPU_GAIN_TARGET: f64 = 2.0;
@@ -45,7 +45,8 @@ pub enum CostSetup {
 
 impl CostSetup {
     /// All setups, in the order in which they run.
-    pub const ALL: &[CostSetup] = &[CostSetup::Single, CostSetup::Mtls, CostSetup::Gateway, CostSetup::Leader, CostSetup::Follower];
+    pub const ALL: &[CostSetup] =
+        &[CostSetup::Single, CostSetup::Mtls, CostSetup::Gateway, CostSetup::Leader, CostSetup::Follower];
     const GRPC: &[CostSetup] = &[CostSetup::Single, CostSetup::Mtls, CostSetup::Leader, CostSetup::Follower];
 
     /// The name on the command line and in results.
@@ -160,7 +161,8 @@ pub struct CostRow {
 impl CostRow {
     /// How many times less CPU and wall time the second server needs.
     pub fn gains(&self) -> Option<[MeasuredRatio; 2]> {
-        let gain = |[first, second]: &[Vec<f64>; 2]| MeasuredRatio::of(first, second).filter(|_| !second.is_empty());
+        let gain =
+            |[first, second]: &[Vec<f64>; 2]| MeasuredRatio::of(first, second).filter(|_| !second.is_empty());
         Some([gain(&self.cpu_us)?, gain(&self.wall_us)?])
     }
 
@@ -219,7 +221,8 @@ pub fn run(
             // The servers may now hold different data.
             sessions.clear();
         }
-        let values = |of: fn(&OperationCost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
+        let values =
+            |of: fn(&OperationCost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
         let (cpu_us, wall_us) = (values(|cost| cost.cpu_us), values(|cost| cost.wall_us));
         look(CostRow { name: operation.name, setup, cpu_us, wall_us, error });
     }

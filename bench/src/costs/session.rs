@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use etchd_state::api::rpcs::Rpc;
 
 use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, message, put, transaction};
-use super::{TimedOperation, CostSettings, CostSetup};
+use super::{CostSettings, CostSetup, TimedOperation};
 use crate::control::ControlConnection;
 use crate::cost::{MemberProcesses, UsageSample};
 use crate::suite::certificates::KeyAlgorithm;
-use crate::suite::servers::{LocalCluster, ClusterLayout, ServerProgram, TransportSecurity};
+use crate::suite::servers::{ClusterLayout, LocalCluster, ServerProgram, TransportSecurity};
 use crate::{metrics, system};
 
 /// The number of small values in the store per large value.
@@ -76,10 +76,15 @@ pub fn path(rpc: &str) -> &'static str {
 
 impl CostSession {
     /// Starts the members and fills the store. Settings and small values get two versions each.
-    pub fn start(program: &ServerProgram, setup: CostSetup, settings: &CostSettings<'_>) -> Result<CostSession, String> {
+    pub fn start(
+        program: &ServerProgram,
+        setup: CostSetup,
+        settings: &CostSettings<'_>,
+    ) -> Result<CostSession, String> {
         let members = if matches!(setup, CostSetup::Leader | CostSetup::Follower) { 3 } else { 1 };
         let is_secure = matches!(setup, CostSetup::Mtls | CostSetup::Follower);
-        let security = if is_secure { TransportSecurity::Mutual(KeyAlgorithm::P256) } else { TransportSecurity::Plain };
+        let security =
+            if is_secure { TransportSecurity::Mutual(KeyAlgorithm::P256) } else { TransportSecurity::Plain };
         let layout = ClusterLayout { members, security, ..ClusterLayout::ALONE };
         let mut cluster = LocalCluster::start(program, layout, settings.directory, None)?;
         let member = (cluster.leader()? + usize::from(setup == CostSetup::Follower)) % members;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::message::{LARGE, LARGE_BYTES, PODS, SETTINGS, SMALL_BYTES, key, message, prefix, put};
-use super::session::{SETTING_KEYS, CostSession};
-use super::{TimedOperation, CostSetup};
+use super::session::{CostSession, SETTING_KEYS};
+use super::{CostSetup, TimedOperation};
 use crate::control::ControlConnection;
 use crate::load::kinds::{count_fields, int_field};
 
@@ -57,7 +57,11 @@ pub fn operations() -> Vec<TimedOperation> {
         history("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
         history("watch-history-all", prefix(PODS), |session| 2 * session.keys),
         history("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
-        history("watch-history-fragment", [prefix(LARGE), message! { 8: 1 }].concat(), CostSession::large_keys),
+        history(
+            "watch-history-fragment",
+            [prefix(LARGE), message! { 8: 1 }].concat(),
+            CostSession::large_keys,
+        ),
         TimedOperation::new("watch-history-staggered", "Watch", |session| {
             // Clients reconnect one after another, as after a restart.
             let mut control = open(session, &message! { 1: WATCHED }, 1)?;

@@ -2,7 +2,7 @@
 
 use etchd_stdx::prng::Prng;
 
-use crate::scenario::{KeySet, KeyChoice};
+use crate::scenario::{KeyChoice, KeySet};
 
 /// The exponent of the zipfian distribution, as in YCSB: key `n`, counted from 1, is `n^0.99` times as rare
 /// as the first.

@@ -28,8 +28,10 @@ pub use stamp::{STAMP_BYTES, ValueGenerator};
 pub use watchers::ThreadWatchers;
 
 use crate::checks::ObservationLog;
-use crate::wire::{ConnectionError, AnyConnection, CallFollowUp, WireProtocol, ResponseHandler, GrpcError, UNAVAILABLE};
-use kinds::{PendingCall, RequestKind, CallTimes, path};
+use crate::wire::{
+    AnyConnection, CallFollowUp, ConnectionError, GrpcError, ResponseHandler, UNAVAILABLE, WireProtocol,
+};
+use kinds::{CallTimes, PendingCall, RequestKind, path};
 use order::{WatchBaseline, WatchViolations};
 
 /// The most requests started in one turn, so that responses are still read while the generator lags behind.
@@ -140,7 +142,11 @@ pub struct WorkerOutcome {
 
 impl LoadWorker {
     /// Creates a worker. The [`ConnectionUse::Shared`] connections must come first, and there must be at least one.
-    pub fn new(links: Vec<(impl Into<WireProtocol>, ConnectionUse)>, loads: Vec<RequestSource>, watchers: ThreadWatchers) -> LoadWorker {
+    pub fn new(
+        links: Vec<(impl Into<WireProtocol>, ConnectionUse)>,
+        loads: Vec<RequestSource>,
+        watchers: ThreadWatchers,
+    ) -> LoadWorker {
         let link = |(protocol, role)| WorkerLink {
             role,
             connection: AnyConnection::new(Into::into(protocol)),
@@ -250,7 +256,8 @@ impl LoadWorker {
         self.state.in_flight += 1;
         self.message.clear();
         let call = running.source.kind.begin(due, &mut self.message);
-        let purpose = RequestPurpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
+        let purpose =
+            RequestPurpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
         self.links[link].connection.call(call.path, &self.message, call.is_whole(), purpose);
         self.note_output(link);
     }
@@ -428,7 +435,9 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,
-            RequestPurpose::Watch(watcher) => return self.watchers.ended(watcher, result, &self.window, self.now),
+            RequestPurpose::Watch(watcher) => {
+                return self.watchers.ended(watcher, result, &self.window, self.now);
+            }
             RequestPurpose::Request { load, due, note, .. } => (load, due, note),
         };
         let running = &mut self.loads[load];
@@ -444,7 +453,8 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
         let mut message = Vec::new();
         if let Some(next) = running.source.kind.next(note, result.is_ok(), &mut message) {
-            let purpose = RequestPurpose::Request { load, due, began: self.now, note: next.note, is_first: false };
+            let purpose =
+                RequestPurpose::Request { load, due, began: self.now, note: next.note, is_first: false };
             return self.again.push((purpose, next, message));
         }
         match result {

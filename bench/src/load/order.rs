@@ -149,6 +149,10 @@ mod tests {
         for (version, revision) in [(1, 2), (2, 3), (0, 4), (1, 5), (2, 6), (1, 8)] {
             order.event(0, version, revision);
         }
-        assert_eq!(order.faults, WatchViolations { missing: 1, ..WatchViolations::default() }, "the delete at revision 7");
+        assert_eq!(
+            order.faults,
+            WatchViolations { missing: 1, ..WatchViolations::default() },
+            "the delete at revision 7"
+        );
     }
 }

@@ -46,7 +46,12 @@ impl RequestSchedule {
     /// An open loop. The first request is due `offset` nanoseconds after the beginning, and another one every
     /// `interval`.
     pub fn open(offset: f64, interval: f64) -> RequestSchedule {
-        RequestSchedule { how: ScheduleKind::Open { begin: 0, offset, interval, number: 0 }, end: 0, left: u64::MAX, limit: None }
+        RequestSchedule {
+            how: ScheduleKind::Open { begin: 0, offset, interval, number: 0 },
+            end: 0,
+            left: u64::MAX,
+            limit: None,
+        }
     }
 
     /// An open loop whose requests are due at random moments, `interval` nanoseconds apart on average.
@@ -107,7 +112,9 @@ impl RequestSchedule {
                 begin.saturating_add((offset + *number as f64 * interval) as u64)
             }
             ScheduleKind::Random { due, .. } => *due,
-            ScheduleKind::Closed { free, .. } => (*free.front()?).max(self.limit.as_ref().map_or(0, RateLimit::allowed)),
+            ScheduleKind::Closed { free, .. } => {
+                (*free.front()?).max(self.limit.as_ref().map_or(0, RateLimit::allowed))
+            }
         };
         (due < self.end && self.left > 0).then_some(due)
     }

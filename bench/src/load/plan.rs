@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::keys::KeyPicker;
-use super::kinds::{ChurnLoad, CompactLoad, FillLoad, GetLoad, RequestKind, LeaseLoad, LockLoad, PutLoad, RangeLoad, RangeShape, TxnLoad, UpdateLoad};
+use super::kinds::{
+    ChurnLoad, CompactLoad, FillLoad, GetLoad, LeaseLoad, LockLoad, PutLoad, RangeLoad, RangeShape,
+    RequestKind, TxnLoad, UpdateLoad,
+};
 use super::order::WatchBaseline;
-use super::{RequestSchedule, ConnectionUse, RequestSource, ValueGenerator, ThreadWatchers, LoadWorker};
+use super::{ConnectionUse, LoadWorker, RequestSchedule, RequestSource, ThreadWatchers, ValueGenerator};
 use crate::checks::ObservationLog;
-use crate::scenario::{self, CommonLoadFields, KeySet, KeyChoice, Scenario};
+use crate::scenario::{self, CommonLoadFields, KeyChoice, KeySet, Scenario};
 use crate::wire::{HeaderEncoder, WireProtocol};
 
 /// The most puts in a fill transaction. etcd allows 128.
@@ -157,7 +160,12 @@ fn puts(keys: &KeySet, picker: KeyPicker, share: ThreadShare, log: ObservationLo
     PutLoad { picker, values: ValueGenerator::new(share.run, value_bytes), value_bytes, log }
 }
 
-fn gets(picker: KeyPicker, share: ThreadShare, log: ObservationLog, is_serializable: bool) -> Box<dyn RequestKind> {
+fn gets(
+    picker: KeyPicker,
+    share: ThreadShare,
+    log: ObservationLog,
+    is_serializable: bool,
+) -> Box<dyn RequestKind> {
     Box::new(GetLoad { picker, run: share.run, is_serializable, log })
 }
 
@@ -168,9 +176,9 @@ pub fn roles(scenario: &Scenario, share: ThreadShare) -> Vec<ConnectionUse> {
         let slow = watch.slow.map(|bytes| u32::try_from(bytes.0).unwrap_or(u32::MAX));
         if scenario.gateway {
             let count = share.of(watch.watchers);
-            roles.extend(
-                (0..count).map(|_| slow.map_or(ConnectionUse::Watcher, |bytes| ConnectionUse::Slow(bytes.div_ceil(count)))),
-            );
+            roles.extend((0..count).map(|_| {
+                slow.map_or(ConnectionUse::Watcher, |bytes| ConnectionUse::Slow(bytes.div_ceil(count)))
+            }));
         } else {
             roles.extend(slow.map(ConnectionUse::Slow));
         }
@@ -241,7 +249,8 @@ pub fn filler(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, Conn
         for _ in 0..first {
             picker.pick();
         }
-        let fill = FillLoad { put: self::puts(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
+        let fill =
+            FillLoad { put: self::puts(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
         let concurrency = FILL_CONCURRENCY;
         let pace = RequestSchedule::closed(concurrency).at_most(transactions);
         RequestSource { kind: Box::new(fill), pace, is_fresh: false }

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn an_outage_leaves_a_gap_among_the_arrivals() {
-        let (window, mut record) = (MeasuredWindow { begin: 10, end: 50, interval: 10 }, LoadStats::default());
+        let (window, mut record) =
+            (MeasuredWindow { begin: 10, end: 50, interval: 10 }, LoadStats::default());
         for due in [10, 20, 30, 40] {
             record.note_response(&window, due, if due == 10 { 11 } else { 45 });
         }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::order::{WatchBaseline, WatchViolations, KeyVersions};
+use super::order::{KeyVersions, WatchBaseline, WatchViolations};
 use super::plan::{ThreadShare, roles, worker};
-use super::{Nanos, WorkerOutcome, ConnectionUse, ValueGenerator, MeasuredWindow};
+use super::{ConnectionUse, MeasuredWindow, Nanos, ValueGenerator, WorkerOutcome};
 use crate::checks::{ConsistencyVerdict, merge};
 use crate::scenario::Scenario;
-use crate::stub::{StubServer, StubBug};
+use crate::stub::{StubBug, StubServer};
 use crate::wire::HeaderEncoder;
 
 const MS: Nanos = 1_000_000;
@@ -29,7 +29,12 @@ fn verdict(text: &str, wrong: Option<StubBug>) -> ConsistencyVerdict {
 }
 
 /// Like `simulate`, on a machine whose timers have a granularity of `step`.
-fn simulate_in_steps(text: &str, duration: Nanos, mut stub: StubServer, step: Nanos) -> (WorkerOutcome, ConsistencyVerdict) {
+fn simulate_in_steps(
+    text: &str,
+    duration: Nanos,
+    mut stub: StubServer,
+    step: Nanos,
+) -> (WorkerOutcome, ConsistencyVerdict) {
     let scenario =
         Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{text}\n{KEYS}")).expect("it is right");
     let share = ThreadShare { thread: 0, threads: 1, run: 7 };

@@ -7,10 +7,10 @@ use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field}
 
 use super::keys::{key_number, range_end, write_key};
 use super::kinds::for_each_field;
-use super::order::{WatchBaseline, WatchViolations, EventOrderChecker};
+use super::order::{EventOrderChecker, WatchBaseline, WatchViolations};
 use super::record::{LoadStats, MeasuredWindow};
 use super::stamp::due_of;
-use super::{Nanos, GrpcError, UNAVAILABLE};
+use super::{GrpcError, Nanos, UNAVAILABLE};
 use crate::checks::ObservationLog;
 
 /// The delay before a watcher retries.
@@ -129,7 +129,13 @@ impl ThreadWatchers {
     }
 
     /// Handles the end of a watcher's stream.
-    pub fn ended(&mut self, watcher: usize, result: Result<(), GrpcError>, window: &MeasuredWindow, now: Nanos) {
+    pub fn ended(
+        &mut self,
+        watcher: usize,
+        result: Result<(), GrpcError>,
+        window: &MeasuredWindow,
+        now: Nanos,
+    ) {
         let rejection = result
             .err()
             .unwrap_or(GrpcError { code: UNAVAILABLE, text: "the server ended the watch".into() });
@@ -141,7 +147,12 @@ impl ThreadWatchers {
 
     /// Counts the events that slow watchers have not read, with their delay until `now`. Otherwise the result
     /// would omit the longest delays.
-    pub fn count_unread(&mut self, window: &MeasuredWindow, now: Nanos, logs: &BTreeMap<String, ObservationLog>) {
+    pub fn count_unread(
+        &mut self,
+        window: &MeasuredWindow,
+        now: Nanos,
+        logs: &BTreeMap<String, ObservationLog>,
+    ) {
         for (group, record) in self.records.iter_mut().enumerate() {
             let slow = || self.watchers.iter().filter(|watcher| watcher.is_slow && watcher.group == group);
             let Some(log) = slow().next().and_then(|watcher| logs.get(&*watcher.prefix)) else { continue };

@@ -105,7 +105,14 @@ pub type ChartLine = Vec<Option<(f64, f64)>>;
 pub type ChartTooltip = (f64, f64, String);
 
 /// Draws a chart. `label` describes it for screen readers. `marks` are x positions that get a vertical line.
-pub fn draw(label: &str, x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine], hints: &[ChartTooltip], marks: &[f64]) -> String {
+pub fn draw(
+    label: &str,
+    x: &ChartAxis,
+    y: &ChartAxis,
+    lines: &[ChartLine],
+    hints: &[ChartTooltip],
+    marks: &[f64],
+) -> String {
     let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
     let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);
     let mut svg =

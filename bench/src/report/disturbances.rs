@@ -3,7 +3,7 @@
 use serde_derive::{Deserialize, Serialize};
 
 use super::{LatencyDistribution, rounded};
-use crate::load::{Nanos, LoadStats, MeasuredWindow};
+use crate::load::{LoadStats, MeasuredWindow, Nanos};
 use crate::scenario::FaultCommand;
 use crate::timeline::CommandRun;
 
@@ -112,8 +112,11 @@ mod tests {
             record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
             record.failed(&window, second * SECOND, "no".into());
         }
-        let fault =
-            |lasts| FaultCommand { at: TimeSpan::default(), run: "x".into(), lasts: TimeSpan(Duration::from_millis(lasts)) };
+        let fault = |lasts| FaultCommand {
+            at: TimeSpan::default(),
+            run: "x".into(),
+            lasts: TimeSpan(Duration::from_millis(lasts)),
+        };
         let ran = |began, ended| CommandRun { began, ended, result: "exit status: 0".into() };
         // The first fault outlasts its command, and the second lasts only as long as its command.
         let all = disturbances(

@@ -7,7 +7,10 @@ use etchd_stdx::time::timestamp;
 use super::chart::{ChartAxis, ChartLine, draw, key};
 use super::escape::escape;
 use super::table::{number, time};
-use super::{LatencyDistribution, WatchViolations, LoadPacing, PhaseLatencies, ScenarioReport, RequestReport, WatchReport};
+use super::{
+    LatencyDistribution, LoadPacing, PhaseLatencies, RequestReport, ScenarioReport, WatchReport,
+    WatchViolations,
+};
 use crate::compare::{self, ServerReports};
 
 const STYLE: &str = include_str!("page.css");
@@ -46,7 +49,12 @@ impl<'a> From<&'a WatchReport> for ReportSection<'a> {
 }
 
 fn parts(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
-    report.requests.iter().map(ReportSection::from).chain(report.watches.iter().map(ReportSection::from)).collect()
+    report
+        .requests
+        .iter()
+        .map(ReportSection::from)
+        .chain(report.watches.iter().map(ReportSection::from))
+        .collect()
 }
 
 /// Renders the report as an HTML page.
@@ -188,13 +196,15 @@ fn summary(parts: &[ReportSection<'_>]) -> String {
 
 /// A chart with a line for each named distribution, and its legend.
 fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistribution)>) -> String {
-    let (names, all): (Vec<&str>, Vec<&LatencyDistribution>) = named.filter(|(_, times)| times.count() > 0).unzip();
+    let (names, all): (Vec<&str>, Vec<&LatencyDistribution>) =
+        named.filter(|(_, times)| times.count() > 0).unzip();
     let x = ChartAxis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
     let y = ChartAxis::times(all.iter().flat_map(|times| [times.at(0.0), times.at(1.0)]));
     let lines = all.iter().map(|times| {
         let last = (times.count() as f64).log10();
         let places = (0..(last * POINTS_PER_DECADE) as u32).map(|at| f64::from(at) / POINTS_PER_DECADE);
-        let mut line: ChartLine = places.map(|place| Some((place, times.at(1.0 - 10_f64.powf(-place))))).collect();
+        let mut line: ChartLine =
+            places.map(|place| Some((place, times.at(1.0 - 10_f64.powf(-place))))).collect();
         line.push(Some((last, times.at(1.0))));
         line
     });
@@ -237,7 +247,8 @@ fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
                 (begin(at), end(at), span + &more.unwrap_or_default())
             })
             .collect();
-        let rates: ChartLine = (0..intervals).map(|at| Some(((begin(at) + end(at)) / 2.0, rate(at)))).collect();
+        let rates: ChartLine =
+            (0..intervals).map(|at| Some(((begin(at) + end(at)) / 2.0, rate(at)))).collect();
         let rate_axis = ChartAxis::numbers((0..intervals).map(rate).fold(0.0, f64::max), "");
         let name = escape(part.name);
         write!(

@@ -3,7 +3,8 @@
 use hdrhistogram::Histogram;
 
 use super::{
-    DiskLatencies, LatencyDistribution, RunEnvironment, FORMAT, WatchViolations, LoadPacing, ScenarioReport, RequestReport, EndpointReport, ConsistencyVerdict, WatchReport,
+    ConsistencyVerdict, DiskLatencies, EndpointReport, FORMAT, LatencyDistribution, LoadPacing,
+    RequestReport, RunEnvironment, ScenarioReport, WatchReport, WatchViolations,
 };
 
 /// An XSS payload.

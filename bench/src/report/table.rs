@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::escape::printable;
-use super::{ResourceUsage, LatencyDistribution, Disturbance, WatchViolations, LoadPacing, ScenarioReport};
+use super::{Disturbance, LatencyDistribution, LoadPacing, ResourceUsage, ScenarioReport, WatchViolations};
 
 const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];

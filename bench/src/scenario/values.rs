@@ -54,9 +54,12 @@ impl std::str::FromStr for TimeSpan {
     type Err = String;
 
     fn from_str(text: &str) -> Result<TimeSpan, String> {
-        read_seconds(text).and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).map(TimeSpan).ok_or_else(
-            || format!("invalid duration `{text}`: expected a value such as `500ms`, `10s` or `2m`"),
-        )
+        read_seconds(text)
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+            .map(TimeSpan)
+            .ok_or_else(|| {
+                format!("invalid duration `{text}`: expected a value such as `500ms`, `10s` or `2m`")
+            })
     }
 }
 

@@ -8,7 +8,7 @@ mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use etchd_protocol::session::{Code, SessionConfig, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use etchd_protocol::session::{Code, RpcKind, Session, SessionConfig, SessionEvent, StreamId, Transmit};
 use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 use etchd_stdx::time::Monotonic;

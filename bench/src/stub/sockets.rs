@@ -50,7 +50,10 @@ pub fn listen_secure(stub: StubServer, config: Arc<ServerConfig>) -> StubListene
     })
 }
 
-fn listen_with(mut stub: StubServer, open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + Send + 'static) -> StubListener {
+fn listen_with(
+    mut stub: StubServer,
+    open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + Send + 'static,
+) -> StubListener {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("sets it");
     let endpoint = listener.local_addr().expect("it has one").to_string();

@@ -4,7 +4,9 @@ use serde_derive::Serialize;
 
 use super::SuiteSettings;
 use super::certificates::KeyAlgorithm;
-use super::measure::{ServerUnderTest, RowValues, beside, clients, cold, fan_out, greedy, loads, rates, repair, store};
+use super::measure::{
+    RowValues, ServerUnderTest, beside, clients, cold, fan_out, greedy, loads, rates, repair, store,
+};
 use super::servers::{ClusterLayout, TransportSecurity};
 use crate::compare::QuantityKind;
 use crate::report::escape::printable;
@@ -123,8 +125,13 @@ macro_rules! at_leader {
     };
 }
 
-const ONE_KEY: MeasurementGroup =
-    MeasurementGroup { title: "", layout: ClusterLayout::ALONE, keys: |_| 1, memory_bytes: None, measurements: &[] };
+const ONE_KEY: MeasurementGroup = MeasurementGroup {
+    title: "",
+    layout: ClusterLayout::ALONE,
+    keys: |_| 1,
+    memory_bytes: None,
+    measurements: &[],
+};
 const THREE: ClusterLayout = ClusterLayout { members: 3, ..ClusterLayout::ALONE };
 
 const fn secure(security: TransportSecurity) -> ClusterLayout {

@@ -43,8 +43,13 @@ impl TestCertificates {
 
 /// The name and contents of each file.
 fn files(keys: KeyAlgorithm) -> Result<Vec<(String, String)>, rcgen::Error> {
-    let key =
-        || KeyPair::generate_for(if keys == KeyAlgorithm::Rsa { &PKCS_RSA_SHA256 } else { &PKCS_ECDSA_P256_SHA256 });
+    let key = || {
+        KeyPair::generate_for(if keys == KeyAlgorithm::Rsa {
+            &PKCS_RSA_SHA256
+        } else {
+            &PKCS_ECDSA_P256_SHA256
+        })
+    };
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, key()?)?;

@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use super::requests::RequestSeries;
 use crate::control::ControlConnection;
 use crate::cost::{UsageDelta, UsageSample};
-use crate::load::kinds::{PendingCall, RequestKind, CallTimes};
+use crate::load::kinds::{CallTimes, PendingCall, RequestKind};
 use crate::load::plan::ThreadShare;
-use crate::load::{Nanos, RequestSchedule, LoadStats, ConnectionUse, RequestSource, ThreadWatchers, LoadWorker};
+use crate::load::{
+    ConnectionUse, LoadStats, LoadWorker, Nanos, RequestSchedule, RequestSource, ThreadWatchers,
+};
 use crate::report::LatencyDistribution;
 use crate::report::escape::printable;
 use crate::run::RunTarget;
@@ -136,7 +138,8 @@ pub fn send(
     shape: LoadConcurrency,
     until: LoadEnd,
 ) -> Result<LoadCost, String> {
-    let revision = || ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
+    let revision =
+        || ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
     let first = revision()?;
     let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
     let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;
@@ -173,10 +176,16 @@ pub fn exchange(
 ///
 /// # Errors
 /// As [`send`].
-pub fn at_rate(target: &RunTarget, requests: &RequestSeries, rate: f64, count: u64) -> Result<LatencyDistribution, String> {
+pub fn at_rate(
+    target: &RunTarget,
+    requests: &RequestSeries,
+    rate: f64,
+    count: u64,
+) -> Result<LatencyDistribution, String> {
     let interval = 1e9 / rate;
-    let pace =
-        |share: ThreadShare| RequestSchedule::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval);
+    let pace = |share: ThreadShare| {
+        RequestSchedule::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval)
+    };
     let duration = Duration::from_secs_f64(count as f64 / rate);
     let sent = run(target, &[], requests, OPEN_CONNECTIONS, (count, duration), pace)?;
     Ok(LatencyDistribution::from(&sent.record.latency))
@@ -192,7 +201,9 @@ pub fn at_random(
     rate: f64,
     time: Duration,
 ) -> Result<LatencyDistribution, String> {
-    let pace = |share: ThreadShare| RequestSchedule::random(f64::from(share.threads) * 1e9 / rate, share.thread.into());
+    let pace = |share: ThreadShare| {
+        RequestSchedule::random(f64::from(share.threads) * 1e9 / rate, share.thread.into())
+    };
     let sent = run(target, &[], requests, OPEN_CONNECTIONS, (u64::MAX, time), pace)?;
     Ok(LatencyDistribution::from(&sent.record.latency))
 }
@@ -290,7 +301,7 @@ mod tests {
     use super::*;
     use crate::control::ClientCredentials;
     use crate::stub::{StubServer, listen};
-    use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, gets, lists, puts, transactions};
+    use crate::suite::requests::{KeyOrder, ListKind, VALUE_BYTES, gets, lists, puts, transactions};
 
     #[test]
     fn a_load_ends_with_its_server() {
@@ -303,9 +314,12 @@ mod tests {
             drop(server.lock().expect("nobody panics").take_if(|_| number == 3));
             inner(number, message);
         };
-        let (requests, shape) =
-            (RequestSeries { write: Arc::new(write), ..puts }, LoadConcurrency { connections: 1, streams: 1 });
-        let why = exchange(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
+        let (requests, shape) = (
+            RequestSeries { write: Arc::new(write), ..puts },
+            LoadConcurrency { connections: 1, streams: 1 },
+        );
+        let why =
+            exchange(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
         assert!(why.contains("requests failed with"), "{why}");
     }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use etchd_protocol::session::{SessionConfig, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use etchd_protocol::session::{RpcKind, Session, SessionConfig, SessionEvent, StreamId, Transmit};
 use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_stdx::time::Monotonic;
 
@@ -43,7 +43,11 @@ pub fn with_floor<T>(
     let failed = |error: io::Error| format!("floor server: {error}");
     let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
     let (address, is_over) = (listener.local_addr().map_err(failed)?, AtomicBool::new(false));
-    let target = RunTarget { endpoints: vec![address.to_string().parse()?], access: ClientCredentials::default(), threads };
+    let target = RunTarget {
+        endpoints: vec![address.to_string().parse()?],
+        access: ClientCredentials::default(),
+        threads,
+    };
     std::thread::scope(|scope| {
         let mut followers = Vec::new();
         for _ in 1..members {

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use crate::report::table::number;
 use crate::system;
-use catalog::{GROUPS, MeasurementGroup, Measurement, RowSelection};
+use catalog::{GROUPS, Measurement, MeasurementGroup, RowSelection};
 use directory::TempDirectory;
 use floor::with_floor;
 use measure::ServerUnderTest;
@@ -100,7 +100,11 @@ fn check_interrupt() -> Result<(), String> {
     if system::is_interrupted() { Err("interrupted".to_owned()) } else { Ok(()) }
 }
 
-fn start<'a>(program: &ServerProgram, group: &MeasurementGroup, settings: &'a SuiteSettings) -> Result<ServerUnderTest<'a>, String> {
+fn start<'a>(
+    program: &ServerProgram,
+    group: &MeasurementGroup,
+    settings: &'a SuiteSettings,
+) -> Result<ServerUnderTest<'a>, String> {
     let memory_bytes = group.memory_bytes.map(|bytes| bytes(settings.keys));
     let started = LocalCluster::start(program, group.layout, &settings.directory, memory_bytes)
         .and_then(|cluster| ServerUnderTest::new(cluster, settings, (group.keys)(settings.keys)));

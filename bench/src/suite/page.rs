@@ -175,7 +175,8 @@ pub(super) mod tests {
     use crate::suite::result::tests::figure;
 
     pub fn results() -> SuiteResults {
-        let server = |name: &str| MeasuredServer { name: name.into(), command: "x".into(), version: "1".into() };
+        let server =
+            |name: &str| MeasuredServer { name: name.into(), command: "x".into(), version: "1".into() };
         let failed = RowResult { error: Some("a|b\n# c".into()), ..figure("put-new-cpu", &[]) };
         let figures =
             vec![figure("files", &[&[6.0], &[3.0]]), figure("go-put-cpu", &[&[9.0], &[3.0]]), failed];

@@ -6,7 +6,7 @@
 
 use super::catalog::RowUnit;
 use super::result::RowResult;
-use crate::compare::{QuantityKind, MeasuredRatio, median};
+use crate::compare::{MeasuredRatio, QuantityKind, median};
 use crate::report::table::number;
 
 /// A gain gets two digits if its confidence interval spans at most this factor.
@@ -80,7 +80,8 @@ impl Gain {
         let two_digits = |value| number(with_digits(value, 2, f64::round));
         // One digit would turn 1.9 into 1, and hide a real difference.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
-        let (shown, words) = MeasuredRatio { mean: self.quotient, between: self.between }.worded(self.measure);
+        let (shown, words) =
+            MeasuredRatio { mean: self.quotient, between: self.between }.worded(self.measure);
         let gain = match shown.mean {
             factor if is_exact => two_digits(factor),
             // Rounding down would understate a loss.

@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn a_response_takes_a_round_trip_and_the_end_arrives() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-        let relay = DelayRelay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
+        let relay =
+            DelayRelay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
         let mut near = TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port)).expect("it listens");
         let (mut far, began) = (listener.accept().expect("it was dialled").0, Instant::now());
         near.write_all(b"?").and_then(|()| far.read_exact(&mut [0])).expect("it arrives");

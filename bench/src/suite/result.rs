@@ -2,7 +2,7 @@
 
 use serde_derive::Serialize;
 
-use super::catalog::{SuiteRow, RowUnit};
+use super::catalog::{RowUnit, SuiteRow};
 use super::machine::Machine;
 use crate::compare::{MeasuredRatio, median};
 use crate::report::table::{number, time};
@@ -85,7 +85,11 @@ impl RowResult {
     /// How many times better a server is than another one; `None` unless all their values are above 0.
     pub fn gain(&self, server: usize, other: usize) -> Option<MeasuredRatio> {
         let (own, other) = (self.values.get(server)?, self.values.get(other)?);
-        if self.row.unit == RowUnit::PerSecond { MeasuredRatio::of(own, other) } else { MeasuredRatio::of(other, own) }
+        if self.row.unit == RowUnit::PerSecond {
+            MeasuredRatio::of(own, other)
+        } else {
+            MeasuredRatio::of(other, own)
+        }
     }
 
     /// Formats the gain with its confidence interval and verdict.

@@ -16,11 +16,13 @@ use std::time::{Duration, Instant};
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 use socket2::{Domain, Socket, Type};
 
-use super::certificates::{TestCertificates, KeyAlgorithm};
+use super::certificates::{KeyAlgorithm, TestCertificates};
 use super::control_group::ControlGroup;
 use super::directory::TempDirectory;
 use super::relay::DelayRelay;
-use crate::control::{ClientCredentials, ClientSettings, ControlConnection, ServerEndpoint, LoginCredentials};
+use crate::control::{
+    ClientCredentials, ClientSettings, ControlConnection, LoginCredentials, ServerEndpoint,
+};
 use crate::load::kinds::{bytes_field, int_field, path};
 use crate::report::escape::printable;
 use crate::run::RunTarget;
@@ -109,7 +111,8 @@ pub struct ClusterLayout {
 
 impl ClusterLayout {
     /// One member without TLS.
-    pub const ALONE: ClusterLayout = ClusterLayout { members: 1, is_far: false, security: TransportSecurity::Plain };
+    pub const ALONE: ClusterLayout =
+        ClusterLayout { members: 1, is_far: false, security: TransportSecurity::Plain };
 }
 
 struct MemberProcess {
@@ -192,7 +195,9 @@ impl LocalCluster {
         let directory = TempDirectory::new(parent)?;
         let certificates = match security {
             TransportSecurity::Plain => None,
-            TransportSecurity::Tls | TransportSecurity::Token => Some(TestCertificates::new(parent, KeyAlgorithm::P256)?),
+            TransportSecurity::Tls | TransportSecurity::Token => {
+                Some(TestCertificates::new(parent, KeyAlgorithm::P256)?)
+            }
             TransportSecurity::Mutual(keys) => Some(TestCertificates::new(parent, keys)?),
         };
         let (mut settings, mut files) = (ClientSettings::default(), Vec::new());
@@ -216,8 +221,11 @@ impl LocalCluster {
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
         let (holders, ports) = reserved?;
-        let relays: Result<Vec<_>, _> =
-            if is_far { ports[count..].iter().copied().map(DelayRelay::to).collect() } else { Ok(Vec::new()) };
+        let relays: Result<Vec<_>, _> = if is_far {
+            ports[count..].iter().copied().map(DelayRelay::to).collect()
+        } else {
+            Ok(Vec::new())
+        };
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(
@@ -244,7 +252,9 @@ impl LocalCluster {
             ]
             .map(OsString::from)
             .to_vec();
-            flags.extend(matches!(security, TransportSecurity::Mutual(_)).then(|| "--client-cert-auth".into()));
+            flags.extend(
+                matches!(security, TransportSecurity::Mutual(_)).then(|| "--client-cert-auth".into()),
+            );
             flags.extend(has_peer_tls.then(|| "--peer-client-cert-auth".into()));
             let data = ("--data-dir", directory.path().join(format!("m{number}")));
             for (flag, file) in files.iter().chain([&data]) {
@@ -513,7 +523,9 @@ impl LocalCluster {
         let output = directory.path().join("output");
         self.members.push(MemberProcess { flags, endpoint: client.parse()?, output, child: None, group });
         match self.join(1, 0, serves) {
-            Ok(took) => Ok(LearnerProcess { id, took, _ports: [client_socket, peer_socket], _dir: directory }),
+            Ok(took) => {
+                Ok(LearnerProcess { id, took, _ports: [client_socket, peer_socket], _dir: directory })
+            }
             Err(why) => {
                 // Remove the learner, so that it can be added again after an OOM kill.
                 put_int_field(&mut remove, 1, id);
@@ -568,7 +580,10 @@ impl LocalCluster {
 /// Puts a key periodically while a member joins. After a snapshot, etcd considers itself far behind until it has
 /// applied another entry. Until then it rejects publishing its own name, so it would never serve in a cluster
 /// without writes.
-fn beside_puts(mut control: ControlConnection, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+fn beside_puts(
+    mut control: ControlConnection,
+    join: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
     let ((running, ended), mut put) = (channel::<()>(), Vec::new());
     put_bytes_field(&mut put, 1, b"/joining");
     std::thread::scope(|scope| {
@@ -610,7 +625,12 @@ mod tests {
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
-        let started = LocalCluster::start(&ServerProgram { name: "x".into(), command }, ClusterLayout::ALONE, &parent, None);
+        let started = LocalCluster::start(
+            &ServerProgram { name: "x".into(), command },
+            ClusterLayout::ALONE,
+            &parent,
+            None,
+        );
         let said = format!("1: {}", parent.display());
         let expected = format!("the server exited with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));
@@ -619,8 +639,9 @@ mod tests {
 
     #[test]
     fn a_program_that_is_not_there_is_named() {
-        let why =
-            ServerProgram { name: "x".into(), command: "/no/server".into() }.version().expect_err("no program");
+        let why = ServerProgram { name: "x".into(), command: "/no/server".into() }
+            .version()
+            .expect_err("no program");
         assert!(why.starts_with("`/no/server --version` exited with exit status: 127"), "{why}");
     }
 }

@@ -22,9 +22,9 @@ use std::time::{Duration, Instant};
 use monoio::{FusionRuntime, IoUringDriver, LegacyDriver, RuntimeBuilder};
 
 use crate::control::{ClientCredentials, ServerEndpoint};
-use crate::load::{Nanos, ConnectionUse, IntervalStats, MeasuredWindow, LoadWorker};
+use crate::load::{ConnectionUse, IntervalStats, LoadWorker, MeasuredWindow, Nanos};
 use crate::system::own_cpu;
-use socket::{ConnectOptions, SplitSocket, SocketReader, SocketWriter};
+use socket::{ConnectOptions, SocketReader, SocketWriter, SplitSocket};
 use system::AsyncTimer;
 
 /// The timeout for connecting, including the TLS handshake.

@@ -7,7 +7,7 @@ use etchd_protocol::wire::grpc::message::{PREFIX_BYTES, prefix};
 use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, WINDOW_MAX, flag, kind, setting,
 };
-use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 use foldhash::fast::RandomState;
 
@@ -517,7 +517,11 @@ impl<T: Copy> GrpcConnection<T> {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {
                 // The call ended before the request was complete.
-                frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::H2ErrorCode::Cancel);
+                frame::write_reset(
+                    &mut self.output,
+                    id,
+                    etchd_protocol::wire::h2::error::H2ErrorCode::Cancel,
+                );
             }
             receiver.end(stream.call, result.map_err(|(code, text)| GrpcError { code, text }));
             self.start_waiting();

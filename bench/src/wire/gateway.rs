@@ -9,7 +9,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::schema::SchemaRpc;
 use serde_json::Value as Json;
 
-use super::{ConnectionError, ResponseHandler, GrpcError, UNAVAILABLE, json};
+use super::{ConnectionError, GrpcError, ResponseHandler, UNAVAILABLE, json};
 
 /// gRPC's `UNKNOWN` status code.
 const UNKNOWN: u32 = 2;
@@ -121,7 +121,11 @@ impl<T: Copy> GatewayConnection<T> {
     ///
     /// # Errors
     /// The server violated the protocol, or is closing the connection. Call [`GatewayConnection::restart`] before reuse.
-    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl ResponseHandler<T>) -> Result<(), ConnectionError> {
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        receiver: &mut impl ResponseHandler<T>,
+    ) -> Result<(), ConnectionError> {
         self.input.extend_from_slice(bytes);
         let current = self.current.as_mut().ok_or("the server sent an unsolicited response")?;
         if current.response.is_none() {

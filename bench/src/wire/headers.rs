@@ -150,7 +150,7 @@ fn integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
 
 #[cfg(test)]
 mod tests {
-    use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+    use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 
     use super::*;
 
@@ -179,7 +179,8 @@ mod tests {
     fn blocks_say_what_they_should() {
         let long = "t".repeat(3_800);
         for token in [None, Some("short"), Some(&long[..])] {
-            let (mut headers, mut decoder) = (HeaderEncoder::new("x:2379", true, token), HpackDecoder::default());
+            let (mut headers, mut decoder) =
+                (HeaderEncoder::new("x:2379", true, token), HpackDecoder::default());
             let mut last = 0;
             for (turn, path) in ["/a", "/a", "/b", "/a", "/b", "/a", "/c", "/a"].into_iter().enumerate() {
                 if turn == 5 {

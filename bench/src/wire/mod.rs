@@ -11,7 +11,7 @@ mod headers;
 mod json;
 mod protocol;
 
-pub use connection::{GrpcConnection, ConnectionError, CallFollowUp, ResponseHandler, UNAVAILABLE};
+pub use connection::{CallFollowUp, ConnectionError, GrpcConnection, ResponseHandler, UNAVAILABLE};
 pub use etchd_protocol::wire::client::GrpcError;
 pub use headers::{HeaderEncoder, get_block};
 pub use json::rpc;

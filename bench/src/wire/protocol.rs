@@ -1,7 +1,7 @@
 //! A connection of either protocol.
 
-use super::gateway::{GatewayConnection, CommonHeaders};
-use super::{GrpcConnection, ConnectionError, HeaderEncoder, ResponseHandler};
+use super::gateway::{CommonHeaders, GatewayConnection};
+use super::{ConnectionError, GrpcConnection, HeaderEncoder, ResponseHandler};
 
 /// A connection's protocol, with its request headers.
 pub enum WireProtocol {
@@ -74,7 +74,11 @@ impl<T: Copy> AnyConnection<T> {
         either!(self.restart(why, receiver));
     }
 
-    pub fn receive(&mut self, bytes: &[u8], receiver: &mut impl ResponseHandler<T>) -> Result<(), ConnectionError> {
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        receiver: &mut impl ResponseHandler<T>,
+    ) -> Result<(), ConnectionError> {
         either!(self.receive(bytes, receiver))
     }
 

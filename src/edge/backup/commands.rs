@@ -3,7 +3,7 @@
 use etchd_stdx::text::wrapped;
 use etchd_tool::command::HelpRow::{Repeatable, Text, Word};
 use etchd_tool::command::{
-    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, HelpRow, SKIP_VERIFY,
+    CACERT, CERT, Command, DIAL_TIMEOUT, HelpRow, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, SKIP_VERIFY,
     TIMEOUT, USER,
 };
 
@@ -38,7 +38,8 @@ const INSTANCE_ROLE: HelpRow = Word(
 );
 const IDENTITY: HelpRow =
     Repeatable("--identity", "FILE", "Private key for an encrypted backup, as written by age-keygen.");
-const CHAIN: HelpRow = Word("--chain", "NAME", "Use only this chain. etchd-backup list shows the chain names.");
+const CHAIN: HelpRow =
+    Word("--chain", "NAME", "Use only this chain. etchd-backup list shows the chain names.");
 const REVISION: HelpRow = Word("--revision", "NUMBER", "Restore the state as of this revision.");
 const TIME: HelpRow = Word(
     "--time",

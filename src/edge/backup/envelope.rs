@@ -196,9 +196,9 @@ impl AgeIdentities {
         let keys = self.0.iter().map(|key| &**key as _);
         match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
             Ok(plain) => unpack(object, plain, output),
-            Err(_) if self.0.is_empty() => {
-                Err(ObjectReadError::Locked("is encrypted: pass its secret key file with --identity".to_owned()))
-            }
+            Err(_) if self.0.is_empty() => Err(ObjectReadError::Locked(
+                "is encrypted: pass its secret key file with --identity".to_owned(),
+            )),
             Err(DecryptError::NoMatchingKeys) => {
                 Err(ObjectReadError::Locked("is not encrypted to the key in --identity".to_owned()))
             }
@@ -258,7 +258,8 @@ mod tests {
         let public = recipient(&key.to_public().to_string()).unwrap();
         let identities = AgeIdentities(vec![Box::new(key)]);
         for recipients in [AgeRecipients(Vec::new()), AgeRecipients(vec![public])] {
-            let object = BackupObject { is_encrypted: recipients.encrypt(), ..BackupObject::parse(NAME).unwrap() };
+            let object =
+                BackupObject { is_encrypted: recipients.encrypt(), ..BackupObject::parse(NAME).unwrap() };
             let mut sealer = recipients.seal(&object, Vec::new()).unwrap();
             sealer.write(b"contents").unwrap();
             let sealed = sealer.finish().unwrap();
@@ -294,9 +295,12 @@ mod tests {
         ] {
             let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
             packed.write_all(plain.as_bytes()).unwrap();
-            let why =
-                opened(&AgeIdentities(Vec::new()), &BackupObject::parse(NAME).unwrap(), &packed.finish().unwrap())
-                    .unwrap_err();
+            let why = opened(
+                &AgeIdentities(Vec::new()),
+                &BackupObject::parse(NAME).unwrap(),
+                &packed.finish().unwrap(),
+            )
+            .unwrap_err();
             assert!(why.contains(said), "{why}");
         }
     }

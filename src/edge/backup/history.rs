@@ -18,7 +18,7 @@ use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::clock::ClockSteps;
 use etchd_backup_core::lineage::{ComparisonDepth, Lineage};
 use etchd_backup_core::names::{BackupObject, BackupTime};
-use etchd_backup_core::replay::{ReadError, ObjectSource};
+use etchd_backup_core::replay::{ObjectSource, ReadError};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
@@ -43,13 +43,16 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let (selection, is_json) =
         (KeySelection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let bounds = [time_of(line, "since")?, time_of(line, "until")?];
-    let (backup, since, until) = (&OpenBackup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(BackupTime::MAX));
+    let (backup, since, until) =
+        (&OpenBackup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(BackupTime::MAX));
     let progress = ProgressDisplay::on_terminal(ProgressUnit::Objects);
-    let mut log = HistoryPrinter { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
+    let mut log =
+        HistoryPrinter { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
     for (word, time) in ["since", "until"].into_iter().zip(bounds) {
         time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
     }
-    let mut extents: Vec<RestorableSpan> = backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
+    let mut extents: Vec<RestorableSpan> =
+        backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
     extents.sort_by_key(|extent| extent.first.time);
     for (at, extent) in extents.iter().enumerate() {
         let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
@@ -97,14 +100,20 @@ impl HistoryPrinter<'_> {
     /// True if this interval overlaps the requested period, by either the latest clock setting or the one in
     /// effect at the time.
     fn is_requested(&self, from: BackupTime, to: BackupTime) -> bool {
-        let overlaps = |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
+        let overlaps =
+            |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
         let then = |steps: &ClockSteps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
     /// Shows the changes between two chains, from the history in the later one's first base snapshot, and any hole
     /// that remains.
-    fn gap(&mut self, chain: BackupChain<'_>, before: RestorableSpan, after: RestorableSpan) -> Result<(), CommandFailure> {
+    fn gap(
+        &mut self,
+        chain: BackupChain<'_>,
+        before: RestorableSpan,
+        after: RestorableSpan,
+    ) -> Result<(), CommandFailure> {
         let (last, first) = (before.last, after.first);
         if !self.is_requested(last.time, first.time) {
             return Ok(());
@@ -199,7 +208,12 @@ impl HistoryPrinter<'_> {
         }
     }
 
-    fn lines(&self, chain: BackupChain<'_>, changes: &ChangeBatch, is_unsure: bool) -> Result<String, String> {
+    fn lines(
+        &self,
+        chain: BackupChain<'_>,
+        changes: &ChangeBatch,
+        is_unsure: bool,
+    ) -> Result<String, String> {
         let (mut text, steps) = (String::new(), chain.steps());
         for commit in &changes.commits {
             let (revision, time) = (commit.revision, steps.shown(commit.latest));
@@ -274,7 +288,9 @@ impl HistoryPrinter<'_> {
         }
         match stdout().write_all(lines.as_bytes()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-            done => done.map_err(|error| CommandFailure::Work(format!("failed to write the output: {error}"))),
+            done => {
+                done.map_err(|error| CommandFailure::Work(format!("failed to write the output: {error}")))
+            }
         }
     }
 }

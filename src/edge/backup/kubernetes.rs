@@ -81,6 +81,9 @@ mod tests {
                 assert_eq!(is_of, owner == Some(requested), "{path} and {requested}");
             }
         }
-        assert_eq!([&b""[..], b"health", b"a.b/c", b"pods/\xff/a"].map(KubernetesResource::of), [const { None }; 4]);
+        assert_eq!(
+            [&b""[..], b"health", b"a.b/c", b"pods/\xff/a"].map(KubernetesResource::of),
+            [const { None }; 4]
+        );
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::commands::CommandFailure;
 use crate::reading::{OpenBackup, defects, name};
 use crate::times::{exact, rfc_3339};
-use etchd_backup_core::catalogue::{BackupCatalogue, CoverageGap, BackupPosition, RestorableSpan};
+use etchd_backup_core::catalogue::{BackupCatalogue, BackupPosition, CoverageGap, RestorableSpan};
 use etchd_backup_core::lineage::{ComparisonDepth, DivergenceEvidence, Lineage};
 use etchd_backup_core::names::BackupTime;
 use etchd_tool::command_line::CommandLine;
@@ -37,7 +37,8 @@ fn is_hole(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
 }
 
 fn is_rollback(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
-    Lineage::of(catalogue, [gap.before, gap.after], ComparisonDepth::Names) == Lineage::Different(DivergenceEvidence::Rollback)
+    Lineage::of(catalogue, [gap.before, gap.after], ComparisonDepth::Names)
+        == Lineage::Different(DivergenceEvidence::Rollback)
 }
 
 fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {

@@ -6,9 +6,11 @@ use crate::envelope::AgeIdentities;
 use crate::source::ObjectReader;
 use crate::storage::BackupStorage;
 use crate::times::{exact, time_of};
-use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint, BackupPosition, RestorableSpan};
-use etchd_backup_core::choice::{StateSearch, LineageProblem, NoStateError, RestoreWarning};
-use etchd_backup_core::names::{ChainId, BackupObject, BackupTime};
+use etchd_backup_core::catalogue::{
+    BackupCatalogue, BackupChain, BackupPosition, RestorableSpan, RestorePoint,
+};
+use etchd_backup_core::choice::{LineageProblem, NoStateError, RestoreWarning, StateSearch};
+use etchd_backup_core::names::{BackupObject, BackupTime, ChainId};
 use etchd_backup_core::replay::ReplayedState;
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
@@ -46,7 +48,11 @@ pub(crate) fn point(line: &CommandLine) -> Result<RestorePoint, String> {
 }
 
 /// The point that one of two flags names, if one is given. Giving both is an error.
-pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result<Option<RestorePoint>, String> {
+pub(crate) fn point_of(
+    line: &CommandLine,
+    revision: &str,
+    time: &str,
+) -> Result<Option<RestorePoint>, String> {
     match (revision_of(line, revision)?, time_of(line, time)?) {
         (Some(_), Some(_)) => Err(format!("use either --{revision} or --{time}, not both")),
         (revision, time) => Ok(revision.map(RestorePoint::Revision).or(time.map(RestorePoint::Time))),
@@ -85,7 +91,11 @@ impl OpenBackup {
                 )));
             }
         }
-        Ok(OpenBackup { reader: ObjectReader { storage, identities, bytes_max: usize::MAX }, catalogue, highest })
+        Ok(OpenBackup {
+            reader: ObjectReader { storage, identities, bytes_max: usize::MAX },
+            catalogue,
+            highest,
+        })
     }
 
     /// Returns the state at a point, and prints any warnings about it.
@@ -184,13 +194,16 @@ impl OpenBackup {
 
 /// Names the revision that can be restored instead.
 pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String {
-    nearest.map_or("Nothing else can be restored.".to_owned(), |(chain, BackupPosition { revision, time })| {
-        format!(
-            "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
-            exact(time),
-            name(chain)
-        )
-    })
+    nearest.map_or(
+        "Nothing else can be restored.".to_owned(),
+        |(chain, BackupPosition { revision, time })| {
+            format!(
+                "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
+                exact(time),
+                name(chain)
+            )
+        },
+    )
 }
 
 fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
@@ -208,7 +221,9 @@ fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
             "the latest chain ends at a lower revision than an earlier one. Either the cluster lost its \
              data or was restored, or the chains belong to different clusters"
         }
-        LineageProblem::Unreadable(problem) => &format!("several chains must be compared, but {}", problem.text()),
+        LineageProblem::Unreadable(problem) => {
+            &format!("several chains must be compared, but {}", problem.text())
+        }
     };
     let line = |RestorableSpan { chain, first, last, .. }: &RestorableSpan| {
         format!(
@@ -229,7 +244,9 @@ fn warning(warning: &RestoreWarning) -> String {
             return format!("{}; other objects provide the same state", problem.text());
         }
         RestoreWarning::Broken(span) => (span, "but lacks its base snapshot or some changes"),
-        RestoreWarning::Overtaken(span) => (span, "but another chain continues its revisions, so a clock was wrong"),
+        RestoreWarning::Overtaken(span) => {
+            (span, "but another chain continues its revisions, so a clock was wrong")
+        }
         RestoreWarning::Other(span) => (
             span,
             "and may belong to another cluster or predate a data loss. To use that chain, select it with \

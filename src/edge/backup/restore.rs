@@ -116,7 +116,8 @@ fn write(table: &ReplayTable, revision: Revision, path: &Path) -> io::Result<u64
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());
     let mut file = tempfile::Builder::new().prefix("restore-").suffix(".part").tempfile_in(directory)?;
-    let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, ProgressDisplay::on_terminal(ProgressUnit::Bytes));
+    let (mut sum, mut done, mut progress) =
+        (Context::new(&SHA256), 0, ProgressDisplay::on_terminal(ProgressUnit::Bytes));
     let written = table.write(revision, |part, total| {
         progress.note("saving the snapshot", done, total);
         done += part.len() as u64;

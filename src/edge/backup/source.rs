@@ -9,7 +9,7 @@ use crate::envelope::{AgeIdentities, ObjectReadError, scratch_failed, scratch_fi
 use crate::storage::BackupStorage;
 use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::names::BackupObject;
-use etchd_backup_core::replay::{ReadError, ObjectSource};
+use etchd_backup_core::replay::{ObjectSource, ReadError};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::check_snapshot;
@@ -71,7 +71,8 @@ impl ObjectSource for ObjectReader {
     /// Reads the objects into a temporary file, and maps that.
     fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
         let no_space = |error| ReadError::Other(scratch_failed(error));
-        let mut file = BoundedWriter(BufWriter::new(scratch_file().map_err(ReadError::Other)?), self.bytes_max);
+        let mut file =
+            BoundedWriter(BufWriter::new(scratch_file().map_err(ReadError::Other)?), self.bytes_max);
         let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
         let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Objects);
         for ((_, contents), done) in self.contents(changes).zip(0..) {

@@ -5,10 +5,10 @@ use std::io::sink;
 use crate::commands::CommandFailure;
 use crate::reading::{OpenBackup, defects, name, nearest_text};
 use crate::times::exact;
-use etchd_backup_core::catalogue::{BackupChain, RestorePoint, RestorableSpan};
+use etchd_backup_core::catalogue::{BackupChain, RestorableSpan, RestorePoint};
 use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::lineage::{ComparisonDepth, Lineage};
-use etchd_backup_core::replay::{ReadError, ObjectSource, replay};
+use etchd_backup_core::replay::{ObjectSource, ReadError, replay};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
@@ -107,7 +107,8 @@ fn say(label: &str, text: &str) {
 
 /// Reads every object once, and returns the bad ones. Fails on a storage error.
 fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
-    let (mut problems, mut progress, mut done) = (Vec::new(), ProgressDisplay::on_terminal(ProgressUnit::Objects), 0);
+    let (mut problems, mut progress, mut done) =
+        (Vec::new(), ProgressDisplay::on_terminal(ProgressUnit::Objects), 0);
     let check = |changes: ChangeBatch| {
         changes
             .commits
@@ -144,7 +145,8 @@ fn restore(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, 
     let chain = backup.catalogue.chain(span.chain);
     let Some(plan) = chain.plan(point) else { return Ok(Err("it depends on a bad object".to_owned())) };
     let table = replay(&backup.reader, plan, point)?.table;
-    let earlier = BackupChain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
+    let earlier =
+        BackupChain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
     let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
     // A restore of an older revision checks its events against an older base, so it could still fail.
     for pair in chain.bases.windows(2) {

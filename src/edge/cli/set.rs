@@ -33,7 +33,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(servers.endpoints.iter().map(each).fold(0, i32::max))
 }
 
-fn send(servers: &RemoteServers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
+fn send(
+    servers: &RemoteServers,
+    endpoint: &str,
+    change: &SettingsMessage,
+) -> Result<SettingsMessage, String> {
     let response =
         servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|rejection| rejection.text)?;
     decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))

@@ -10,10 +10,11 @@ use crate::recovery::{self, DataStore, RecoverError, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DataDirLayout, ReceivedFiles, has_data_of_etcd, has_former_layout, own_directory,
+    DataDirLayout, DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, has_former_layout,
+    own_directory,
 };
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
-use etchd_state::checkpoint::{Manifest, CheckpointReader, RestoredState};
+use etchd_state::checkpoint::{CheckpointReader, Manifest, RestoredState};
 use etchd_store::files::FileName;
 
 /// The verdict for [`DataDirFindings::Unchecked`].
@@ -38,14 +39,20 @@ pub enum DataDirFindings {
 ///
 /// # Errors
 /// Returns why startup would reject the directory.
-pub fn examine(layout: &DataDirLayout, flags: StartFlags, report: &mut String) -> Result<DataDirFindings, String> {
+pub fn examine(
+    layout: &DataDirLayout,
+    flags: StartFlags,
+    report: &mut String,
+) -> Result<DataDirFindings, String> {
     let directory = &layout.data_dir;
     if let Some(problem) = import::rejection_in(layout, flags) {
         return Err(problem);
     }
     // Until the install is finished, the checkpoint and the WAL do not match.
     if ReceivedFiles::new(directory).mark().is_ok_and(|mark| mark.is_some()) {
-        return Ok(DataDirFindings::Own("a snapshot from a peer is being installed: startup finishes that".to_owned()));
+        return Ok(DataDirFindings::Own(
+            "a snapshot from a peer is being installed: startup finishes that".to_owned(),
+        ));
     }
     if own_directory(directory).exists() {
         if has_former_layout(directory) {
@@ -77,8 +84,9 @@ fn inspect(
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let reported = |error: DiskError| error.to_string();
-    let rejection =
-        |is_repairable, problem| if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) };
+    let rejection = |is_repairable, problem| {
+        if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) }
+    };
     data.reject_outdated_log().map_err(reported)?;
     let mut names = data.names().map_err(reported)?;
     names.sort_unstable();

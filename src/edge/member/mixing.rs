@@ -11,7 +11,7 @@ use crate::peer_client::{SHORT_TIMEOUT, get, request};
 use crate::start::StartError;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::releases::other_rules;
-use etchd_platform::grpc_client::{ClientOptions, AuthenticatedConnection};
+use etchd_platform::grpc_client::{AuthenticatedConnection, ClientOptions};
 use etchd_platform::tls::{self, PeerTls};
 use etchd_sequencer::etcd::schema::EtcdTables;
 use etchd_state::api::codec;
@@ -53,7 +53,10 @@ impl<'a> EtcdPeers<'a> {
         other_rules(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
-    fn check_rules(&self, DivergenceConditions { has_users, has_no_space }: DivergenceConditions) -> Result<(), StartError> {
+    fn check_rules(
+        &self,
+        DivergenceConditions { has_users, has_no_space }: DivergenceConditions,
+    ) -> Result<(), StartError> {
         let Some(rules) = self.other_rules(has_users).filter(|_| has_users || has_no_space) else {
             return Ok(());
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::net::{Deadline, DeadlineStream, dial, reason};
-use etchd_platform::tls::{TlsFailure, PeerTls};
+use etchd_platform::tls::{PeerTls, TlsFailure};
 use etchd_protocol::wire::http1::{ResponseHead, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 

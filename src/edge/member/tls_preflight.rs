@@ -69,9 +69,10 @@ pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
         });
     }
     let addresses = &config.addresses;
-    for (urls, scope) in
-        [(&addresses.advertise_peer_urls, ProblemScope::Peers), (&addresses.advertise_client_urls, ProblemScope::Clients)]
-    {
+    for (urls, scope) in [
+        (&addresses.advertise_peer_urls, ProblemScope::Peers),
+        (&addresses.advertise_client_urls, ProblemScope::Clients),
+    ] {
         found.extend(urls.iter().filter(|url| tls::has_invalid_server_name(url)).map(|url| TlsProblem {
             what: format!(
                 "etcd members and clients could not connect to {url}, because etchd rejects a TLS server name that is \
@@ -127,7 +128,8 @@ pub(crate) fn warnings(config: &ServerConfig) -> Vec<String> {
 }
 
 fn client_settings(config: &ServerConfig) -> Option<&TlsSettings> {
-    let is_used = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
+    let is_used =
+        config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     provided(config.security.clients.as_ref()).filter(|_| is_used)
 }
 

@@ -157,7 +157,11 @@ impl AuthenticatedConnection {
     ///
     /// # Errors
     /// Connecting or logging in failed.
-    pub fn open(access: &ClientOptions, tls: &tls::TlsClient, endpoint: &str) -> Result<AuthenticatedConnection, OpenError> {
+    pub fn open(
+        access: &ClientOptions,
+        tls: &tls::TlsClient,
+        endpoint: &str,
+    ) -> Result<AuthenticatedConnection, OpenError> {
         let failed = |why: &dyn ToString| OpenError::Failed(why.to_string());
         let url = url_of(endpoint).map_err(|error| failed(&error))?;
         let is_secure = access.encrypts(endpoint);
@@ -205,7 +209,9 @@ impl AuthenticatedConnection {
         let (mut of_dial, mut of_greeting) = (DialFailed::Other, None);
         for address in addresses::of(authority) {
             match dial_address(address, None, dial_timeout).map(&greet) {
-                Ok(Ok(connection)) => return Ok(AuthenticatedConnection { address: Some(address), ..connection }),
+                Ok(Ok(connection)) => {
+                    return Ok(AuthenticatedConnection { address: Some(address), ..connection });
+                }
                 Ok(Err(error)) => of_greeting = of_greeting.or(Some(error)),
                 Err(reason) => of_dial = reason,
             }

@@ -49,7 +49,8 @@ impl HelpRow {
 }
 
 /// The paragraph before the flags of subcommands that connect to running servers.
-pub const REMOTE: HelpRow = Text("These flags also work as environment variables, such as ETCDCTL_ENDPOINTS.");
+pub const REMOTE: HelpRow =
+    Text("These flags also work as environment variables, such as ETCDCTL_ENDPOINTS.");
 /// The flag for a user with the role root.
 pub const USER: HelpRow =
     Word("--user", "NAME[:PASSWORD]", "User with the root role, if authentication is enabled.");

@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use crate::command::{Command, REMOTE, HelpRow};
+use crate::command::{Command, HelpRow, REMOTE};
 
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];

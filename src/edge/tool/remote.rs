@@ -15,14 +15,16 @@ use termion::input::TermRead;
 use crate::command_line::{CommandLine, is_key_itself, is_true};
 use crate::messages::LeaseTimeToLiveResponse;
 use crate::spans;
-use etchd_platform::grpc_client::{ClientOptions, AuthenticatedConnection, LoginCredentials, OpenError, TOKEN};
+use etchd_platform::grpc_client::{
+    AuthenticatedConnection, ClientOptions, LoginCredentials, OpenError, TOKEN,
+};
 use etchd_platform::tls::{self, TlsMismatch};
 use etchd_protocol::wire::client::{CallResult, GrpcError};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::LeaseTimeToLiveRequest;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
-use etchd_state::credentials::pem::{PemMismatch, ExpectedPem};
+use etchd_state::credentials::pem::{ExpectedPem, PemMismatch};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::LeaseId;
 
@@ -119,7 +121,9 @@ fn read(
     let user = flag("user")?;
     let password = flag("password")?;
     let login = match user.split_once(':') {
-        Some((user, own)) if password.is_empty() => LoginCredentials { user: user.to_owned(), password: own.to_owned() },
+        Some((user, own)) if password.is_empty() => {
+            LoginCredentials { user: user.to_owned(), password: own.to_owned() }
+        }
         _ => LoginCredentials { user, password },
     };
     let timeout = match flag("command-timeout")?.as_str() {
@@ -221,7 +225,11 @@ impl RemoteServers {
     ///
     /// # Errors
     /// As for [`RemoteServers::connect`].
-    pub fn connect_with_token(&self, endpoint: &str, token: Option<String>) -> Result<AuthenticatedConnection, String> {
+    pub fn connect_with_token(
+        &self,
+        endpoint: &str,
+        token: Option<String>,
+    ) -> Result<AuthenticatedConnection, String> {
         if token.is_some() {
             self.check_way_of_credentials(endpoint)?;
         }
@@ -371,7 +379,8 @@ fn advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::Cli
                 .to_owned()
         }
         (TlsMismatch::UnknownAuthority, Some(file)) => {
-            let cause = tls::read_again(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
+            let cause =
+                tls::read_again(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             format!("no CA in --cacert {} signed the server's certificate{cause}", file.display())
         }
@@ -413,7 +422,7 @@ fn prompt_for_password() -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{CERT, Command, KEY, HelpRow, TIMEOUT, USER};
+    use crate::command::{CERT, Command, HelpRow, KEY, TIMEOUT, USER};
 
     fn parse(line: &str) -> Result<(Vec<String>, ClientOptions), String> {
         let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| "a:1, b:2".to_owned());

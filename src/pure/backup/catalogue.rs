@@ -1,7 +1,7 @@
 //! Derives from the object names in backup storage what can be restored, and from which objects.
 
 use crate::clock::ClockSteps;
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_stdx::types::Revision;
 
 /// The objects in backup storage.
@@ -127,7 +127,8 @@ impl BackupCatalogue {
     /// The chains that have a base or changes, sorted by id.
     pub fn chains(&self) -> impl Iterator<Item = BackupChain<'_>> {
         let all = self.0.chunk_by(|one, next| one.chain == next.chain);
-        all.filter(|objects| objects[0].kind <= ObjectKind::Changes).map(|objects| self.chain(objects[0].chain))
+        all.filter(|objects| objects[0].kind <= ObjectKind::Changes)
+            .map(|objects| self.chain(objects[0].chain))
     }
 
     /// The objects of a chain. There may be none.
@@ -164,7 +165,9 @@ impl BackupCatalogue {
     /// The start or end of a span that is closest to `point`, which no span covers.
     pub fn nearest(&self, point: RestorePoint) -> Option<(ChainId, BackupPosition)> {
         let spans = self.spans().into_iter().map(|span| match point {
-            RestorePoint::Revision(_) => RestorableSpan { first: BackupPosition { revision: span.oldest, ..span.first }, ..span },
+            RestorePoint::Revision(_) => {
+                RestorableSpan { first: BackupPosition { revision: span.oldest, ..span.first }, ..span }
+            }
             _ => span,
         });
         let span = spans.min_by_key(|span| (span.distance(point), BackupTime::MAX - span.last.time))?;
@@ -220,7 +223,8 @@ impl<'a> BackupChain<'a> {
 
     /// The oldest revision that can be restored from a base.
     pub fn oldest(&self, base: &BackupObject) -> Revision {
-        let is_its = |it: &&BackupObject| (it.kind, it.last, it.time) == (ObjectKind::History, base.last, base.time);
+        let is_its =
+            |it: &&BackupObject| (it.kind, it.last, it.time) == (ObjectKind::History, base.last, base.time);
         self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
     }
 
@@ -268,7 +272,8 @@ impl<'a> BackupChain<'a> {
             if object.after > last.revision {
                 break;
             }
-            last = BackupPosition { revision: last.revision.max(object.last), time: last.time.max(object.time) };
+            last =
+                BackupPosition { revision: last.revision.max(object.last), time: last.time.max(object.time) };
             count += 1;
         }
         // A later base can prove that nothing changed after the last change object.
@@ -323,7 +328,9 @@ pub(crate) mod tests {
         let cut = catalogue(&CHAIN.replace("c1:4-7@30", "c1:5-7@30"));
         assert_eq!(spans(&cut), [[(3, 10), (4, 20)], [(8, 31), (9, 50)]]);
         let chain = cut.chains().next().unwrap();
-        assert!(chain.plan(RestorePoint::Revision(5)).is_none() && chain.plan(RestorePoint::Time(21)).is_none());
+        assert!(
+            chain.plan(RestorePoint::Revision(5)).is_none() && chain.plan(RestorePoint::Time(21)).is_none()
+        );
         let [[before, after]] = chain.missing()[..] else { panic!("one is missing") };
         assert_eq!((before.last, after.after), (4, 5));
         let nearest = [RestorePoint::Revision(5), RestorePoint::Revision(7), RestorePoint::Time(99)]

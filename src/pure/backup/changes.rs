@@ -170,7 +170,9 @@ impl ChangeBatch {
             let event = KeyEvent { is_delete: change == ChangeKind::Delete, kv: database.slice_ref(record) };
             match commits.last_mut().filter(|commit| commit.revision == main) {
                 Some(commit) => commit.events.push(event),
-                None => commits.push(RevisionCommit { revision: main, earliest, latest, events: vec![event] }),
+                None => {
+                    commits.push(RevisionCommit { revision: main, earliest, latest, events: vec![event] })
+                }
             }
         }
         Ok(ChangeBatch { commits, ..ChangeBatch::default() })

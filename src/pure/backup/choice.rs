@@ -6,11 +6,11 @@
 
 use std::cmp::Reverse;
 
-use crate::catalogue::{BackupCatalogue, RestorePoint, RestorableSpan};
+use crate::catalogue::{BackupCatalogue, RestorableSpan, RestorePoint};
 use crate::changes::ChangeBatch;
 use crate::lineage::{ComparisonDepth, Lineage};
-use crate::names::{ChainId, BackupObject, BackupTime};
-use crate::replay::{ReadError, ObjectSource, ReplayedState, replay};
+use crate::names::{BackupObject, BackupTime, ChainId};
+use crate::replay::{ObjectSource, ReadError, ReplayedState, replay};
 use etchd_stdx::types::Revision;
 
 /// The tolerated skew in milliseconds between two clocks, or two settings of one. Within it, the earlier state is
@@ -127,7 +127,11 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok((span, self.read(span.chain, RestorePoint::Revision(span.last.revision))?))
     }
 
-    fn at_revision(&mut self, spans: &[RestorableSpan], revision: Revision) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    fn at_revision(
+        &mut self,
+        spans: &[RestorableSpan],
+        revision: Revision,
+    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let point = RestorePoint::Revision(revision);
         let having = require_one_id(spans.iter().filter(|span| span.distance(point) == 0))?;
         let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
@@ -139,7 +143,11 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 
     /// Looks in the history of a later base for a revision that no run watched.
-    fn in_history(&mut self, spans: &[RestorableSpan], revision: Revision) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    fn in_history(
+        &mut self,
+        spans: &[RestorableSpan],
+        revision: Revision,
+    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let having =
             require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
         let point = RestorePoint::Revision(revision);
@@ -158,7 +166,11 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok((span, state))
     }
 
-    fn at_time(&mut self, spans: &[RestorableSpan], time: BackupTime) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    fn at_time(
+        &mut self,
+        spans: &[RestorableSpan],
+        time: BackupTime,
+    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let having = require_one_id(spans.iter().filter(|span| {
             let steps = self.catalogue.chain(span.chain).steps();
             steps.moments(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.shown(at))) == 0)
@@ -188,7 +200,11 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 
     /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time.
-    fn read_time(&mut self, span: &RestorableSpan, time: BackupTime) -> Result<(ReplayedState, BackupTime), NoStateError> {
+    fn read_time(
+        &mut self,
+        span: &RestorableSpan,
+        time: BackupTime,
+    ) -> Result<(ReplayedState, BackupTime), NoStateError> {
         let chain = self.catalogue.chain(span.chain);
         let moments = chain.steps().moments(time);
         let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
@@ -236,8 +252,10 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
-        let gap =
-            gaps.pop().filter(|gap| gap.is_filled()).ok_or(NoStateError::Absent(RestorePoint::Time(time), None))?;
+        let gap = gaps
+            .pop()
+            .filter(|gap| gap.is_filled())
+            .ok_or(NoStateError::Absent(RestorePoint::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
             return Err(NoStateError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
@@ -250,8 +268,14 @@ impl<S: ObjectSource> StateSearch<'_, S> {
 
     /// Chains written concurrently share a history only if their contents match. A mismatch with the chosen chain
     /// is an error, and one between other chains is a warning.
-    fn check_twins(&mut self, spans: &[RestorableSpan], span: &RestorableSpan, state: &ReplayedState) -> Result<(), NoStateError> {
-        let spans: Vec<&RestorableSpan> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
+    fn check_twins(
+        &mut self,
+        spans: &[RestorableSpan],
+        span: &RestorableSpan,
+        state: &ReplayedState,
+    ) -> Result<(), NoStateError> {
+        let spans: Vec<&RestorableSpan> =
+            spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
         let mut is_compared = false;
         for (one, other) in (0..spans.len()).flat_map(|one| (0..one).map(move |other| (other, one))) {
@@ -309,7 +333,10 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     /// Adds at most one [`RestoreWarning::Other`] per cluster id.
     fn warn_of_other(&mut self, other: &RestorableSpan) {
         let cluster = other.chain.cluster;
-        if !self.warnings.iter().any(|it| matches!(it, RestoreWarning::Other(span) if span.chain.cluster == cluster))
+        if !self
+            .warnings
+            .iter()
+            .any(|it| matches!(it, RestoreWarning::Other(span) if span.chain.cluster == cluster))
         {
             self.warnings.push(RestoreWarning::Other(*other));
         }
@@ -319,7 +346,9 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     fn warn_of_broken(&mut self, span: &RestorableSpan, point: RestorePoint) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &RestorableSpan| match point {
-                RestorePoint::Newest => it.last.time > span.last.time && it.last.revision != span.last.revision,
+                RestorePoint::Newest => {
+                    it.last.time > span.last.time && it.last.revision != span.last.revision
+                }
                 _ => it.distance(point) == 0,
             };
             let is_broken =
@@ -330,7 +359,12 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 
     /// Requires the same keys at the last revision that two spans have in common.
-    fn compare(&mut self, span: &RestorableSpan, known: Option<&ReplayedState>, other: &RestorableSpan) -> Result<(), NoStateError> {
+    fn compare(
+        &mut self,
+        span: &RestorableSpan,
+        known: Option<&ReplayedState>,
+        other: &RestorableSpan,
+    ) -> Result<(), NoStateError> {
         self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
@@ -351,8 +385,9 @@ impl<S: ObjectSource> StateSearch<'_, S> {
             self.warn_of_other(other);
             return Ok(());
         }
-        let mut read =
-            |it: &RestorableSpan| self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| among(why, &both));
+        let mut read = |it: &RestorableSpan| {
+            self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| among(why, &both))
+        };
         let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
             None => &read(span)?,
@@ -374,12 +409,15 @@ impl<S: ObjectSource> StateSearch<'_, S> {
                 Err(problem) => cause.insert(problem).remove_from(self.catalogue),
             }
         }
-        let point = if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.shown(time)) } else { point };
+        let point =
+            if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.shown(time)) } else { point };
         Err(NoStateError::Absent(point, cause))
     }
 }
 
-fn require_one_id<'a>(spans: impl Iterator<Item = &'a RestorableSpan>) -> Result<Vec<RestorableSpan>, NoStateError> {
+fn require_one_id<'a>(
+    spans: impl Iterator<Item = &'a RestorableSpan>,
+) -> Result<Vec<RestorableSpan>, NoStateError> {
     let spans: Vec<RestorableSpan> = spans.copied().collect();
     let is_one = spans.iter().all(|span| span.chain.cluster == spans[0].chain.cluster);
     if is_one { Ok(spans) } else { Err(NoStateError::Ambiguous(LineageProblem::Clusters, spans)) }
@@ -398,7 +436,7 @@ fn among(rejection: NoStateError, spans: &[RestorableSpan]) -> NoStateError {
 #[cfg(test)]
 mod tests {
     use super::RestorePoint::{Newest, Revision, Time};
-    use super::{StateSearch, RestorePoint, NoStateError, RestoreWarning};
+    use super::{NoStateError, RestorePoint, RestoreWarning, StateSearch};
     use crate::catalogue::tests::catalogue;
     use crate::replay::tests::Storage;
 

@@ -4,7 +4,7 @@
 //! revisions, and the intervals between them are correct. Each step is recorded in a `clock` note, from which a
 //! reader reconstructs what the system clock showed.
 
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_stdx::time::Monotonic;
 
 /// The largest step, in milliseconds, that is not recorded. Both clocks are slewed together, so only steps move

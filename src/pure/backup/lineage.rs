@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::catalogue::{BackupCatalogue, BackupChain, RestorePoint, RestorableSpan};
+use crate::catalogue::{BackupCatalogue, BackupChain, RestorableSpan, RestorePoint};
 use crate::changes::RevisionDigest;
 use crate::replay::{ObjectSource, replay};
 use etchd_stdx::types::Revision;
@@ -53,7 +53,11 @@ pub enum ComparisonDepth<'a> {
 impl Lineage {
     /// Compares two spans or chain extents with the same cluster id, given in any order. Unreadable objects
     /// count as missing evidence.
-    pub fn of(catalogue: &BackupCatalogue, mut spans: [RestorableSpan; 2], depth: ComparisonDepth<'_>) -> Lineage {
+    pub fn of(
+        catalogue: &BackupCatalogue,
+        mut spans: [RestorableSpan; 2],
+        depth: ComparisonDepth<'_>,
+    ) -> Lineage {
         spans.sort_by_key(|span| span.first.time);
         let ([earlier, later], chains) = (spans, spans.map(|span| catalogue.chain(span.chain)));
         let is_sequential = earlier.last.time < later.first.time;
@@ -64,13 +68,16 @@ impl Lineage {
         {
             return Lineage::Different(DivergenceEvidence::Rollback);
         }
-        let events = |contents: &dyn ObjectContents| contents.have_same_events(chains).zip(Some(DivergenceEvidence::Events));
+        let events = |contents: &dyn ObjectContents| {
+            contents.have_same_events(chains).zip(Some(DivergenceEvidence::Events))
+        };
         let compared = match depth {
             ComparisonDepth::Names => None,
             ComparisonDepth::Events(contents) => events(contents),
-            ComparisonDepth::Keys(contents) => {
-                contents.have_same_keys(chains).zip(Some(DivergenceEvidence::Keys)).or_else(|| events(contents))
-            }
+            ComparisonDepth::Keys(contents) => contents
+                .have_same_keys(chains)
+                .zip(Some(DivergenceEvidence::Keys))
+                .or_else(|| events(contents)),
         };
         match compared {
             Some((true, _)) => Lineage::Same,
@@ -164,7 +171,11 @@ mod tests {
             let all = catalogue(&format!("b1:2-2@10 c1:2-9@40 {other}"));
             let [first, second] = all.spans()[..] else { panic!("{other}") };
             for spans in [[first, second], [second, first]] {
-                let depths = [ComparisonDepth::Names, ComparisonDepth::Events(&storage), ComparisonDepth::Keys(&storage)];
+                let depths = [
+                    ComparisonDepth::Names,
+                    ComparisonDepth::Events(&storage),
+                    ComparisonDepth::Keys(&storage),
+                ];
                 assert_eq!(
                     depths.map(|depth| Lineage::of(&all, spans, depth)),
                     expected,

@@ -46,7 +46,8 @@ pub enum ObjectKind {
 }
 
 impl ObjectKind {
-    const ALL: [ObjectKind; 5] = [ObjectKind::Base, ObjectKind::Changes, ObjectKind::History, ObjectKind::Clock, ObjectKind::Kept];
+    const ALL: [ObjectKind; 5] =
+        [ObjectKind::Base, ObjectKind::Changes, ObjectKind::History, ObjectKind::Clock, ObjectKind::Kept];
 
     fn word(self) -> &'static str {
         ["base", "changes", "history", "clock", "kept"][self as usize]
@@ -109,7 +110,10 @@ mod tests {
     fn only_the_names_of_a_run_are_objects() {
         let path = "00000000000000ab/1798500000000-0000cdef/base-0000000000000000007-0000000000000000009-1798500000123.gz.age";
         let object = BackupObject::parse(path).expect("it is one");
-        assert_eq!((object.chain.cluster, object.kind, object.after, object.last), (0xab, ObjectKind::Base, 7, 9));
+        assert_eq!(
+            (object.chain.cluster, object.kind, object.after, object.last),
+            (0xab, ObjectKind::Base, 7, 9)
+        );
         for (good, bad) in [
             ("base", "bass"),
             (".age", ".age#1"),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::catalogue::{BackupCatalogue, RestorePlan, RestorePoint};
 use crate::changes::{ChangeBatch, LeaseTtl};
-use crate::names::{ChainId, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId};
 use crate::table::ReplayTable;
 use etchd_sequencer::etcd::source;
 
@@ -73,7 +73,11 @@ pub struct ReplayedState {
 ///
 /// # Errors
 /// One of them can't be read.
-pub fn replay(source: &impl ObjectSource, plan: RestorePlan<'_>, point: RestorePoint) -> Result<ReplayedState, ReadError> {
+pub fn replay(
+    source: &impl ObjectSource,
+    plan: RestorePlan<'_>,
+    point: RestorePoint,
+) -> Result<ReplayedState, ReadError> {
     let (database, contents) = source.load(&plan.base, plan.changes)?;
     let mut table = ReplayTable::new(&plan.base, &database, point).map_err(ReadError::corrupt(&plan.base))?;
     let (mut next, mut complete_until) = (None, None);
@@ -110,7 +114,11 @@ impl ReplayedState {
         }
     }
 
-    fn ttls_of_next_base(&self, source: &impl ObjectSource, catalogue: &BackupCatalogue) -> Option<Vec<LeaseTtl>> {
+    fn ttls_of_next_base(
+        &self,
+        source: &impl ObjectSource,
+        catalogue: &BackupCatalogue,
+    ) -> Option<Vec<LeaseTtl>> {
         let gap =
             catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
         let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
@@ -122,7 +130,7 @@ impl ReplayedState {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::changes::{RevisionCommit, KeyValue};
+    use crate::changes::{KeyValue, RevisionCommit};
     use crate::table::tests::{commit, database};
     use etchd_stdx::types::Revision;
     use prost::Message;
@@ -155,12 +163,19 @@ pub(crate) mod tests {
                 };
                 RevisionCommit { earliest: object.time, latest: object.time, ..commit(pair) }
             };
-            ChangeBatch { commits: (object.after + 1..=object.last).map(put).collect(), ..ChangeBatch::default() }
+            ChangeBatch {
+                commits: (object.after + 1..=object.last).map(put).collect(),
+                ..ChangeBatch::default()
+            }
         }
     }
 
     impl ObjectSource for Storage {
-        fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
+        fn load(
+            &self,
+            base: &BackupObject,
+            changes: &[BackupObject],
+        ) -> Result<(Bytes, Vec<Bytes>), ReadError> {
             if self.is_too_large {
                 return Err(ReadError::Other("too large".to_owned()));
             }

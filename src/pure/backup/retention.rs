@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::catalogue::{BackupCatalogue, BackupChain, BackupPosition, RestorableSpan};
 use crate::lineage::{ComparisonDepth, Lineage};
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use crate::replay::ObjectSource;
 use etchd_stdx::time::Monotonic;
 
@@ -115,7 +115,9 @@ impl Retention {
                 outcome => {
                     cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
                     if outcome == RetentionAction::Noted {
-                        expired.notes.extend(chain.bases.last().map(|it| BackupObject { kind: ObjectKind::Kept, ..*it }));
+                        expired.notes.extend(
+                            chain.bases.last().map(|it| BackupObject { kind: ObjectKind::Kept, ..*it }),
+                        );
                     }
                 }
             }
@@ -133,7 +135,12 @@ impl Retention {
     }
 
     /// The chains with their ages, sorted by end time, latest first.
-    fn entries<'a>(&mut self, catalogue: &'a BackupCatalogue, own: ChainId, now: Monotonic) -> Vec<ChainSummary<'a>> {
+    fn entries<'a>(
+        &mut self,
+        catalogue: &'a BackupCatalogue,
+        own: ChainId,
+        now: Monotonic,
+    ) -> Vec<ChainSummary<'a>> {
         let (before, unseen_at) = (std::mem::take(&mut self.ends), self.passed_at.replace(now));
         let since = |at: Monotonic| now.since(at).as_millis() as BackupTime;
         let mut entries = Vec::new();
@@ -149,11 +156,13 @@ impl Retention {
         for at in 0..entries.len() {
             let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
             // On a tie, prefer the age derived from the nearest chain, which has excluded the least time.
-            let older = |one: MinimumAge, next: MinimumAge| if next.millis >= one.millis { next } else { one };
+            let older =
+                |one: MinimumAge, next: MinimumAge| if next.millis >= one.millis { next } else { one };
             let (id, age) = (entries[at].chain.id, ages.fold(entries[at].age, older));
             // Whatever a chain's clock says, an object that this run saw appear is no older than its appearance.
             let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
-            entries[at].age = MinimumAge { millis: age.millis.min(arrival.map_or(BackupTime::MAX, since)), ..age };
+            entries[at].age =
+                MinimumAge { millis: age.millis.min(arrival.map_or(BackupTime::MAX, since)), ..age };
         }
         entries
     }
@@ -180,8 +189,9 @@ impl Retention {
         }
         let mut following =
             later().filter(|it| next.is_none_or(|next| it.extent.first.time <= next.extent.first.time));
-        let differs =
-            |other: &ChainSummary<'_>, depth| Lineage::of(catalogue, [span, other.extent], depth).is_different();
+        let differs = |other: &ChainSummary<'_>, depth| {
+            Lineage::of(catalogue, [span, other.extent], depth).is_different()
+        };
         if !entry.chain.is_kept() && following.any(|it| differs(it, ComparisonDepth::Names)) {
             return RetentionAction::Noted;
         }
@@ -195,12 +205,17 @@ impl Retention {
             return RetentionAction::Trimmed;
         }
         let mut outcome = if is_replaced && let Some(next) = next {
-            if differs(next, ComparisonDepth::Keys(source)) { RetentionAction::Noted } else { RetentionAction::Delete }
+            if differs(next, ComparisonDepth::Keys(source)) {
+                RetentionAction::Noted
+            } else {
+                RetentionAction::Delete
+            }
         } else {
             RetentionAction::Trimmed
         };
         for other in beside {
-            if Lineage::of(catalogue, [extent, other.extent], ComparisonDepth::Keys(source)) != Lineage::Same {
+            if Lineage::of(catalogue, [extent, other.extent], ComparisonDepth::Keys(source)) != Lineage::Same
+            {
                 outcome = RetentionAction::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
                 return RetentionAction::Delete;
@@ -210,7 +225,10 @@ impl Retention {
     }
 
     /// The newest base from which a chain can restore all its unexpired states and its last state.
-    fn first_needed(&self, ChainSummary { chain, extent, span, age }: &ChainSummary<'_>) -> Option<BackupObject> {
+    fn first_needed(
+        &self,
+        ChainSummary { chain, extent, span, age }: &ChainSummary<'_>,
+    ) -> Option<BackupObject> {
         let (steps, last) = (chain.steps(), span.as_ref()?.last.time);
         let limit = steps.steady(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
         let reaches = |base: &&BackupObject| {
@@ -223,7 +241,8 @@ impl Retention {
 impl ChainSummary<'_> {
     /// A lower bound on the age of its first base.
     fn age_of_start(&self) -> BackupTime {
-        let began = self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.steps().shown(base.time));
+        let began =
+            self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.steps().shown(base.time));
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 

@@ -5,13 +5,13 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use prost::Message;
 
-use crate::catalogue::{RestorePoint, BackupPosition};
+use crate::catalogue::{BackupPosition, RestorePoint};
 use crate::changes::AuthVersion;
 use crate::changes::{ChangeBatch, KeyValue};
 use crate::names::{BackupObject, BackupTime};
 use crate::ttls::LeaseTtls;
-use etchd_sequencer::etcd::bolt::{LayoutPlan, BoltWriter};
-use etchd_sequencer::etcd::schema::{BUCKETS, ChangeKind, StoredLease, KeyRecord, RevisionKey, EtcdTables};
+use etchd_sequencer::etcd::bolt::{BoltWriter, LayoutPlan};
+use etchd_sequencer::etcd::schema::{BUCKETS, ChangeKind, EtcdTables, KeyRecord, RevisionKey, StoredLease};
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -133,7 +133,11 @@ impl ReplayTable {
     ///
     /// # Errors
     /// An event is malformed, or contradicts the state of its key.
-    pub fn apply_until(&mut self, changes: &ChangeBatch, point: RestorePoint) -> Result<Option<(BackupTime, BackupTime)>, String> {
+    pub fn apply_until(
+        &mut self,
+        changes: &ChangeBatch,
+        point: RestorePoint,
+    ) -> Result<Option<(BackupTime, BackupTime)>, String> {
         let (applied, mut next) = (self.reached.revision, None);
         for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
             let is_beyond = match point {
@@ -288,7 +292,7 @@ impl ReplayedVersion {
 pub(crate) mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
-    use crate::changes::{RevisionCommit, KeyEvent};
+    use crate::changes::{KeyEvent, RevisionCommit};
 
     /// A revision with one event. Version 0 makes it a delete.
     pub(crate) fn commit(pair: KeyValue) -> RevisionCommit {
@@ -303,7 +307,9 @@ pub(crate) mod tests {
         };
         let buckets = BUCKETS.map(|name| match name {
             "key" => (name, commits.iter().map(record).collect()),
-            "meta" => (name, EtcdTables { scheduled_compaction: compaction, ..EtcdTables::default() }.pairs(name)),
+            "meta" => {
+                (name, EtcdTables { scheduled_compaction: compaction, ..EtcdTables::default() }.pairs(name))
+            }
             _ => (name, Vec::new()),
         });
         let mut plan = LayoutPlan::default();
@@ -335,7 +341,9 @@ pub(crate) mod tests {
 
     fn apply(base: &str, database: &Bytes, commits: Vec<RevisionCommit>) -> Result<ReplayTable, String> {
         let mut table = ReplayTable::new(&catalogue(base).objects()[0], database, RestorePoint::Newest)?;
-        table.apply_until(&ChangeBatch { commits, ..ChangeBatch::default() }, RestorePoint::Newest).map(|_| table)
+        table
+            .apply_until(&ChangeBatch { commits, ..ChangeBatch::default() }, RestorePoint::Newest)
+            .map(|_| table)
     }
 
     #[test]

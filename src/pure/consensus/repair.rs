@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use crate::cluster::{Member, context};
-use crate::raft::{self, VoteFloor, MemberId};
+use crate::raft::{self, MemberId, VoteFloor};
 use crate::wal::{self, WalIdentity};
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -128,7 +128,10 @@ impl RepairMarker {
     ///
     /// # Errors
     /// The repair could not finish now, so nothing should be changed.
-    pub fn confirm(&self, mut list_at: impl FnMut(&str) -> Option<Vec<Member>>) -> Result<Self, RepairBlocker> {
+    pub fn confirm(
+        &self,
+        mut list_at: impl FnMut(&str) -> Option<Vec<Member>>,
+    ) -> Result<Self, RepairBlocker> {
         let own = self.identity.member_id;
         let (mut responses, mut listed) = (BTreeMap::<String, bool>::new(), BTreeMap::<u64, Member>::new());
         // With a floor, one peer is enough. Otherwise any voter may know of further voters, whose addition its
@@ -144,7 +147,8 @@ impl RepairMarker {
                 listed.entry(member.id).or_insert(member).is_learner &= is_learner;
             }
         }
-        let absence = if responses.values().any(|it| *it) { RepairBlocker::NotListed } else { RepairBlocker::NoPeer };
+        let absence =
+            if responses.values().any(|it| *it) { RepairBlocker::NotListed } else { RepairBlocker::NoPeer };
         let is_voter = !listed.get(&own).ok_or(absence)?.is_learner;
         let confirmed = RepairMarker { members: listed.into_values().collect(), ..self.clone() };
         let abstains = self.floor.is_none_or(VoteFloor::blocks_next_election);
@@ -209,7 +213,10 @@ mod tests {
         assert_eq!(confirm(KNOWN, &[("2", &[2, 3])]), Err(RepairBlocker::NotListed));
         assert_eq!(confirm(KNOWN, &[("3", three)]), Ok(members(three)));
         assert_eq!(confirm(None, &[("3", three)]), Err(RepairBlocker::SilentVoters(members(&[2]))));
-        assert_eq!(confirm(None, &[("2", three), ("3", four)]), Err(RepairBlocker::SilentVoters(members(&[4]))));
+        assert_eq!(
+            confirm(None, &[("2", three), ("3", four)]),
+            Err(RepairBlocker::SilentVoters(members(&[4])))
+        );
         assert_eq!(confirm(None, &[("2", three), ("3", four), ("4", four)]), Ok(members(four)));
         assert_eq!(confirm(KNOWN, &[("2", &[1, 2])]), Ok(members(&[1, 2])));
         for floor in [None, Some(VoteFloor::above(Term(4)))] {

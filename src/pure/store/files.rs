@@ -129,7 +129,9 @@ pub fn next_batch(files: impl Iterator<Item = (FileName, FileContent)>) -> SyncB
 impl fmt::Debug for FileContent {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            FileContent::Image(image) | FileContent::Uncached(image) => write!(formatter, "{} bytes", image.len()),
+            FileContent::Image(image) | FileContent::Uncached(image) => {
+                write!(formatter, "{} bytes", image.len())
+            }
             FileContent::Encoded(_) => formatter.write_str("bytes to be made"),
         }
     }

@@ -91,7 +91,10 @@ impl WritePacing {
             return BackgroundPace::FULL;
         }
         // Small chunks protect small WAL writes. Next to large ones they only cost CPU time and IOPS.
-        BackgroundPace { chunk_bytes: self.write_bytes.next_power_of_two().max(WRITE_BYTES), ..BackgroundPace::THROTTLED }
+        BackgroundPace {
+            chunk_bytes: self.write_bytes.next_power_of_two().max(WRITE_BYTES),
+            ..BackgroundPace::THROTTLED
+        }
     }
 }
 
@@ -148,7 +151,10 @@ mod tests {
         let mut wal = Wal::default();
         wal.write(1, 4_096, 100);
         wal.write(1, 4_096, 900);
-        assert_eq!([8_192, 8_193].map(|at| wal.0.pace(at, wal.1)), [BackgroundPace::FULL, BackgroundPace::THROTTLED]);
+        assert_eq!(
+            [8_192, 8_193].map(|at| wal.0.pace(at, wal.1)),
+            [BackgroundPace::FULL, BackgroundPace::THROTTLED]
+        );
     }
 
     #[test]

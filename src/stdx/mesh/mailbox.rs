@@ -4,7 +4,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use crate::prefetch;
-use crate::sync::{AtomicUsize, SyncCell, Ordering, owned_number};
+use crate::sync::{AtomicUsize, Ordering, SyncCell, owned_number};
 
 /// How many slots ahead each end prefetches.
 const PREFETCH_DISTANCE: usize = 8;
@@ -50,7 +50,8 @@ pub struct MailboxReceiver<T> {
 pub fn mailbox<T>(capacity: usize) -> (MailboxSender<T>, MailboxReceiver<T>) {
     assert!(capacity > 0, "a mailbox holds something");
     let slots = (0..capacity).map(|_| SyncCell::new(MaybeUninit::uninit())).collect();
-    let ring = MailboxRing { slots, head: CachePadded(AtomicUsize::new(0)), tail: CachePadded(AtomicUsize::new(0)) };
+    let ring =
+        MailboxRing { slots, head: CachePadded(AtomicUsize::new(0)), tail: CachePadded(AtomicUsize::new(0)) };
     let ring = Arc::new(ring);
     (MailboxSender { ring: Arc::clone(&ring), slot: 0 }, MailboxReceiver { ring, slot: 0 })
 }

@@ -16,5 +16,5 @@ mod loom {
 }
 
 pub use mailbox::{MailboxReceiver, MailboxSender, mailbox};
-pub use published::{EpochGuard, Publisher, EpochReader, published};
+pub use published::{EpochGuard, EpochReader, Publisher, published};
 pub use sleep::{SleepState, notice};

@@ -13,12 +13,12 @@
 
 use prost::Message;
 
-use super::{BEGIN, KEEP, SLOW, STEP, BackupWorld};
+use super::{BEGIN, BackupWorld, KEEP, SLOW, STEP};
 use crate::history::Violation;
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
-use etchd_backup_core::choice::{StateSearch, RestoreWarning};
-use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use etchd_backup_core::choice::{RestoreWarning, StateSearch};
+use etchd_backup_core::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_stdx::types::Revision;
 
@@ -112,8 +112,9 @@ impl BackupWorld {
     pub(super) fn check_choices(&mut self) {
         let mut points = vec![RestorePoint::Newest];
         for _ in 0..QUERIES {
-            points
-                .push(RestorePoint::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
+            points.push(RestorePoint::Revision(
+                1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed(),
+            ));
             points.push(RestorePoint::Time(BEGIN + self.prng.below(self.now - BEGIN)));
         }
         let whole = self.storage.catalogue();
@@ -251,7 +252,8 @@ impl BackupWorld {
         let mut after = before.clone();
         after.retain(|object| !expired.contains(object));
         for chain in before.chains().filter(|chain| expired.iter().any(|it| it.chain == chain.id)) {
-            let (Some(last), left) = (self.restore(chain, RestorePoint::Newest), after.chain(chain.id)) else {
+            let (Some(last), left) = (self.restore(chain, RestorePoint::Newest), after.chain(chain.id))
+            else {
                 continue;
             };
             let oldest = match left.bases.first() {
@@ -277,12 +279,13 @@ impl BackupWorld {
     fn is_last_of_history(&self, chain: ChainId, last: &ExpectedKeys, left: &BackupCatalogue) -> bool {
         let truth = &self.chains[&chain];
         let histories = &self.clusters[truth.cluster].histories;
-        let is_continued = left.chains().filter_map(|it| self.restore(it, RestorePoint::Newest)).any(|later| {
-            later.0 >= last.0
-                && histories
-                    .iter()
-                    .any(|it| it.made(last.0, &last.1).and(it.made(later.0, &later.1)).is_some())
-        });
+        let is_continued =
+            left.chains().filter_map(|it| self.restore(it, RestorePoint::Newest)).any(|later| {
+                later.0 >= last.0
+                    && histories
+                        .iter()
+                        .any(|it| it.made(last.0, &last.1).and(it.made(later.0, &later.1)).is_some())
+            });
         let stored = || self.chains.iter().filter(|(id, it)| id.cluster == chain.cluster && it.reached > 0);
         let next = stored().map(|(_, it)| it.began).filter(|it| it.1 > truth.reached).min_by_key(|it| it.1);
         // A chain begins at the revision that its first probe read, up to `SLOW` earlier.
@@ -333,7 +336,8 @@ impl BackupWorld {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
             let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
-            let newest = process.chain.and_then(|chain| self.restore(catalogue.chain(chain), RestorePoint::Newest));
+            let newest =
+                process.chain.and_then(|chain| self.restore(catalogue.chain(chain), RestorePoint::Newest));
             let is_there = newest
                 .is_some_and(|(_, keys)| cluster.at(self.now).0.made(cluster.revision(), &keys).is_some());
             let status = process.run.status();
@@ -348,8 +352,9 @@ impl BackupWorld {
             *self.counts.entry("revisions of gaps").or_default() +=
                 gap.after.first.revision.abs_diff(gap.before.last.revision);
         }
-        let is_left =
-            |it: &&BackupObject| it.kind == ObjectKind::Base && Some(it.chain) != self.machines[0].process.chain;
+        let is_left = |it: &&BackupObject| {
+            it.kind == ObjectKind::Base && Some(it.chain) != self.machines[0].process.chain
+        };
         if self.is_plain() && self.machines.len() == 1 && self.config.keep.is_some() {
             wrong.extend(
                 catalogue.objects().iter().find(is_left).map(|base| format!("{base} has not expired")),

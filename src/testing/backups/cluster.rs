@@ -9,8 +9,8 @@ use prost::Message;
 use etchd_backup_core::changes::AuthVersion;
 use etchd_backup_core::changes::{KeyEvent, KeyValue};
 use etchd_backup_core::names::BackupTime;
-use etchd_sequencer::etcd::bolt::{LayoutPlan, BoltWriter};
-use etchd_sequencer::etcd::schema::{BUCKETS, StoredLease, RevisionKey, EtcdTables};
+use etchd_sequencer::etcd::bolt::{BoltWriter, LayoutPlan};
+use etchd_sequencer::etcd::schema::{BUCKETS, EtcdTables, RevisionKey, StoredLease};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -130,7 +130,8 @@ impl ModelCluster {
     pub(crate) fn restore(&mut self, prng: &mut Prng, now: BackupTime) {
         let most = if prng.chance(1, 3) { 60 } else { 5 };
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);
-        self.histories.push(RevisionHistory { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
+        self.histories
+            .push(RevisionHistory { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
         self.compacted = self.compacted.min(kept);
         let users = self.users.iter().rfind(|(_, revision, _)| *revision < kept).expect("the first one is").2;
         self.users.push((now, kept, users));
@@ -149,7 +150,8 @@ impl ModelCluster {
             records.extend(events.map(|(it, sub)| (storage(main, sub, it.is_delete), it.kv.to_vec())));
         }
         let mut tables = EtcdTables { scheduled_compaction: Some(self.compacted), ..EtcdTables::default() };
-        AuthVersion { revision: tables.auth.revision, enabled: tables.auth.is_enabled } = self.current_users();
+        AuthVersion { revision: tables.auth.revision, enabled: tables.auth.is_enabled } =
+            self.current_users();
         let leases =
             self.newest().ttls.iter().map(|(&id, &ttl)| StoredLease { id, ttl, remaining_ttl: 0 }.encode());
         database(

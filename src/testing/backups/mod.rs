@@ -24,13 +24,14 @@ use self::storage::SimBackupStorage;
 use crate::history::{TraceHash, Violation};
 use crate::injected_bug::InjectedBug;
 use crate::world;
-use etchd_backup_core::changes::LeaseTtl;
 use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::changes::LeaseTtl;
 use etchd_backup_core::clock::ClockReading;
-use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject, BackupTime};
-use etchd_backup_core::retention::{RetentionResult, Retention};
+use etchd_backup_core::names::{BackupObject, BackupTime, ChainId, ObjectKind};
+use etchd_backup_core::retention::{Retention, RetentionResult};
 use etchd_backup_core::run::{
-    BaseSnapshot, RunConfig, RunEffect, InjectedBugs, EffectOutcome, ProbeResult, RunReport, BackupRun, WatchSpec, WatchResponse,
+    BackupRun, BaseSnapshot, EffectOutcome, InjectedBugs, ProbeResult, RunConfig, RunEffect, RunReport,
+    WatchResponse, WatchSpec,
 };
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
@@ -414,7 +415,8 @@ impl BackupWorld {
     fn deliver(&mut self, nth: usize) {
         let (is_cut, is_long) = (self.has_fault(200), self.has_fault(40));
         let (machine, events_max) = (&mut self.machines[nth], 1 + self.prng.below(9) as usize);
-        let Some((WatchSpec { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch else {
+        let Some((WatchSpec { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch
+        else {
             return;
         };
         let (cluster, number) = (&self.clusters[machine.cluster], *number);
@@ -461,15 +463,17 @@ impl BackupWorld {
                 }
                 return machine.handle(outcome, now);
             }
-            PendingWork::Requested(RunEffect::Probe(_, with_users)) => EffectOutcome::Probed(server.map(|()| {
-                let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
-                if revision < shown {
-                    let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
-                    process.shown_restores = restores.collect();
-                }
-                process.probed_users = with_users.then(|| cluster.current_users());
-                ProbeResult { cluster: cluster.id, revision, users: process.probed_users }
-            })),
+            PendingWork::Requested(RunEffect::Probe(_, with_users)) => {
+                EffectOutcome::Probed(server.map(|()| {
+                    let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
+                    if revision < shown {
+                        let restores = cluster.histories.iter().map(|it| it.since).filter(|it| *it > at);
+                        process.shown_restores = restores.collect();
+                    }
+                    process.probed_users = with_users.then(|| cluster.current_users());
+                    ProbeResult { cluster: cluster.id, revision, users: process.probed_users }
+                }))
+            }
             PendingWork::Requested(RunEffect::RequestTtls(_, ids)) => {
                 let lease =
                     |id| Some(LeaseTtl { id, ttl: *cluster.newest().ttls.get(&id)?, ..LeaseTtl::default() });
@@ -488,8 +492,14 @@ impl BackupWorld {
             }
             PendingWork::Snapshot(chain, requested, _, after, true) => {
                 let time = requested.at(monotonic);
-                let object =
-                    BackupObject { chain, kind: ObjectKind::Base, after, last: revision, time, is_encrypted: false };
+                let object = BackupObject {
+                    chain,
+                    kind: ObjectKind::Base,
+                    after,
+                    last: revision,
+                    time,
+                    is_encrypted: false,
+                };
                 self.taken.insert(object, now);
                 EffectOutcome::BaseTaken(Ok(BaseSnapshot {
                     object,
@@ -507,10 +517,12 @@ impl BackupWorld {
                 let stored = storage.and_then(|()| self.store(object, contents));
                 return self.respond(nth, stored, EffectOutcome::Stored);
             }
-            PendingWork::Requested(RunEffect::Check(base, changes)) => EffectOutcome::Checked(storage.map(|()| {
-                process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
-                [base].iter().chain(&changes).map(|object| self.storage.length(object)).collect()
-            })),
+            PendingWork::Requested(RunEffect::Check(base, changes)) => {
+                EffectOutcome::Checked(storage.map(|()| {
+                    process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
+                    [base].iter().chain(&changes).map(|object| self.storage.length(object)).collect()
+                }))
+            }
             PendingWork::Requested(RunEffect::Prune(_)) | PendingWork::Removal(_) if storage.is_err() => {
                 EffectOutcome::Pruned(storage)
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use etchd_backup_core::catalogue::BackupCatalogue;
 use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::names::{BackupObject, BackupTime};
-use etchd_backup_core::replay::{ReadError, ObjectSource};
+use etchd_backup_core::replay::{ObjectSource, ReadError};
 
 #[derive(Clone, Default)]
 pub(super) struct SimBackupStorage {
@@ -49,6 +49,8 @@ impl ObjectSource for SimBackupStorage {
     }
 
     fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
-        objects.iter().map(|object| ChangeBatch::of(object, self.get(object)?).map_err(ReadError::corrupt(object)))
+        objects
+            .iter()
+            .map(|object| ChangeBatch::of(object, self.get(object)?).map_err(ReadError::corrupt(object)))
     }
 }

@@ -6,10 +6,10 @@
 //! - A run that stops completely has saved the users that its last probe showed.
 //! - A run notices every change, and its newest state is not rejected permanently.
 
-use super::{CALM, RunConfig, BackupProcess, SLOW, STEP, BackupWorld};
+use super::{BackupProcess, BackupWorld, CALM, RunConfig, SLOW, STEP};
 use etchd_backup_core::catalogue::{BackupCatalogue, RestorePoint};
 use etchd_backup_core::changes::AuthVersion;
-use etchd_backup_core::names::{ChainId, BackupTime};
+use etchd_backup_core::names::{BackupTime, ChainId};
 use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_backup_core::run::StopSummary;
 
@@ -45,7 +45,12 @@ impl BackupWorld {
     }
 
     fn newest_of(&self, chain: ChainId) -> Option<ReplayedState> {
-        replay(&self.storage, self.storage.catalogue().chain(chain).plan(RestorePoint::Newest)?, RestorePoint::Newest).ok()
+        replay(
+            &self.storage,
+            self.storage.catalogue().chain(chain).plan(RestorePoint::Newest)?,
+            RestorePoint::Newest,
+        )
+        .ok()
     }
 
     /// The newest users that a chain's run had observed before the end of its stored objects.
@@ -56,7 +61,12 @@ impl BackupWorld {
     }
 
     /// Checks the users of a state that was chosen for a point.
-    pub(super) fn check_users(&mut self, catalogue: &BackupCatalogue, state: &ReplayedState, point: RestorePoint) {
+    pub(super) fn check_users(
+        &mut self,
+        catalogue: &BackupCatalogue,
+        state: &ReplayedState,
+        point: RestorePoint,
+    ) {
         let cluster = &self.clusters[self.chains[&state.chain].cluster];
         if cluster.histories.len() > 1 || self.plan.sets_clocks || self.corrupt_at > 0 {
             return;
@@ -75,7 +85,8 @@ impl BackupWorld {
             Some(_) if own == current => self.violation(format!("{point:?} is refused, but has {own:?}")),
             Some(stale) => {
                 self.count("stale users refused");
-                if state.stale_users(&self.storage, catalogue, RestorePoint::Revision(stale.before)).is_some() {
+                if state.stale_users(&self.storage, catalogue, RestorePoint::Revision(stale.before)).is_some()
+                {
                     self.violation(format!("{stale:?} offers a revision that is refused, too"));
                 }
             }

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::locks::is_of_lock;
-use crate::history::{RecordedCall, StoredChange, GroundTruth, History, CallOutcome, RecordedRequest, ResponseBody, Violation};
+use crate::history::{
+    CallOutcome, GroundTruth, History, RecordedCall, RecordedRequest, ResponseBody, StoredChange, Violation,
+};
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 

@@ -2,7 +2,8 @@
 //! LeaseTimeToLive reports it from its grant to its end, and at no other time.
 
 use crate::history::{
-    GroundTruth, History, LeaseLife, CallOutcome, RecordedRenewal, RecordedRequest, ResponseBody, SimTime, Violation,
+    CallOutcome, GroundTruth, History, LeaseLife, RecordedRenewal, RecordedRequest, ResponseBody, SimTime,
+    Violation,
 };
 use crate::model::KvModel;
 use etchd_stdx::types::LeaseId;

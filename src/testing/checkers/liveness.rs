@@ -2,7 +2,9 @@
 //! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that uses less
 //! than its fair share does not wait for greedy ones.
 
-use crate::history::{RecordedCall, MemberDeparture, GroundTruth, History, LateLead, CallOutcome, SimTime, Violation};
+use crate::history::{
+    CallOutcome, GroundTruth, History, LateLead, MemberDeparture, RecordedCall, SimTime, Violation,
+};
 
 const SECOND: SimTime = 1_000_000_000;
 /// Fewer calls than this prove nothing, because each of them may have had too little time.
@@ -27,7 +29,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
-    let is_checked = |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
+    let is_checked =
+        |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
     let of_core = |call: &&RecordedCall| !truth.faulty_lives.contains(&call.life);
     let calls: Vec<_> =
         history.calls.iter().filter(of_core).filter(|call| is_checked(call.invoked)).collect();

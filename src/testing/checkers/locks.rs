@@ -4,7 +4,10 @@
 
 use bytes::Bytes;
 
-use crate::history::{GroundTruth, History, LockCall, LockRpc, CallOutcome, PublishedRevision, RecordedRequest, SimTime, Violation};
+use crate::history::{
+    CallOutcome, GroundTruth, History, LockCall, LockRpc, PublishedRevision, RecordedRequest, SimTime,
+    Violation,
+};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The prefix of the keys of all locks and elections. No other call names such a key.

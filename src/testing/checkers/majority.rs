@@ -4,7 +4,10 @@
 
 use super::leases::{is_revoked, shortest_life};
 use super::liveness::RESPONSE_MAX;
-use crate::history::{RecordedCall, GroundTruth, History, MajorityPeriod, CallOutcome, RecordedRenewal, RecordedRequest, SimTime, Violation};
+use crate::history::{
+    CallOutcome, GroundTruth, History, MajorityPeriod, RecordedCall, RecordedRenewal, RecordedRequest,
+    SimTime, Violation,
+};
 
 const SECOND: SimTime = 1_000_000_000;
 /// Ten election timeouts.
@@ -27,7 +30,9 @@ fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPer
     let is_checked = |call: &&RecordedCall| {
         let is_in_time =
             call.invoked >= majority.from + RECOVERY_MAX && call.invoked + RESPONSE_MAX <= majority.until;
-        is_in_time && matches!(call.request, RecordedRequest::Put(_)) && !truth.silent_lives.contains(&call.life)
+        is_in_time
+            && matches!(call.request, RecordedRequest::Put(_))
+            && !truth.silent_lives.contains(&call.life)
     };
     let call = history.calls.iter().filter(is_checked).find(|call| call.outcome == CallOutcome::Unknown)?;
     Some(format!(

@@ -4,7 +4,8 @@
 
 use super::replay::may_be_stale;
 use crate::history::{
-    AccessPeriod, GroundTruth, RestrictedClient, History, CallOutcome, DefiniteError, RecordedRequest, ResponseKind, Violation, RecordedWatch,
+    AccessPeriod, CallOutcome, DefiniteError, GroundTruth, History, RecordedRequest, RecordedWatch,
+    ResponseKind, RestrictedClient, Violation,
 };
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::locks::is_of_lock;
 use crate::history::{
-    RecordedCall, GroundTruth, History, CallOutcome, PublishedRevision, DefiniteError, RecordedRequest, ResponseBody, SimTime, Violation,
+    CallOutcome, DefiniteError, GroundTruth, History, PublishedRevision, RecordedCall, RecordedRequest,
+    ResponseBody, SimTime, Violation,
 };
 use crate::model::KvModel;
 use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
@@ -404,7 +405,8 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
             DefiniteError::Compacted => history.calls.iter().any(|other| {
                 let RecordedRequest::Compact(compact) = &other.request else { return false };
                 // A compaction at the current compact revision is rejected too.
-                let least = compact.revision - i64::from(!matches!(call.request, RecordedRequest::Compact(_)));
+                let least =
+                    compact.revision - i64::from(!matches!(call.request, RecordedRequest::Compact(_)));
                 let is_gone = requested.iter().any(|requested| *requested <= least);
                 is_gone && other.invoked < call.returned && !std::ptr::eq(other, call)
             }),

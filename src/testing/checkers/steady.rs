@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 
 use super::locks::LockQueues;
 use super::replay::may_be_stale;
-use crate::history::{GroundTruth, History, LockRpc, CallOutcome, RecordedRequest, SteadyPeriod, SimTime, Violation};
+use crate::history::{
+    CallOutcome, GroundTruth, History, LockRpc, RecordedRequest, SimTime, SteadyPeriod, Violation,
+};
 
 const SECOND: SimTime = 1_000_000_000;
 /// The time in which a low-latency cluster has to act on a call, or on its cancellation.

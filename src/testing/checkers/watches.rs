@@ -4,7 +4,10 @@
 
 use std::ops::ControlFlow;
 
-use crate::history::{StoredChange, RecordedEvent, GroundTruth, History, RecordedRequest, ResponseKind, SimTime, Violation, RecordedWatch};
+use crate::history::{
+    GroundTruth, History, RecordedEvent, RecordedRequest, RecordedWatch, ResponseKind, SimTime, StoredChange,
+    Violation,
+};
 use crate::model::{KvModel, contains};
 use etchd_stdx::types::Revision;
 
@@ -111,8 +114,9 @@ impl WatchChecker<'_> {
         for group in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
             let main = group[0].kv.mod_revision;
             let Some(published) = self.truth.at(main) else { continue };
-            let place =
-                |event: &&RecordedEvent| published.changes.iter().position(|change| change.kv.key == event.kv.key);
+            let place = |event: &&RecordedEvent| {
+                published.changes.iter().position(|change| change.kv.key == event.kv.key)
+            };
             if !group.iter().map(place).is_sorted_by(|a, b| a < b) {
                 violations
                     .push(self.wrong("C3", format!("events of revision {main} twice, or out of order")));

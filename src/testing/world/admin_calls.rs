@@ -157,7 +157,8 @@ impl World {
             ),
             // The checkers of reads and watches need it in the history.
             AdminCall::Compact(revision) => {
-                return self.call(client, RecordedRequest::Compact(CompactionRequest { revision, physical: false }));
+                return self
+                    .call(client, RecordedRequest::Compact(CompactionRequest { revision, physical: false }));
             }
         };
         self.send_request(client, &format!("/etcdserverpb.{method}"), &message)

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::contests::OpenCall;
 use super::responses;
-use super::streams::{StreamEndCause, PAUSE_MIN};
+use super::streams::{PAUSE_MIN, StreamEndCause};
 use super::watch_style::WatchStyle;
 use super::wire::{ServerEvent, WireState};
-use super::{WorldEvent, MILLI, RunPhase, SECOND, World};
-use crate::history::{RecordedCall, CallOutcome, DefiniteError, RecordedRenewal, RecordedRequest, ResponseKind, SimTime, RecordedWatch, WatchResponse};
+use super::{MILLI, RunPhase, SECOND, World, WorldEvent};
+use crate::history::{
+    CallOutcome, DefiniteError, RecordedCall, RecordedRenewal, RecordedRequest, RecordedWatch, ResponseKind,
+    SimTime, WatchResponse,
+};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::requests::{
@@ -425,7 +428,13 @@ impl World {
         client.wire().message(stream, &encode(&LeaseKeepAliveRequest { id: lease }), false);
         client.renewals.push(self.history.renewals.len());
         let life = self.network.life(client.link.expect("the client is connected"));
-        self.history.renewals.push(RecordedRenewal { lease, life, sent: now, returned: SimTime::MAX, ttl: None });
+        self.history.renewals.push(RecordedRenewal {
+            lease,
+            life,
+            sent: now,
+            returned: SimTime::MAX,
+            ttl: None,
+        });
     }
 
     /// Takes a watch that the last connection had and that is to be opened again.

@@ -7,8 +7,8 @@
 use super::machine::SimProcess;
 use super::outages::FlowLimits;
 use super::plan::RunPlan;
-use super::{WorldEvent, FIRST, MILLI, RECOVERY, SECOND, World};
-use crate::history::{SteadyPeriod, SimTime};
+use super::{FIRST, MILLI, RECOVERY, SECOND, World, WorldEvent};
+use crate::history::{SimTime, SteadyPeriod};
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::prng::Prng;
@@ -70,8 +70,10 @@ impl RunConditions {
     fn draw(prng: &mut Prng, machines: usize, election: SimTime) -> RunConditions {
         // The first machine is the only voter of a small cluster.
         let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;
-        let cycle =
-            |prng: &mut Prng, length| ConditionCycle { length, period: length + length * (1 + prng.below(8)) / 4 };
+        let cycle = |prng: &mut Prng, length| ConditionCycle {
+            length,
+            period: length + length * (1 + prng.below(8)) / 4,
+        };
         let mut conditions = RunConditions::default();
         if election > SECOND {
             // The manual recommends an election timeout of ten round trips.
@@ -92,9 +94,14 @@ impl RunConditions {
         if conditions.round_trip == 0 && conditions.uplink.is_none() && prng.chance(1, 2) {
             let restarts = ConditionCycle { length: (50 + prng.below(1_500)) * MILLI, period: 4 * SECOND };
             let machine = machine(prng);
-            let all = ConnectionBarrier::AllProxies(ConditionCycle { length: restarts.length / 5, ..restarts });
-            let barriers =
-                [ConnectionBarrier::From(machine), ConnectionBarrier::To(machine), ConnectionBarrier::Proxy(machine, restarts), all];
+            let all =
+                ConnectionBarrier::AllProxies(ConditionCycle { length: restarts.length / 5, ..restarts });
+            let barriers = [
+                ConnectionBarrier::From(machine),
+                ConnectionBarrier::To(machine),
+                ConnectionBarrier::Proxy(machine, restarts),
+                all,
+            ];
             conditions.barrier = Some(barriers[prng.below(4) as usize]);
         }
         conditions
@@ -158,7 +165,8 @@ impl RunPlan {
         }
         if self.members == 1 && (injected_bug == Some(M51) || prng.chance(1, 2)) {
             // The learners then apply entries before the only voter does.
-            self.conditions.slow_applies = Some((0, ConditionCycle { length: 300 * MILLI, period: 500 * MILLI }));
+            self.conditions.slow_applies =
+                Some((0, ConditionCycle { length: 300 * MILLI, period: 500 * MILLI }));
         }
         if matches!(self.conditions.barrier, Some(ConnectionBarrier::From(_) | ConnectionBarrier::To(_))) {
             // Snapshots can't pass a firewall, so no member may need one.
@@ -273,10 +281,16 @@ impl World {
                 self.after(cycle.length, WorldEvent::Wake { process, core: FIRST });
                 self.after(cycle.period, WorldEvent::Recurs(recurrence));
             }
-            (CycleStart::ProxyRestart, RunConditions { barrier: Some(ConnectionBarrier::Proxy(member, cycle)), .. }) => {
+            (
+                CycleStart::ProxyRestart,
+                RunConditions { barrier: Some(ConnectionBarrier::Proxy(member, cycle)), .. },
+            ) => {
                 self.restart_proxies([member % machines], cycle);
             }
-            (CycleStart::ProxyRestart, RunConditions { barrier: Some(ConnectionBarrier::AllProxies(cycle)), .. }) => {
+            (
+                CycleStart::ProxyRestart,
+                RunConditions { barrier: Some(ConnectionBarrier::AllProxies(cycle)), .. },
+            ) => {
                 self.restart_proxies(0..machines, cycle);
             }
             _ => {}

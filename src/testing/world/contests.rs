@@ -4,7 +4,7 @@
 //! several endpoints sends each attempt to another member. Its earlier calls may still be in flight then.
 
 use super::responses;
-use super::{WorldEvent, MILLI, World};
+use super::{MILLI, World, WorldEvent};
 use crate::checkers::locks::PREFIX;
 use crate::history::{LockCall, LockRpc, SimTime};
 use etchd_state::api::codec::encode;

@@ -12,7 +12,7 @@ use super::network::SimSocket;
 use super::{FIRST, MILLI, World};
 use crate::history::SimTime;
 use etchd_clients::front::ClientFrontend;
-use etchd_member::shard::{CoreParts, PeerLinks, EventLoop, LoopExit};
+use etchd_member::shard::{CoreParts, EventLoop, LoopExit, PeerLinks};
 use etchd_platform::io::Io as _;
 use etchd_sequencer::node::{MemoryUse, SequencerNode, View};
 use etchd_stdx::mesh::EpochReader;
@@ -36,7 +36,11 @@ struct SimCore {
 
 impl SimCores {
     /// Creates all cores.
-    pub(super) fn new(world: &Rc<RefCell<World>>, member: usize, parts: Vec<CoreParts<SimSocket>>) -> SimCores {
+    pub(super) fn new(
+        world: &Rc<RefCell<World>>,
+        member: usize,
+        parts: Vec<CoreParts<SimSocket>>,
+    ) -> SimCores {
         let ios: Vec<SimIo> = (0..parts.len()).map(|core| SimIo::new(world, member, core)).collect();
         let wakers: Vec<_> = ios.iter().map(SimIo::waker).collect();
         let loops = ios.into_iter().zip(parts).map(|(io, parts)| EventLoop::new(io, parts, wakers.clone()));

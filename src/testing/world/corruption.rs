@@ -15,16 +15,16 @@ use super::network::peer_url;
 use super::plan::{FaultKind, RunPlan};
 use super::received::{CONVERTED, OWN, RECEIVED};
 use super::start::{SimStore, wal_config};
-use super::{ProcessDeath, WorldEvent, MILLI, RunPhase, SECOND, World};
+use super::{MILLI, ProcessDeath, RunPhase, SECOND, World, WorldEvent};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::raft::{VoteFloor, Message, MessageKind, Raft};
+use etchd_consensus::raft::{Message, MessageKind, Raft, VoteFloor};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{END_MARK_FILE, EndMark, REPAIR_SEGMENT, IntactWalState, SEGMENT_HEADER_BYTES};
-use etchd_member::recovery::{RepairDecision, RepairDiagnosis, RecoverError, RepairStore};
+use etchd_consensus::wal::{END_MARK_FILE, EndMark, IntactWalState, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES};
+use etchd_member::recovery::{RecoverError, RepairDecision, RepairDiagnosis, RepairStore};
 use etchd_sequencer::node::NodeState;
-use etchd_state::checkpoint::{Manifest, CheckpointReader};
+use etchd_state::checkpoint::{CheckpointReader, Manifest};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::prng::Prng;
@@ -329,7 +329,8 @@ impl World {
         (integrity.was_corrupted, integrity.is_fragile) = (true, is_tail);
         integrity.latent += 1;
         if is_tail || self.later.chance(1, 2) {
-            let death = if is_tail || self.later.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
+            let death =
+                if is_tail || self.later.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
             self.machines[number].dying.take_if(|death| *death == ProcessDeath::Stop);
             self.die(number, death);
         }
@@ -458,7 +459,11 @@ impl World {
     }
 
     /// Simulates the peers' responses to a member that has found corrupt data.
-    pub(super) fn decide_repair(&self, number: usize, RepairDiagnosis { marker, .. }: &RepairDiagnosis) -> RepairDecision {
+    pub(super) fn decide_repair(
+        &self,
+        number: usize,
+        RepairDiagnosis { marker, .. }: &RepairDiagnosis,
+    ) -> RepairDecision {
         let list_at = |url: &str| {
             let peer = (0..self.machines.len()).find(|peer| peer_url(*peer) == url)?;
             let machine = &self.machines[peer];
@@ -470,7 +475,10 @@ impl World {
         // The current members connect to it.
         let members = [&marker.members[..], &self.members].concat();
         let confirmed = RepairMarker { members, ..marker.clone() }.confirm(list_at);
-        confirmed.ok().filter(|_| self.plan.corrupts.is_some()).map_or(RepairDecision::Stop, RepairDecision::Repair)
+        confirmed
+            .ok()
+            .filter(|_| self.plan.corrupts.is_some())
+            .map_or(RepairDecision::Stop, RepairDecision::Repair)
     }
 
     /// Records that a start has accepted the data. May inject a fault, because random faults would rarely hit the
@@ -611,7 +619,8 @@ impl World {
         let integrity = &mut machine.integrity;
         let (term, last) = std::mem::take(&mut integrity.promised);
         let was_owing = integrity.owed.is_some();
-        integrity.owed = Some(integrity.owed.unwrap_or(VoteFloor { term, last }).and(VoteFloor { term, last }));
+        integrity.owed =
+            Some(integrity.owed.unwrap_or(VoteFloor { term, last }).and(VoteFloor { term, last }));
         let (was_corrupted, was_hidden) = (integrity.was_corrupted, integrity.has_hidden_loss);
         (integrity.diverges, integrity.has_hidden_loss) = (false, false);
         // It is impaired until its start, whatever happens to the marker.

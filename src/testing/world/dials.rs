@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::machine::SimProcess;
 use super::network::peer_url;
-use super::{WorldEvent, SECOND, World};
+use super::{SECOND, World, WorldEvent};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::peers::DialFailed;

@@ -4,7 +4,7 @@
 
 use super::contests::name_of;
 use super::plan::RunPlan;
-use super::{WorldEvent, MILLI, RunPhase, World};
+use super::{MILLI, RunPhase, World, WorldEvent};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{

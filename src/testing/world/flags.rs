@@ -1,7 +1,7 @@
 //! The flags in which the members of a cluster may differ. The plan itself has those that all of them share.
 
 use super::plan::RunPlan;
-use super::{TestedFeature, SECOND};
+use super::{SECOND, TestedFeature};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
@@ -81,7 +81,8 @@ impl MachineFlags {
 impl RunPlan {
     /// Draws the flags of each machine for half of the runs, with a separate PRNG.
     pub(super) fn draw_flags(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
-        let is_special = self.greed > 0 || matches!(self.operation, TestedFeature::Stops | TestedFeature::Disarms);
+        let is_special =
+            self.greed > 0 || matches!(self.operation, TestedFeature::Stops | TestedFeature::Disarms);
         if injected_bug == Some(InjectedBug::M43) {
             self.flags = vec![MachineFlags { avoids_leading: true, ..MachineFlags::DEFAULT }];
         } else if injected_bug == Some(InjectedBug::M71) {

@@ -3,7 +3,7 @@
 //! Raft relies on what a member has acknowledged. The data is therefore lost only when a quorum of the other
 //! members has all of it. Then nothing that was acknowledged may be lost, whatever the forgetful member does.
 
-use super::{ProcessDeath, WorldEvent, MILLI, RunPhase, SECOND, World};
+use super::{MILLI, ProcessDeath, RunPhase, SECOND, World, WorldEvent};
 use etchd_stdx::simulated_disk::SimDisk;
 
 /// How a disk loses data that it has acknowledged.
@@ -34,7 +34,9 @@ impl World {
     /// Advances the fault by one step. First the disk starts to lie, or is copied. Later it loses data, as
     /// soon as the other members no longer need it.
     pub(super) fn disk_fails(&mut self, member: usize) {
-        let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == RunPhase::Faults) else { return };
+        let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == RunPhase::Faults) else {
+            return;
+        };
         let machine = &mut self.machines[member];
         let delay = match std::mem::take(&mut machine.memory) {
             LossyDisk::Good if !machine.running => 100 * MILLI,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::machine::{SimProcess, segment_name};
 use super::network::SimSocket;
-use super::{ProcessDeath, WorldEvent, FIRST, LogWrite, MILLI, RunPhase, World};
+use super::{FIRST, LogWrite, MILLI, ProcessDeath, RunPhase, World, WorldEvent};
 use crate::history::{SimTime, WrittenCheckpoint};
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::wal;
@@ -234,7 +234,14 @@ impl World {
         }
     }
 
-    fn log_write(&mut self, process: SimProcess, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
+    fn log_write(
+        &mut self,
+        process: SimProcess,
+        token: u64,
+        segment: u64,
+        offset: u64,
+        buffer: AlignedBuffer,
+    ) {
         self.note(7, &buffer);
         let machine = &mut self.machines[process.member];
         assert!(machine.write.is_none(), "the writer has one write in flight");

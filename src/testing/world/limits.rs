@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::outages::FlowLimits;
 use super::plan::{FaultKind, RunPlan};
-use super::{WorldEvent, MILLI, RunPhase, SECOND, World};
+use super::{MILLI, RunPhase, SECOND, World, WorldEvent};
 use crate::history::{CallOutcome, DefiniteError, RecordedRequest, SimTime};
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::{HeldMemory, MemoryUse};
@@ -231,7 +231,8 @@ impl World {
         let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
         let Some(memory) = self.measure(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_rejecting);
-        let is_overrun = |limits: RunLimits| limits.overruns_small_member && limits.small_member == Some(member);
+        let is_overrun =
+            |limits: RunLimits| limits.overruns_small_member && limits.small_member == Some(member);
         if self.plan.limits.is_some_and(is_overrun) {
             self.check_burst(
                 member,
@@ -371,12 +372,15 @@ impl World {
             };
         }
         let request = match way.step {
-            FillStep::Read => {
-                RecordedRequest::Range(RangeRequest { key: key(0), count_only: true, ..RangeRequest::default() })
-            }
-            FillStep::Compact => {
-                RecordedRequest::Compact(CompactionRequest { revision: self.clients[id].latest, physical: true })
-            }
+            FillStep::Read => RecordedRequest::Range(RangeRequest {
+                key: key(0),
+                count_only: true,
+                ..RangeRequest::default()
+            }),
+            FillStep::Compact => RecordedRequest::Compact(CompactionRequest {
+                revision: self.clients[id].latest,
+                physical: true,
+            }),
             FillStep::Delete => delete(0, end(way)),
             FillStep::Put => RecordedRequest::Put(PutRequest {
                 key: key(0),

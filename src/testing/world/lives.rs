@@ -8,7 +8,7 @@ use super::forgetful::LossyDisk;
 use super::logs::LogChecker;
 use super::machine::{SimProcess, segment_name};
 use super::member::SimMember;
-use super::{ProcessDeath, FOREVER, MILLI, RunOptions, SeedReport, SECOND, World};
+use super::{FOREVER, MILLI, ProcessDeath, RunOptions, SECOND, SeedReport, World};
 use crate::checkers;
 use crate::history::SimTime;
 use etchd_consensus::wal;

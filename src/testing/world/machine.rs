@@ -13,7 +13,7 @@ use super::corruption::DataIntegrity;
 use super::forgetful::LossyDisk;
 use super::network::SimSocket;
 use super::operator::MemberConfig;
-use super::{ProcessDeath, LogWrite, SECOND};
+use super::{LogWrite, ProcessDeath, SECOND};
 use crate::history::SimTime;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
@@ -28,7 +28,7 @@ use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::StoredFile;
-use etchd_store::files::{SyncBatch, FileJob, RESERVE, ReceiveJob};
+use etchd_store::files::{FileJob, RESERVE, ReceiveJob, SyncBatch};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -335,7 +335,11 @@ impl SimMachine {
     }
 
     /// Writes files to a directory without syncing them, and returns their paths.
-    pub(super) fn write_batch(&mut self, directory: &str, files: SyncBatch) -> Result<Vec<String>, DiskError> {
+    pub(super) fn write_batch(
+        &mut self,
+        directory: &str,
+        files: SyncBatch,
+    ) -> Result<Vec<String>, DiskError> {
         let mut paths = Vec::new();
         for (name, content) in files {
             let path = format!("{directory}{name}");

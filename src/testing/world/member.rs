@@ -12,12 +12,13 @@ use super::corruption::CorruptionTarget;
 use super::forgetful::LossyDisk;
 use super::received::OWN;
 use super::start::{NotStarted, SimStore, start};
-use super::{ProcessDeath, FIRST, RunOptions, Outage, RunPhase, SECOND, World};
+use super::{FIRST, Outage, ProcessDeath, RunOptions, RunPhase, SECOND, World};
 use crate::checkers;
 use crate::checkers::liveness::DEPARTURE_MAX;
 use crate::history::{
-    AppliedState, RecordedCall, StoredChange, CommittedEntry, MemberDeparture, KeyValue, LateLead, LeaseLife, LeadershipPeriod, CallOutcome,
-    PublishedRevision, RaftStatus, RecordedRequest, SeenRevisions, SentRaftState, SimTime,
+    AppliedState, CallOutcome, CommittedEntry, KeyValue, LateLead, LeadershipPeriod, LeaseLife,
+    MemberDeparture, PublishedRevision, RaftStatus, RecordedCall, RecordedRequest, SeenRevisions,
+    SentRaftState, SimTime, StoredChange,
 };
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
@@ -155,8 +156,10 @@ impl SimMember {
             let leads = cores.node().status().leads();
             world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_rejecting, leads);
             let pinned = cores.fronts().filter_map(|front| front.oldest_pinned()).min();
-            let aborted =
-                cores.fronts().map(|front| front.counters().bounds_reached()[ClientLimit::Pinned as usize]).sum();
+            let aborted = cores
+                .fronts()
+                .map(|front| front.counters().bounds_reached()[ClientLimit::Pinned as usize])
+                .sum();
             world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
@@ -534,7 +537,8 @@ struct SharedQueueLevels {
 }
 
 fn look_at_shard(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
-    let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } = *shared;
+    let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } =
+        *shared;
     let plan = &world.plan;
     let response = plan.response_bytes_max();
     let watch_bytes = plan.queue_bytes_max as u64 + response;
@@ -684,7 +688,8 @@ impl World {
         }
         self.see_state(view);
         self.check_tokens(member, view);
-        if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_))) {
+        if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_)))
+        {
             self.violation("C6", format!("the members say that their data differs at entry {applied}"));
         }
         if self.plan.has_others() && applied <= self.frontier {
@@ -693,8 +698,11 @@ impl World {
         self.frontier = applied;
         self.see_members(view);
         self.see_users(&view.auth, view.kv.revision());
-        let seen =
-            SeenRevisions { at: self.now, revision: view.kv.revision(), compact_revision: view.kv.compact_revision() };
+        let seen = SeenRevisions {
+            at: self.now,
+            revision: view.kv.revision(),
+            compact_revision: view.kv.compact_revision(),
+        };
         let last = self.truth.seen.last().map(|last| (last.revision, last.compact_revision));
         let has_compacted = last.is_none_or(|(_, compacted)| compacted < seen.compact_revision);
         if has_compacted
@@ -702,8 +710,10 @@ impl World {
             && self.plan.flags.iter().any(|flags| flags.retention.is_some())
         {
             // To the checkers, an automatic compaction is a call whose client did not wait for the response.
-            let request =
-                RecordedRequest::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
+            let request = RecordedRequest::Compact(CompactionRequest {
+                revision: seen.compact_revision,
+                physical: false,
+            });
             let (client, life, outcome) = (usize::MAX, usize::MAX, CallOutcome::Unknown);
             self.history.calls.push(RecordedCall {
                 client,

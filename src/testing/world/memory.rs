@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::machine::SimProcess;
-use super::{WorldEvent, MILLI, World};
+use super::{MILLI, World, WorldEvent};
 use etchd_sequencer::node::{HeldMemory, MemoryUse};
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::fetch::Fetch;

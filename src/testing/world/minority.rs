@@ -1,7 +1,7 @@
 //! A minority of the members that stays faulty when the other faults are over. The other members have to
 //! serve all the same.
 
-use super::{ProcessDeath, FOREVER, RunPhase, World};
+use super::{FOREVER, ProcessDeath, RunPhase, World};
 use crate::checkers::liveness::RESPONSE_MAX;
 use crate::history::SimTime;
 use etchd_stdx::prng::Prng;

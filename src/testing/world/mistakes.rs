@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::admin_calls::AdminCall;
 use super::plan::{FaultKind, RunPlan};
 use super::returns::{self, MemberReturn};
-use super::{ProcessDeath, WorldEvent, FOREVER, MILLI, SECOND, World};
+use super::{FOREVER, MILLI, ProcessDeath, SECOND, World, WorldEvent};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
@@ -73,7 +73,8 @@ impl OperatorMistakes {
     }
 
     pub(super) fn allows_traffic(&self) -> bool {
-        self.allows_faults() || matches!(self.step, OperatorStep::Returning(MemberReturn { has_traffic: true, .. }))
+        self.allows_faults()
+            || matches!(self.step, OperatorStep::Returning(MemberReturn { has_traffic: true, .. }))
     }
 }
 
@@ -146,7 +147,10 @@ impl World {
             OperatorStep::Idling(call, until) if until <= self.now => self.restart_some(call),
             OperatorStep::Restarting(_) => self.poll_restart(),
             OperatorStep::Returning(returning) => self.poll_return(returning),
-            OperatorStep::Traffic(_) | OperatorStep::Settling | OperatorStep::Calling { .. } | OperatorStep::Idling(..) => {}
+            OperatorStep::Traffic(_)
+            | OperatorStep::Settling
+            | OperatorStep::Calling { .. }
+            | OperatorStep::Idling(..) => {}
         }
         self.after(POLL, WorldEvent::Mistake);
     }
@@ -243,7 +247,8 @@ impl World {
                         self.mistakes.count(BARE_MAJORITY);
                     }
                 }
-                let death = [ProcessDeath::Kill, ProcessDeath::PowerCut, ProcessDeath::Stop][self.later.below(3) as usize];
+                let death = [ProcessDeath::Kill, ProcessDeath::PowerCut, ProcessDeath::Stop]
+                    [self.later.below(3) as usize];
                 self.die(number, death);
             }
         }

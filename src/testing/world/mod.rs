@@ -59,9 +59,9 @@ use network::{LinkFault, SimNetwork};
 use operations::TestedFeature;
 use operator::MemberConfig;
 pub use outages::{FlowLimits, Outage};
-pub use plan::{RunPlan, REMOVABLE_FAULTS};
+pub use plan::{REMOVABLE_FAULTS, RunPlan};
 
-use super::history::{GroundTruth, RestrictedClient, History, SimTime, TraceHash, TraceEvent, Violation};
+use super::history::{GroundTruth, History, RestrictedClient, SimTime, TraceEvent, TraceHash, Violation};
 use super::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::DialFailed;

@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 
 use super::machine::SimProcess;
 use super::streams::StreamEndCause;
-use super::{WorldEvent, FIRST, FOREVER, MILLI, RunPhase, SECOND, World};
+use super::{FIRST, FOREVER, MILLI, RunPhase, SECOND, World, WorldEvent};
 use crate::history::SimTime;
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::io::{CloseCause, Completion, ConnId, ReceivedBytes};
 use etchd_stdx::prng::Prng;
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 
 /// The largest number of bytes in one receive, which is the size of the ring's buffers.
 const RECEIVE_BYTES_MAX: usize = 16 * 1024;
@@ -247,7 +247,8 @@ impl World {
         let most = self.plan.network_delay;
         let mut pipe = || LinkPipe {
             delay: MILLI / 20 + self.prng.below(most),
-            cut: [Segmentation::Whole, Segmentation::Ethernet, Segmentation::Small][self.prng.below(3) as usize],
+            cut: [Segmentation::Whole, Segmentation::Ethernet, Segmentation::Small]
+                [self.prng.below(3) as usize],
             ..LinkPipe::default()
         };
         let (mut there, back) = (pipe(), pipe());
@@ -426,7 +427,8 @@ impl World {
     pub(super) fn cut_off_clients(&mut self, member: usize) {
         self.network.unreachable.push(member);
         let dialled = LinkOwner::Member(SimProcess { member, life: self.machines[member].life });
-        for SimLink { ends } in self.network.links.iter_mut().filter(|link| link.ends[DIALLED].owner == dialled)
+        for SimLink { ends } in
+            self.network.links.iter_mut().filter(|link| link.ends[DIALLED].owner == dialled)
         {
             ends.iter_mut().for_each(|end| end.out.stuck_until = FOREVER);
         }
@@ -815,7 +817,10 @@ impl World {
             ends.iter_mut().filter(is_client).for_each(|end| end.is_gone = true);
         }
         self.events.retain(|_, event| {
-            !matches!(event, WorldEvent::Client { .. } | WorldEvent::LinkTimeout { .. } | WorldEvent::Timeout { .. })
+            !matches!(
+                event,
+                WorldEvent::Client { .. } | WorldEvent::LinkTimeout { .. } | WorldEvent::Timeout { .. }
+            )
         });
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::machine::SimMachine;
 use super::plan::{FaultKind, RunPlan};
-use super::{ProcessDeath, MILLI, SECOND, World};
+use super::{MILLI, ProcessDeath, SECOND, World};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
@@ -68,7 +68,9 @@ impl RunPlan {
             Some(InjectedBug::M44) => TestedFeature::Disarms,
             Some(InjectedBug::M69) => TestedFeature::FullDisk,
             _ if !is_plain => TestedFeature::None,
-            _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => TestedFeature::LearnersServe,
+            _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => {
+                TestedFeature::LearnersServe
+            }
             _ if !self.has_others() && prng.chance(1, 10) => {
                 [TestedFeature::Stops, TestedFeature::Disarms][prng.below(2) as usize]
             }
@@ -82,7 +84,9 @@ impl RunPlan {
                 self.faults.fill(0);
                 (self.faults[FaultKind::Stop as usize], self.faults[FaultKind::StickLink as usize]) = (1, 2);
             }
-            TestedFeature::LearnersServe => (self.spares, self.only_learners_join) = (self.spares.max(1), true),
+            TestedFeature::LearnersServe => {
+                (self.spares, self.only_learners_join) = (self.spares.max(1), true)
+            }
             TestedFeature::Disarms => {
                 self.compact_every = 20;
                 self.calm_time = self.calm_time.max(15 * SECOND);

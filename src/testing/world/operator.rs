@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::machine::SimMachine;
 use super::network::peer_url;
 use super::start::first_members;
-use super::{ProcessDeath, WorldEvent, RunPhase, SECOND, World};
+use super::{ProcessDeath, RunPhase, SECOND, World, WorldEvent};
 use crate::history::{AccessPeriod, RestrictedClient, SimTime};
 use etchd_consensus::cluster::Member;
 use etchd_sequencer::node::View;

@@ -2,7 +2,7 @@
 //! one of them has no other faults, so that the healthy majority's guarantees can be checked throughout.
 
 use super::plan::RunPlan;
-use super::{WorldEvent, FOREVER, MILLI, RunPhase, SECOND, World};
+use super::{FOREVER, MILLI, RunPhase, SECOND, World, WorldEvent};
 use crate::checkers::liveness::RESPONSE_MAX;
 use crate::history::{MajorityPeriod, SimTime};
 use crate::injected_bug::InjectedBug;

@@ -772,7 +772,8 @@ impl RunPlan {
 
     /// True if processes may die.
     pub(super) fn has_deaths(&self) -> bool {
-        self.fault_every > 0 && self.faults[FaultKind::Kill as usize] + self.faults[FaultKind::PowerCut as usize] > 0
+        self.fault_every > 0
+            && self.faults[FaultKind::Kill as usize] + self.faults[FaultKind::PowerCut as usize] > 0
     }
 
     pub(super) fn draw_fault(&self, prng: &mut Prng) -> FaultKind {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::machine::SimMachine;
 use super::start::{NotStarted, SimStore, wal_config};
-use super::{ProcessDeath, MILLI, RunPhase, SECOND, World};
+use super::{MILLI, ProcessDeath, RunPhase, SECOND, World};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
@@ -23,7 +23,7 @@ use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::simulated_disk::{DiskError, DiskFaults};
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::{SyncBatch, FileContent, FileJob, FileName, JobToken, ReceiveJob};
+use etchd_store::files::{FileContent, FileJob, FileName, JobToken, ReceiveJob, SyncBatch};
 
 /// The directory of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
@@ -227,8 +227,10 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
         return;
     }
     if world.phase == RunPhase::Faults && world.plan.has_deaths() && world.machines[member].dying.is_none() {
-        let (death, steps) =
-            ([ProcessDeath::Kill, ProcessDeath::PowerCut][world.prng.below(2) as usize], world.prng.below(24));
+        let (death, steps) = (
+            [ProcessDeath::Kill, ProcessDeath::PowerCut][world.prng.below(2) as usize],
+            world.prng.below(24),
+        );
         match world.prng.below(16) {
             0 | 1 => world.machines[member].fuse = Some((steps as u32, death)),
             2 => world.fail_coming_sync(member, &job),
@@ -340,7 +342,11 @@ impl StateReplacer for SimMemberFiles<'_> {
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, NotStarted> {
+    fn reset_wal(
+        &self,
+        mark: &InstallMark,
+        position: (Term, LogIndex),
+    ) -> Result<wal::WalWriter, NotStarted> {
         let config = wal_config(&self.own.world.borrow());
         self.own.step(|machine| {
             // These describe the old WAL.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::history::{RecordedEvent, RecordedRange, KeyValue, LockRpc, RecordedRequest, ResponseBody};
+use crate::history::{KeyValue, LockRpc, RecordedEvent, RecordedRange, RecordedRequest, ResponseBody};
 use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::{LeaseId, Revision};
 

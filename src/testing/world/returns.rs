@@ -13,7 +13,7 @@ use super::admin_calls::AdminCall;
 use super::forgetful::LossyDisk;
 use super::mistakes::OperatorStep;
 use super::operator::MemberConfig;
-use super::{ProcessDeath, FOREVER, SECOND, World};
+use super::{FOREVER, ProcessDeath, SECOND, World};
 use crate::history::SimTime;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::LOCAL_PEERS_WAIT;
@@ -171,7 +171,11 @@ impl World {
             self.send_request(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
         }
         self.flush(client);
-        self.enter(OperatorStep::Returning(MemberReturn { has_stopped: false, acts_at: self.now + SECOND, ..returning }));
+        self.enter(OperatorStep::Returning(MemberReturn {
+            has_stopped: false,
+            acts_at: self.now + SECOND,
+            ..returning
+        }));
     }
 
     /// The time by which a sole voter's wait is shorter at this start. `seed` decides whether the machines count

@@ -12,11 +12,11 @@ use super::corruption::marker_names;
 use super::flags::MachineFlags;
 use super::machine::{SimMachine, segment_name};
 use super::network::peer_url;
-use super::operations::{TestedFeature, SMALL_QUOTA};
+use super::operations::{SMALL_QUOTA, TestedFeature};
 use super::operator::GUEST;
 use super::plan::RunPlan;
 use super::received::{self, OWN};
-use super::{ProcessDeath, MILLI, RunOptions, SECOND, World};
+use super::{MILLI, ProcessDeath, RunOptions, SECOND, World};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
@@ -25,8 +25,8 @@ use etchd_consensus::cluster::{self, Member};
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{self, WalIdentity, WalBugs};
-use etchd_member::recovery::{self, DataStore, DataDirContent, RecoveredData, RecoverError};
+use etchd_consensus::wal::{self, WalBugs, WalIdentity};
+use etchd_member::recovery::{self, DataDirContent, DataStore, RecoverError, RecoveredData};
 use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
@@ -35,7 +35,7 @@ use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
-use etchd_state::checkpoint::{CorruptionKind, CheckpointReader};
+use etchd_state::checkpoint::{CheckpointReader, CorruptionKind};
 use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -487,7 +487,12 @@ fn recover(
     }
 }
 
-fn front_config(world: &World, identity: WalIdentity, ids: RequestIds, seeds: &mut Prng) -> front::FrontConfig {
+fn front_config(
+    world: &World,
+    identity: WalIdentity,
+    ids: RequestIds,
+    seeds: &mut Prng,
+) -> front::FrontConfig {
     let standard = front::FrontConfig::standard(identity.cluster_id, identity.member_id, ids, seeds);
     let mut session = standard.session;
     session.h2.send = world.plan.send;

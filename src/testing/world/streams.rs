@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{TestedFeature, SECOND, World};
+use super::{SECOND, TestedFeature, World};
 use crate::history::{ResponseKind, SimTime};
 use etchd_state::api::status;
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
@@ -96,12 +96,12 @@ impl World {
     }
 
     fn may_end(&self, end: &StreamEnd) -> bool {
-        let is =
-            |status: &status::Status| matches!(&end.cause, StreamEndCause::Status(text) if *text == status.message);
+        let is = |status: &status::Status| matches!(&end.cause, StreamEndCause::Status(text) if *text == status.message);
         let has_lost_member = self.streams.stopped_lives.contains(&end.life) || self.counts.changes > 0;
         if is(&status::STOPPED) || end.cause == StreamEndCause::ConnectionClosed {
             // etcd also closes a connection whose pings get no response.
-            return has_lost_member || end.cause == StreamEndCause::ConnectionClosed && self.plan.keepalive_idle > 0;
+            return has_lost_member
+                || end.cause == StreamEndCause::ConnectionClosed && self.plan.keepalive_idle > 0;
         }
         // etcd exits when its disk or memory is full, and its learners serve no streams.
         if is(&status::NOT_HERE) {

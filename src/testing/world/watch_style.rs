@@ -1,6 +1,6 @@
 //! The ways in which real client libraries use a watch.
 
-use crate::history::{ResponseKind, WatchResumption, RecordedWatch};
+use crate::history::{RecordedWatch, ResponseKind, WatchResumption};
 use crate::injected_bug::InjectedBug;
 use etchd_state::api::requests::WatchCreateRequest;
 

@@ -8,7 +8,7 @@ use etchd_protocol::wire::grpc::message::{MessageAssembler, prefix};
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::error::H2ErrorCode;
 use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd_protocol::wire::hpack::{HpackDecoder, FieldSink};
+use etchd_protocol::wire::hpack::{FieldSink, HpackDecoder};
 
 /// The length of the longest message in a run.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;

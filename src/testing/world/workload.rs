@@ -149,7 +149,10 @@ impl SimClient {
                 2..=4 if has_files => self.latest,
                 _ => 1 + self.prng.below(self.latest as u64) as i64,
             };
-            return RecordedRequest::Compact(CompactionRequest { revision, physical: self.prng.chance(1, 3) });
+            return RecordedRequest::Compact(CompactionRequest {
+                revision,
+                physical: self.prng.chance(1, 3),
+            });
         }
         match self.prng.below(20) {
             0..=7 => {
@@ -159,7 +162,11 @@ impl SimClient {
             8..=12 => RecordedRequest::Range(self.range(plan)),
             13 | 14 => {
                 let (key, range_end) = some_interval(&mut self.prng, plan);
-                RecordedRequest::Delete(DeleteRangeRequest { key, range_end, prev_kv: self.prng.chance(1, 2) })
+                RecordedRequest::Delete(DeleteRangeRequest {
+                    key,
+                    range_end,
+                    prev_kv: self.prng.chance(1, 2),
+                })
             }
             15..=17 => RecordedRequest::Txn(self.txn(plan)),
             18 => {
@@ -185,7 +192,13 @@ impl SimClient {
     /// A request of the client with restricted permissions.
     fn guest_request(&mut self, plan: &RunPlan) -> RecordedRequest {
         let is_about_keys = |request: &RecordedRequest| {
-            matches!(request, RecordedRequest::Range(_) | RecordedRequest::Put(_) | RecordedRequest::Delete(_) | RecordedRequest::Txn(_))
+            matches!(
+                request,
+                RecordedRequest::Range(_)
+                    | RecordedRequest::Put(_)
+                    | RecordedRequest::Delete(_)
+                    | RecordedRequest::Txn(_)
+            )
         };
         let request = std::iter::repeat_with(|| self.request(plan)).find(is_about_keys);
         match request.expect("it goes on until there is one") {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use etchd_consensus::raft::{
-    ConfChange, ConfChangeKind, RaftConfig, Entry, EntryKind, MemberId, Message, MessageKind, MessageRejected,
-    ProposeRejected, Raft, RaftRole, StartState,
+    ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, MessageRejected,
+    ProposeRejected, Raft, RaftConfig, RaftRole, StartState,
 };
 use etchd_stdx::prng::Prng;
 

@@ -1,7 +1,8 @@
 //! A member with our Raft.
 
 use etchd_consensus::raft::{
-    ConfChange, RaftConfig, RaftEffect, Entry, EntryKind, MemberId, PersistedPosition, Raft, RaftRole, SnapshotMeta, StartState,
+    ConfChange, Entry, EntryKind, MemberId, PersistedPosition, Raft, RaftConfig, RaftEffect, RaftRole,
+    SnapshotMeta, StartState,
 };
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -56,11 +57,14 @@ impl Member {
                 }
                 self.last = order.entries.last().map_or(self.last, |entry| (entry.term, entry.index));
                 outcome.appended.extend(order.entries);
-                let persisted = PersistedPosition { ticket: order.ticket, term: self.last.0, index: self.last.1 };
+                let persisted =
+                    PersistedPosition { ticket: order.ticket, term: self.last.0, index: self.last.1 };
                 self.raft.handle_persisted(persisted).expect("the disk has what it was given");
                 order.snapshot.iter().for_each(|meta| self.raft.handle_snapshot_applied(meta.index));
             }
-            RaftEffect::Send { message, .. } | RaftEffect::SendSnapshot { message, .. } => outcome.sent.push(message),
+            RaftEffect::Send { message, .. } | RaftEffect::SendSnapshot { message, .. } => {
+                outcome.sent.push(message)
+            }
             RaftEffect::Apply { entries } => entries.iter().for_each(|entry| self.apply(entry)),
             RaftEffect::ReadReady { context, index } => outcome.reads.push((index.0, context)),
             RaftEffect::ReadDropped { .. } | RaftEffect::LeaderChanged { .. } => {}

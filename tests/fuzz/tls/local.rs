@@ -6,9 +6,10 @@ use std::sync::{Arc, LazyLock};
 use etchd_platform::disk::ScratchDir;
 use etchd_platform::io::{WakeBackend, Waker};
 use etchd_platform::tls::{
-    TlsClients, TlsEvent, HandshakeThreads, PeerTls, ShardTls, ListenerSecurity, TlsServer, TlsSettings, PeerTunnel,
+    HandshakeThreads, ListenerSecurity, PeerTls, PeerTunnel, ShardTls, TlsClients, TlsEvent, TlsServer,
+    TlsSettings,
 };
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 

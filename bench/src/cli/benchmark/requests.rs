@@ -12,9 +12,11 @@ use etchd_stdx::time::go_duration;
 use super::{count, driver, is_on, load, number, print, report, switch, text};
 use crate::benchmark::drive::LoadDriver;
 use crate::benchmark::go;
-use crate::benchmark::requests::{PagedRangeLoad, PutGenerator, RangeSpec, SingleCallLoad, PutSpec, add_operation};
-use crate::benchmark::samples::{ThreadSamples, SharedSamples, take};
-use crate::benchmark::stm::{IsolationLevel, StmLock, StmSettings, StmLoad};
+use crate::benchmark::requests::{
+    PagedRangeLoad, PutGenerator, PutSpec, RangeSpec, SingleCallLoad, add_operation,
+};
+use crate::benchmark::samples::{SharedSamples, ThreadSamples, take};
+use crate::benchmark::stm::{IsolationLevel, StmLoad, StmLock, StmSettings};
 use crate::load::keys::range_end;
 use crate::load::kinds::{RequestKind, int_field, path, revision};
 
@@ -335,8 +337,11 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
     }
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
-    let leases =
-        if settings.locker == StmLock::Stm { Vec::new() } else { grant(&driver, load.clients, LOCK_SECONDS)? };
+    let leases = if settings.locker == StmLock::Stm {
+        Vec::new()
+    } else {
+        grant(&driver, load.clients, LOCK_SECONDS)?
+    };
     let free = Mutex::new(leases.clone());
     let took = driver.send(load, |share| {
         let mut free = free.lock().expect("nobody panics with it");

@@ -13,8 +13,8 @@ use etchd_stdx::prng::Prng;
 use super::{count, driver, is_on, load, number, print, report, switch};
 use crate::benchmark::drive::{LoadDriver, LoadShape};
 use crate::benchmark::requests::{RangeSpec, SingleCallLoad, key};
-use crate::benchmark::samples::{ThreadSamples, RequestSample, RequestSamples, SharedSamples, take};
-use crate::benchmark::watch::{WatchProgress, WatchStreamSpec, WatchLoad};
+use crate::benchmark::samples::{RequestSample, RequestSamples, SharedSamples, ThreadSamples, take};
+use crate::benchmark::watch::{WatchLoad, WatchProgress, WatchStreamSpec};
 use crate::load::Nanos;
 use crate::load::kinds::{path, revision};
 
@@ -139,7 +139,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     print(&format!("Watch creation summary:\n{text}"))?;
     // As in the original, an event's latency is negligible, and only the throughput matters. It is 1 ns because
     // the report omits percentiles of 0.
-    let responded = progress.take_seen().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
+    let responded =
+        progress.take_seen().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
     let samples = RequestSamples { responded, ..RequestSamples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
     print(&format!("Watch events received summary:\n{text}"))
@@ -178,16 +179,20 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
         let keys = std::iter::repeat_n(KEY.to_vec(), own).collect();
         WatchStreamSpec { keys, revision: first, events: (own * events) as u64, ..WatchStreamSpec::default() }
     });
-    let (is_over, begin, mut samples) = (AtomicBool::new(false), driver.clock.now(), RequestSamples::default());
+    let (is_over, begin, mut samples) =
+        (AtomicBool::new(false), driver.clock.now(), RequestSamples::default());
     let watchers = BackgroundWatchers::start(&driver, load, plan.collect());
     let result = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut read = Vec::new();
-            RangeSpec { key: b"abc".to_vec(), is_serializable: true, ..RangeSpec::default() }.write(0, &mut read);
+            RangeSpec { key: b"abc".to_vec(), is_serializable: true, ..RangeSpec::default() }
+                .write(0, &mut read);
             while !is_over.load(Ordering::SeqCst) {
                 let began = driver.clock.now();
                 match control.call(path::RANGE, &read) {
-                    Ok(_) => samples.responded.push(RequestSample { began, took: driver.clock.now() - began }),
+                    Ok(_) => {
+                        samples.responded.push(RequestSample { began, took: driver.clock.now() - began })
+                    }
                     Err(why) => *samples.errors.entry(why).or_default() += 1,
                 }
             }
@@ -231,10 +236,12 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     put_bytes_field(&mut put, 2, &bytes("val-size"));
     let keys: VecDeque<Vec<u8>> = std::iter::repeat_n(key, each).collect();
     let with_previous = is_on(arguments, "prevkv");
-    let stream = WatchStreamSpec { keys, with_previous, events: (each * puts) as u64, ..WatchStreamSpec::default() };
+    let stream =
+        WatchStreamSpec { keys, with_previous, events: (each * puts) as u64, ..WatchStreamSpec::default() };
     let watchers = BackgroundWatchers::start(&driver, load, vec![stream; streams]);
     watchers.wait()?;
-    let (mut control, begin, mut samples) = (driver.control()?, driver.clock.now(), RequestSamples::default());
+    let (mut control, begin, mut samples) =
+        (driver.control()?, driver.clock.now(), RequestSamples::default());
     let mut ends = Vec::with_capacity(puts);
     for number in 0..puts {
         // The rate limit allows a burst of one second's puts.

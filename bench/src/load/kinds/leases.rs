@@ -6,7 +6,7 @@ use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use foldhash::fast::RandomState;
 
 use super::slots::OperationSlots;
-use super::{PendingCall, RequestKind, PutLoad, CallTimes, int_field, path, revision};
+use super::{CallTimes, PendingCall, PutLoad, RequestKind, int_field, path, revision};
 use crate::checks::{ExpectedEvent, ObservationLog};
 use crate::load::Nanos;
 
@@ -55,7 +55,13 @@ impl LeaseLoad {
         PendingCall { path: path::GRANT, note }
     }
 
-    fn put_with(&self, lease: i64, (key, due): (u64, Nanos), note: u64, message: &mut Vec<u8>) -> PendingCall {
+    fn put_with(
+        &self,
+        lease: i64,
+        (key, due): (u64, Nanos),
+        note: u64,
+        message: &mut Vec<u8>,
+    ) -> PendingCall {
         self.put.write(key, due, message);
         put_int_field(message, 3, lease);
         PendingCall { path: path::PUT, note }
@@ -88,9 +94,11 @@ impl RequestKind for LeaseLoad {
             // A TTL of 0 or less means that the lease has expired.
             RegistrationStep::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
             RegistrationStep::Grant => call.lease = int_field(message, 2),
-            RegistrationStep::Put => {
-                self.put.log.event(ExpectedEvent { key: call.key, revision: revision(message), due: call.due })
-            }
+            RegistrationStep::Put => self.put.log.event(ExpectedEvent {
+                key: call.key,
+                revision: revision(message),
+                due: call.due,
+            }),
             RegistrationStep::KeepAlive => {}
         }
     }

@@ -3,7 +3,7 @@
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::slots::OperationSlots;
-use super::{PendingCall, RequestKind, PutLoad, CallTimes, bytes_field, int_field, path, revision};
+use super::{CallTimes, PendingCall, PutLoad, RequestKind, bytes_field, int_field, path, revision};
 use crate::checks::{LockHoldInterval, ObservationLog};
 use crate::load::Nanos;
 use crate::load::keys::write_key;
@@ -61,8 +61,15 @@ impl RequestKind for LockLoad {
         let (lease, granted) = known.unwrap_or((0, due));
         let step = if known.is_some() { LockStep::Lock } else { LockStep::Grant };
         let key = self.put.picker.pick();
-        let note =
-            self.calls.add(LockOperation { key, due, lease, granted, owner: Vec::new(), held_since: 0, step });
+        let note = self.calls.add(LockOperation {
+            key,
+            due,
+            lease,
+            granted,
+            owner: Vec::new(),
+            held_since: 0,
+            step,
+        });
         if known.is_some() {
             return self.lock(note, message);
         }

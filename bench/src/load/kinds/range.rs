@@ -3,7 +3,7 @@
 use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_int_field, put_uint_field};
 
 use super::slots::OperationSlots;
-use super::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, path, revision};
+use super::{CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, path, revision};
 use crate::load::Nanos;
 use crate::load::keys::{KeyPicker, range_end, write_key};
 

@@ -2,7 +2,7 @@
 
 use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_message_head, put_uint_field};
 
-use super::{PendingCall, RequestKind, CallTimes, bytes_field, for_each_field, int_field, path, revision};
+use super::{CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, int_field, path, revision};
 use crate::checks::ObservationLog;
 use crate::load::Nanos;
 use crate::load::keys::{KeyPicker, key_bytes, write_key};

@@ -4,7 +4,7 @@ use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_fi
 
 use super::single::{has_succeeded, read_get, write_get, write_operation};
 use super::slots::OperationSlots;
-use super::{PendingCall, RequestKind, PutLoad, CallTimes, path, revision};
+use super::{CallTimes, PendingCall, PutLoad, RequestKind, path, revision};
 use crate::checks::ObservationLog;
 use crate::load::Nanos;
 use crate::load::keys::write_key;
@@ -116,7 +116,8 @@ impl RequestKind for UpdateLoad {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         write_get(&self.put.picker.prefix, key, false, message);
-        let note = self.updates.add(UpdateOperation { key, due, revision: 0, has_read: false, is_done: false });
+        let note =
+            self.updates.add(UpdateOperation { key, due, revision: 0, has_read: false, is_done: false });
         PendingCall { path: path::RANGE, note }
     }
 

@@ -3,7 +3,7 @@
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::single::{write_get, write_operation};
-use super::{PendingCall, RequestKind, PutLoad, CallTimes, path, revision};
+use super::{CallTimes, PendingCall, PutLoad, RequestKind, path, revision};
 use crate::load::Nanos;
 use crate::load::keys::{KeyPicker, write_key};
 
@@ -74,7 +74,7 @@ impl RequestKind for CompactLoad {
 mod tests {
     use super::*;
     use crate::load::kinds::int_field;
-    use crate::scenario::{KeySet, KeyChoice, ByteSize};
+    use crate::scenario::{ByteSize, KeyChoice, KeySet};
 
     #[test]
     fn a_compaction_leaves_the_history_since_the_one_before() {
@@ -82,7 +82,11 @@ mod tests {
         let mut compact = CompactLoad::new(KeyPicker::new(&keys, KeyChoice::Uniform, 0, 1, 0));
         let compacted = [5, 9, 9, 12].map(|newest| {
             let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
-            compact.on_response(CallTimes { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
+            compact.on_response(
+                CallTimes { due: 0, began: 0, ended: 0 },
+                call.note,
+                &[0x0a, 2, 0x18, newest],
+            );
             compact.next(call.note, true, &mut message).map(|_| int_field(&message, 1))
         });
         assert_eq!(compacted, [None, Some(5), None, Some(9)]);

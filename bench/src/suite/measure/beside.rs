@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::clients::{alone, warm};
-use super::{MANY, ServerUnderTest, RowValues};
+use super::{MANY, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::control::ControlConnection;
 use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
-use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
+use crate::suite::requests::{self, KeyOrder, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, gets, puts};
 use crate::system;
 
 /// Clients that list.

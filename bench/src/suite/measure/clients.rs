@@ -4,14 +4,14 @@ use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
-use super::{ServerUnderTest, RowValues};
+use super::{RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::control::ControlConnection;
 use crate::cost::UsageSample;
 use crate::disk::DirectFile;
 use crate::run::RunTarget;
 use crate::suite::drive;
-use crate::suite::requests::{RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
+use crate::suite::requests::{KeyOrder, RequestSeries, VALUE_BYTES, gets, puts};
 
 /// Unmeasured warm-up requests on a new connection.
 const WARMUP_CALLS: u64 = 20;
@@ -23,7 +23,10 @@ const CROWD_THREADS: usize = 4;
 const PUT_EVERY: Duration = Duration::from_millis(5);
 
 /// Connects a client and warms it up.
-pub(super) fn warm(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> Result<ControlConnection, String> {
+pub(super) fn warm(
+    subject: &ServerUnderTest<'_>,
+    requests: &RequestSeries,
+) -> Result<ControlConnection, String> {
     let mut control = subject.cluster.control(0)?;
     (0..WARMUP_CALLS).try_for_each(|number| drive::call(&mut control, requests, number).map(drop))?;
     Ok(control)
@@ -102,8 +105,10 @@ pub fn crowd(subject: &mut ServerUnderTest<'_>) -> RowValues {
             let served = threads.into_iter().map(|thread| thread.join().expect("a client's thread panicked"));
             served.collect::<Result<Vec<_>, _>>()
         })?;
-        let spent =
-            (began.elapsed(), UsageSample::of(&pids).since(&before).ok_or("the server is no longer running")?);
+        let spent = (
+            began.elapsed(),
+            UsageSample::of(&pids).since(&before).ok_or("the server is no longer running")?,
+        );
         drop(served);
         Ok(spent)
     })?;

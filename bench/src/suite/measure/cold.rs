@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use super::beside::calls_during;
 use super::clients::{alone, repeat, warm};
-use super::{MANY, ServerUnderTest, RowValues};
+use super::{MANY, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::disk::direct_read;
 use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
-use crate::suite::requests::{ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, lists, puts};
+use crate::suite::requests::{KeyOrder, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, gets, lists, puts};
 use etchd_stdx::prng::Prng;
 
 /// The value size.
@@ -88,7 +88,8 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The rate of gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
-        let spent = subject.send(&gets(subject.random()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
+        let spent =
+            subject.send(&gets(subject.random()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
         subject.cold_reads += spent.requests as u64;
         Ok(vec![spent.rate(), spent.cpu_us()])
     })

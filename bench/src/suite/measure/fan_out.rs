@@ -7,12 +7,12 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::clients::warm;
-use super::{ServerUnderTest, RowValues};
+use super::{RowValues, ServerUnderTest};
 use crate::compare::median;
 use crate::control::ControlConnection;
 use crate::load::kinds::{bytes_field, int_field};
 use crate::suite::drive;
-use crate::suite::requests::{self, VALUE_BYTES, KeyOrder, gets, puts};
+use crate::suite::requests::{self, KeyOrder, VALUE_BYTES, gets, puts};
 use crate::system;
 
 /// Connections with one watcher each.
@@ -39,7 +39,9 @@ impl FanOutClients {
         let (requests, began) = (puts(KeyOrder::From(KEY), VALUE_BYTES), Instant::now());
         drive::call(&mut self.writer, &requests, 0)?;
         for some in self.watchers.chunks(POLLED_TOGETHER) {
-            while system::readable(some.iter().map(ControlConnection::as_raw_fd), Duration::ZERO).contains(&false) {
+            while system::readable(some.iter().map(ControlConnection::as_raw_fd), Duration::ZERO)
+                .contains(&false)
+            {
                 if began.elapsed() > WAIT_MAX {
                     return Err("a watcher received no event".to_owned());
                 }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
 use super::clients::warm;
-use super::{FILLING, MANY, ServerUnderTest, RowValues};
+use super::{FILLING, MANY, RowValues, ServerUnderTest};
 use crate::compare::quantile;
 use crate::control::ControlConnection;
 use crate::cost::UsageSample;
 use crate::run::RunTarget;
 use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
-use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
+use crate::suite::requests::{self, KeyOrder, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, gets, puts};
 use crate::system;
 
 /// The size of the listed values, chosen so that the default number of keys gives a 1 GB list.
@@ -51,7 +51,12 @@ fn target_from(subject: &ServerUnderTest<'_>, host: u8) -> Result<RunTarget, Str
 
 /// The p99 of each kind of request during `work`, over requests due between [`WARMUP`] and `time`. Each kind has
 /// its own client.
-fn p99s_during(subject: &ServerUnderTest<'_>, kinds: &[RequestSeries], time: Duration, work: LoadThread<'_, ()>) -> RowValues {
+fn p99s_during(
+    subject: &ServerUnderTest<'_>,
+    kinds: &[RequestSeries],
+    time: Duration,
+    work: LoadThread<'_, ()>,
+) -> RowValues {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     let others = || p99s_during(subject, rest, time, work);
     let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
@@ -68,7 +73,10 @@ fn wait_for_disk(pids: &[u32]) {
     while began.elapsed() < Duration::from_secs(60) {
         let before = drive::at_rest(pids);
         std::thread::sleep(DISK_REST);
-        if UsageSample::of(pids).since(&before).and_then(|used| used.written_bytes).is_none_or(|bytes| bytes == 0)
+        if UsageSample::of(pids)
+            .since(&before)
+            .and_then(|used| used.written_bytes)
+            .is_none_or(|bytes| bytes == 0)
         {
             return;
         }
@@ -86,7 +94,8 @@ fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
     for due in
         std::iter::successors(Some(began), |due| Some(*due + every)).take_while(|_| began.elapsed() < time)
     {
-        let mut control = ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?;
+        let mut control =
+            ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?;
         control.watch(&creates, true)?;
         std::thread::sleep((due + every).saturating_duration_since(Instant::now()));
     }
@@ -116,8 +125,10 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
     let (lister, writer, watcher) =
         (target_from(subject, 2)?, target_from(subject, 3)?, target_from(subject, 4)?);
-    let (list, one) =
-        (requests::lists(ListKind::Last(NAMESPACES), keys, 0), LoadConcurrency { connections: 1, streams: 1 });
+    let (list, one) = (
+        requests::lists(ListKind::Last(NAMESPACES), keys, 0),
+        LoadConcurrency { connections: 1, streams: 1 },
+    );
     let load = |target, requests, shape| -> Result<_, String> {
         give_way()?;
         let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, LoadEnd::Time(time))?;

@@ -4,13 +4,15 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
-use super::{MANY, ServerUnderTest, RowValues};
+use super::{MANY, RowValues, ServerUnderTest};
 use crate::cost::UsageSample;
 use crate::report::WatchViolations;
 use crate::report::escape::printable;
 use crate::scenario::Scenario;
 use crate::suite::drive::{self, LoadConcurrency, LoadCost, LoadEnd};
-use crate::suite::requests::{self, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, KeyOrder, gets, lists, puts};
+use crate::suite::requests::{
+    self, KeyOrder, ListKind, NAMESPACES, RequestSeries, VALUE_BYTES, gets, lists, puts,
+};
 
 /// Bytes of the values in transactions.
 const TXN_VALUE_BYTES: usize = 80;
@@ -73,7 +75,9 @@ pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// CPU and rate of puts of existing keys.
 pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    subject.send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.batch())).map(cpu_and_rate)
+    subject
+        .send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.batch()))
+        .map(cpu_and_rate)
 }
 
 /// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
@@ -128,7 +132,11 @@ pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
         Some(past) => past,
         None => {
             let past = (subject.cluster.control(0)?.revision()?, subject.keys);
-            subject.send(&puts(KeyOrder::From(subject.keys), VALUE_BYTES), MANY, LoadEnd::Count(CREATED_SINCE))?;
+            subject.send(
+                &puts(KeyOrder::From(subject.keys), VALUE_BYTES),
+                MANY,
+                LoadEnd::Count(CREATED_SINCE),
+            )?;
             subject.keys += CREATED_SINCE;
             *subject.past.insert(past)
         }

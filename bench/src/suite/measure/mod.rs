@@ -52,7 +52,11 @@ impl<'a> ServerUnderTest<'a> {
     ///
     /// # Errors
     /// Fails if the keys can't be written.
-    pub fn new(cluster: LocalCluster, settings: &'a SuiteSettings, keys: u64) -> Result<ServerUnderTest<'a>, String> {
+    pub fn new(
+        cluster: LocalCluster,
+        settings: &'a SuiteSettings,
+        keys: u64,
+    ) -> Result<ServerUnderTest<'a>, String> {
         let empty_bytes = drive::at_rest(&cluster.pids()).memory_bytes();
         let mut subject =
             ServerUnderTest { cluster, settings, turns: 0, keys, empty_bytes, past: None, cold_reads: 0 };
@@ -88,7 +92,12 @@ impl<'a> ServerUnderTest<'a> {
     }
 
     /// Sends requests to the leader.
-    fn send(&mut self, requests: &RequestSeries, shape: LoadConcurrency, until: LoadEnd) -> Result<LoadCost, String> {
+    fn send(
+        &mut self,
+        requests: &RequestSeries,
+        shape: LoadConcurrency,
+        until: LoadEnd,
+    ) -> Result<LoadCost, String> {
         drive::send(&self.leader()?, &self.cluster.pids(), requests, shape, until)
     }
 

@@ -3,13 +3,13 @@
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use super::{FILLING, MANY, ServerUnderTest, RowValues};
+use super::{FILLING, MANY, RowValues, ServerUnderTest};
 use crate::report::LatencyDistribution;
 use crate::run::RunTarget;
 use crate::suite::SuiteSettings;
 use crate::suite::drive::{self, LoadConcurrency, LoadEnd};
 use crate::suite::relay::ROUND_TRIP;
-use crate::suite::requests::{self, RequestSeries, VALUE_BYTES, KeyOrder, gets, puts};
+use crate::suite::requests::{self, KeyOrder, RequestSeries, VALUE_BYTES, gets, puts};
 
 /// Requests per second in an ordinary cluster, and in a very busy one.
 const ORDINARY: f64 = 1_000.0;
@@ -26,11 +26,21 @@ const COMPACTIONS: u32 = 3;
 /// of its phases.
 const FAR: f64 = 130.0;
 
-fn at_rate(target: &RunTarget, requests: &RequestSeries, rate: f64, time: Duration) -> Result<LatencyDistribution, String> {
+fn at_rate(
+    target: &RunTarget,
+    requests: &RequestSeries,
+    rate: f64,
+    time: Duration,
+) -> Result<LatencyDistribution, String> {
     drive::at_rate(target, requests, rate, (rate * time.as_secs_f64()).ceil() as u64)
 }
 
-fn p50_and_p99(target: &RunTarget, settings: &SuiteSettings, requests: &RequestSeries, rate: f64) -> RowValues {
+fn p50_and_p99(
+    target: &RunTarget,
+    settings: &SuiteSettings,
+    requests: &RequestSeries,
+    rate: f64,
+) -> RowValues {
     let times = at_rate(target, requests, rate, 2 * settings.time)?;
     Ok(vec![times.at(0.5), times.at(0.99)])
 }

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
 use super::clients::warm;
-use super::{FILLING, ServerUnderTest, RowValues};
+use super::{FILLING, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::cost::{UsageSample, number_after};
 use crate::suite::drive::{self, LoadEnd};
-use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, lists, puts, transactions};
+use crate::suite::requests::{KeyOrder, ListKind, VALUE_BYTES, lists, puts, transactions};
 use crate::{metrics, system};
 
 /// The number of keys and the value size: 1 GB in total, regardless of `--keys`.

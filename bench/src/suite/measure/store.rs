@@ -3,10 +3,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use super::{MANY, ServerUnderTest, RowValues};
+use super::{MANY, RowValues, ServerUnderTest};
 use crate::cost::UsageSample;
 use crate::suite::drive::{self, LoadEnd};
-use crate::suite::requests::{ListKind, VALUE_BYTES, KeyOrder, lists, puts};
+use crate::suite::requests::{KeyOrder, ListKind, VALUE_BYTES, lists, puts};
 use crate::suite::servers::LocalCluster;
 
 /// The unit of `st_blocks`.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::envelope::{AgeRecipients, scratch_failed, scratch_file};
-use etchd_backup_core::changes::LeaseTtl;
 use etchd_backup_core::changes::AuthVersion;
+use etchd_backup_core::changes::LeaseTtl;
 use etchd_backup_core::clock::ClockReading;
-use etchd_backup_core::names::{ChainId, ObjectKind, BackupObject};
-use etchd_backup_core::run::{BaseSnapshot, ProbeResult, WatchSpec, WatchResponse};
+use etchd_backup_core::names::{BackupObject, ChainId, ObjectKind};
+use etchd_backup_core::run::{BaseSnapshot, ProbeResult, WatchResponse, WatchSpec};
 use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -85,7 +85,10 @@ impl<'a> ClusterClient<'a> {
 }
 
 /// Makes a linearizable read.
-pub(super) fn probe(connection: &mut AuthenticatedConnection, with_users: bool) -> Result<ProbeResult, CallError> {
+pub(super) fn probe(
+    connection: &mut AuthenticatedConnection,
+    with_users: bool,
+) -> Result<ProbeResult, CallError> {
     let users = match with_users.then(|| call::<AuthVersion>(connection, Rpc::AuthStatus, &[])) {
         // etcd before 3.5 has no `AuthStatus`.
         None | Some(Err(CallError::Unimplemented)) => None,
@@ -95,7 +98,10 @@ pub(super) fn probe(connection: &mut AuthenticatedConnection, with_users: bool) 
     Ok(ProbeResult { cluster: header.cluster_id, revision: header.revision, users })
 }
 
-fn read_at(connection: &mut AuthenticatedConnection, revision: Revision) -> Result<ResponseHeader, CallError> {
+fn read_at(
+    connection: &mut AuthenticatedConnection,
+    revision: Revision,
+) -> Result<ResponseHeader, CallError> {
     let request =
         RangeRequest { key: Bytes::from_static(&[0]), revision, count_only: true, ..RangeRequest::default() };
     call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header, .. }| header)
@@ -117,7 +123,10 @@ fn oldest(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Re
 }
 
 /// The leases among `ids` that still exist.
-pub(super) fn leases(connection: &mut AuthenticatedConnection, ids: &[LeaseId]) -> Result<Vec<LeaseTtl>, CallError> {
+pub(super) fn leases(
+    connection: &mut AuthenticatedConnection,
+    ids: &[LeaseId],
+) -> Result<Vec<LeaseTtl>, CallError> {
     let lease = |id, ttl| LeaseTtl { id, ttl, read_after: None };
     ids.iter()
         .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(lease(id, ttl?))).transpose())

@@ -26,9 +26,12 @@ use crate::storage::BackupStorage;
 use crate::times::{in_words, span_of};
 use etchd_backup_core::catalogue::BackupCatalogue;
 use etchd_backup_core::clock::ClockReading;
-use etchd_backup_core::names::{ChainId, BackupObject};
+use etchd_backup_core::names::{BackupObject, ChainId};
 use etchd_backup_core::retention::Retention;
-use etchd_backup_core::run::{ChainBreak, RunConfig, RunEffect, EffectOutcome, RunReport, BackupRun, RunStatus, StopSummary, TICK, WatchSpec};
+use etchd_backup_core::run::{
+    BackupRun, ChainBreak, EffectOutcome, RunConfig, RunEffect, RunReport, RunStatus, StopSummary, TICK,
+    WatchSpec,
+};
 use etchd_platform::log::repeats::RepeatedWarnings;
 use etchd_platform::log::{self, LogConfig, SUMMARY};
 use etchd_platform::os::clock::Clock;
@@ -68,7 +71,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         (span_of(line, "interval")?.unwrap_or(Duration::from_secs(1)), Duration::from_secs(86_400));
     let base_interval = span_of(line, "base-interval")?.unwrap_or(day.min(keep.unwrap_or(day)));
     let listeners = line.text("listen-metrics-urls")?.map_or(Ok(Vec::new()), metrics::listen)?;
-    let (servers, storage) = (RemoteServers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
+    let (servers, storage) =
+        (RemoteServers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
     scratch_file().map_err(CommandFailure::Work)?;
     let (endpoints, is_encrypted, seed) =
         (servers.endpoints.len(), recipients.encrypt(), Clock.entropy_u64());
@@ -104,9 +108,16 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let _signals = StopSignals::install()
         .map_err(|error| CommandFailure::Work(format!("failed to set up signal handling: {error}")))?;
-    let reader = ObjectReader { storage, identities: AgeIdentities::default(), bytes_max: COMPARED_BYTES_MAX };
-    let shared =
-        SharedRunState { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
+    let reader =
+        ObjectReader { storage, identities: AgeIdentities::default(), bytes_max: COMPARED_BYTES_MAX };
+    let shared = SharedRunState {
+        servers,
+        reader,
+        keep,
+        recipients,
+        status: Mutex::default(),
+        watch: Mutex::default(),
+    };
     thread::scope(|scope| {
         for listener in listeners.iter().flat_map(|listener| [listener; metrics::THREADS]) {
             scope.spawn(|| metrics::serve(listener, &shared.status));
@@ -201,7 +212,11 @@ fn read_clocks() -> ClockReading {
 }
 
 /// Starts a thread that executes effects one at a time.
-fn worker<'a>(shared: &'a SharedRunState, outcomes: SyncSender<EffectOutcome>, scope: &'a Scope<'a, '_>) -> Sender<RunEffect> {
+fn worker<'a>(
+    shared: &'a SharedRunState,
+    outcomes: SyncSender<EffectOutcome>,
+    scope: &'a Scope<'a, '_>,
+) -> Sender<RunEffect> {
     let (effects, received) = channel();
     let (mut caller, mut snapshot) = (ClusterClient::new(&shared.servers), None::<File>);
     let (storage, mut sealed, mut retention) =
@@ -228,14 +243,18 @@ fn worker<'a>(shared: &'a SharedRunState, outcomes: SyncSender<EffectOutcome>, s
                 .and_then(|()| Ok(file.metadata().map_err(scratch_failed)?.len()));
             EffectOutcome::BaseStored(stored.inspect(|_| snapshot = None))
         }
-        RunEffect::Store(object, contents) => EffectOutcome::Stored(shared.store(&object, &contents, &mut sealed)),
+        RunEffect::Store(object, contents) => {
+            EffectOutcome::Stored(shared.store(&object, &contents, &mut sealed))
+        }
         RunEffect::Check(base, changes) => EffectOutcome::Checked(
             storage.sizes(&[base]).and_then(|of_base| Ok([of_base, storage.sizes(&changes)?].concat())),
         ),
         RunEffect::Prune(chain) => {
             EffectOutcome::Pruned(shared.prune(retention.as_mut().expect("it has a time to keep"), chain))
         }
-        RunEffect::Watch(..) | RunEffect::Unwatch | RunEffect::Report(_) => unreachable!("the loop does that"),
+        RunEffect::Watch(..) | RunEffect::Unwatch | RunEffect::Report(_) => {
+            unreachable!("the loop does that")
+        }
     };
     scope.spawn(move || received.into_iter().map(work).all(|outcome| outcomes.send(outcome).is_ok()));
     effects
@@ -244,7 +263,12 @@ fn worker<'a>(shared: &'a SharedRunState, outcomes: SyncSender<EffectOutcome>, s
 impl SharedRunState {
     /// Stores an object, and returns its length. After a failure, `sealed` keeps the bytes for the retry:
     /// encrypting again would give another length, and the first attempt may still arrive.
-    fn store(&self, object: &BackupObject, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
+    fn store(
+        &self,
+        object: &BackupObject,
+        contents: &[u8],
+        sealed: &mut Option<Bytes>,
+    ) -> Result<u64, String> {
         let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
         let stored = self.reader.storage.put(object, bytes.clone()).map(|()| bytes.len() as u64);
         stored.inspect_err(|_| *sealed = Some(bytes))
@@ -255,7 +279,8 @@ impl SharedRunState {
         storage.each(Some(own.cluster), |object, bytes| {
             if bytes > 0 { &mut whole } else { &mut empty }.push(object)
         })?;
-        let expired = retention.expired((&BackupCatalogue::new(whole), &empty), &self.reader, own, Clock.now());
+        let expired =
+            retention.expired((&BackupCatalogue::new(whole), &empty), &self.reader, own, Clock.now());
         let removed = storage.remove(&expired.objects);
         if removed.is_ok() && !expired.objects.is_empty() {
             tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");

@@ -13,7 +13,7 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{CredentialProvider, Error, ObjectStore, ObjectStoreExt, PutPayload, Result, RetryConfig};
 
-use super::settings::{NOT_A_HEADER, BucketSettings, is_header_value};
+use super::settings::{BucketSettings, NOT_A_HEADER, is_header_value};
 use super::transport::StorageConnector;
 use super::{path, store_error};
 use etchd_backup_core::names::BackupObject;
@@ -41,8 +41,10 @@ impl BucketStorage {
             RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
         // Plain HTTP is allowed, because it is used only for an endpoint that the user has written with
         // http://.
-        let builder =
-            builder.with_allow_http(true).with_retry(retry).with_http_connector(StorageConnector::new(timeout));
+        let builder = builder
+            .with_allow_http(true)
+            .with_retry(retry)
+            .with_http_connector(StorageConnector::new(timeout));
         let credentials = CheckedCredentials(Arc::clone(builder.clone().build()?.credentials()));
         let builder = builder.with_credentials(Arc::new(credentials));
         let store = builder.clone().build()?;
@@ -52,7 +54,11 @@ impl BucketStorage {
         Ok(BucketStorage { description, store, fallback, needs_checksums: AtomicBool::new(false) })
     }
 
-    pub(crate) async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(BackupObject, u64)) -> Result<()> {
+    pub(crate) async fn each(
+        &self,
+        cluster: Option<u64>,
+        mut take: impl FnMut(BackupObject, u64),
+    ) -> Result<()> {
         let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
         let mut listing = self.store.list(prefix.as_ref());
         while let Some(found) = listing.try_next().await? {

@@ -69,7 +69,11 @@ impl DirectoryStorage {
         Ok(directory)
     }
 
-    pub(crate) fn each(&self, cluster: Option<u64>, mut take: impl FnMut(BackupObject, u64)) -> Result<(), String> {
+    pub(crate) fn each(
+        &self,
+        cluster: Option<u64>,
+        mut take: impl FnMut(BackupObject, u64),
+    ) -> Result<(), String> {
         self.check_presence()?;
         for cluster in cluster.map_or_else(|| self.clusters(), |id| Ok(vec![format!("{id:016x}")]))? {
             self.files(&cluster, |name| {
@@ -210,7 +214,8 @@ mod tests {
     #[test]
     fn a_failed_write_leaves_nothing_and_a_missing_place_is_no_loss() {
         let (root, object) = (tempfile::tempdir().unwrap(), BackupObject::parse(NAME).unwrap());
-        let (directory, other) = (DirectoryStorage::open(root.path()).unwrap(), BackupObject { time: 1, ..object });
+        let (directory, other) =
+            (DirectoryStorage::open(root.path()).unwrap(), BackupObject { time: 1, ..object });
         directory.put(&object, &b"whole"[..]).unwrap();
         // Reading a directory fails, which aborts the write midway.
         directory.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();

@@ -67,9 +67,9 @@ impl BackupStorage {
             .filter(|storage| !storage.as_encoded_bytes().trim_ascii().is_empty())
             .ok_or_else(|| format!("--{flag} must specify a directory or s3://BUCKET/PATH"))?;
         let storage = match given.to_str().and_then(|text| text.trim_start().split_once("://")) {
-            Some(("s3", rest)) => {
-                AnyStorage::Bucket(BucketStorage::open(BucketSettings::of(line, rest)?).map_err(|error| explain(&error))?)
-            }
+            Some(("s3", rest)) => AnyStorage::Bucket(
+                BucketStorage::open(BucketSettings::of(line, rest)?).map_err(|error| explain(&error))?,
+            ),
             Some((scheme, _)) => {
                 return Err(format!(
                     "--{flag}: unsupported URL scheme {scheme:?}; use a directory or s3://BUCKET/PATH"
@@ -78,7 +78,11 @@ impl BackupStorage {
             }
             None => {
                 let path = directory::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
-                let opened = if flag == "to" { DirectoryStorage::open_for_run(path) } else { DirectoryStorage::open(path) };
+                let opened = if flag == "to" {
+                    DirectoryStorage::open_for_run(path)
+                } else {
+                    DirectoryStorage::open(path)
+                };
                 AnyStorage::Directory(opened.map_err(|error| {
                     CommandFailure::Work(format!("the directory {path:?} can't be used: {}", explain(&error)))
                 })?)
@@ -98,7 +102,11 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The listing is incomplete, so the objects already passed must be discarded.
-    pub(crate) fn each(&self, cluster: Option<u64>, take: impl FnMut(BackupObject, u64)) -> Result<(), String> {
+    pub(crate) fn each(
+        &self,
+        cluster: Option<u64>,
+        take: impl FnMut(BackupObject, u64),
+    ) -> Result<(), String> {
         match &self.storage {
             AnyStorage::Directory(directory) => directory.each(cluster, take),
             AnyStorage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
@@ -142,7 +150,10 @@ impl BackupStorage {
         let path = path(object);
         let found = self.wait(self.store().get(&path))?;
         let (length, parts) = (found.meta.size, found.into_stream());
-        Ok((ObjectDownload { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None }, length))
+        Ok((
+            ObjectDownload { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None },
+            length,
+        ))
     }
 
     /// The contents of small objects, in order, with prefetching.

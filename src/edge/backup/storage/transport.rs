@@ -55,8 +55,12 @@ impl HttpConnector for StorageConnector {
         let tls = self.tls.get_or_init(|| trust::config(!is_on(options, Key::NoSystemCertificates))).clone();
         let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
-        let link =
-            HttpTransport { options: options.clone(), tls, current, timeout: AdaptiveTimeout::new(self.timeout) };
+        let link = HttpTransport {
+            options: options.clone(),
+            tls,
+            current,
+            timeout: AdaptiveTimeout::new(self.timeout),
+        };
         Ok(HttpClient::new(TransportService(Arc::new(link))))
     }
 }

@@ -14,7 +14,11 @@ use etchd_backup_core::changes::KeyValue;
 const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
 
 /// The plan's lines about objects outside the selected namespaces. Fails if the cluster can't be read.
-pub(super) fn lines(live: &mut LiveCluster<'_>, past: &BackedUpState, selection: &KeySelection) -> Result<String, CommandFailure> {
+pub(super) fn lines(
+    live: &mut LiveCluster<'_>,
+    past: &BackedUpState,
+    selection: &KeySelection,
+) -> Result<String, CommandFailure> {
     if selection.namespaces.is_empty() {
         return Ok(String::new());
     }

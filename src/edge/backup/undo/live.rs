@@ -36,7 +36,9 @@ impl KeyComparison {
     pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> KeyComparison {
         match later {
             None => KeyComparison::Missing,
-            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => KeyComparison::Same,
+            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => {
+                KeyComparison::Same
+            }
             Some(later) => KeyComparison::Changed(later.mod_revision),
         }
     }
@@ -66,7 +68,8 @@ impl<'a> LiveCluster<'a> {
         prefixes.extend(selection.prefixes.is_empty().then_some(selection.root.as_bytes()));
         prefixes.sort_unstable();
         connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
-        let mut live = LiveCluster { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
+        let mut live =
+            LiveCluster { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
         // The selected keys may all be deleted or new. Other keys and the cluster's own history give more
         // evidence, if the user may read them.
         for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {

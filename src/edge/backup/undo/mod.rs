@@ -37,7 +37,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
-use etchd_tool::remote::{ConnectAttempt, CallError, RemoteServers, call};
+use etchd_tool::remote::{CallError, ConnectAttempt, RemoteServers, call};
 
 /// Runs the command. The exit code is 1 if the user confirmed the plan and one of its keys was not written.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {

@@ -5,7 +5,7 @@ use super::options::UndoOptions;
 use crate::commands::CommandFailure;
 use crate::reading::OpenBackup;
 use crate::selection::KeySelection;
-use etchd_backup_core::catalogue::{CoverageGap, RestorePoint, BackupPosition};
+use etchd_backup_core::catalogue::{BackupPosition, CoverageGap, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::replay::ReplayedState;
@@ -40,11 +40,13 @@ impl BackedUpState {
         let mut description = wrapped(&backup.describe(&state, options.start), 11);
         let start = RevisionKeys::of(state);
         start.check(&options.selection).map_err(CommandFailure::Work)?;
-        let end = options.end.map(|point| backup.state_at(point)).transpose().map_err(CommandFailure::Work)?;
+        let end =
+            options.end.map(|point| backup.state_at(point)).transpose().map_err(CommandFailure::Work)?;
         if let Some(end) = &end {
             let BackupPosition { revision, time } = end.table.reached();
             // The plan would omit changes within the range, and report them as later ones.
-            let is_in_gap = |gap: &CoverageGap| matches!(options.end, Some(RestorePoint::Time(it)) if gap.has(it));
+            let is_in_gap =
+                |gap: &CoverageGap| matches!(options.end, Some(RestorePoint::Time(it)) if gap.has(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
                 return Err(CommandFailure::Work(
                     "no backup process was recording at the --until time; find the revision with \

@@ -24,7 +24,12 @@ use etchd_tool::remote::RemoteServers;
 const SPAN: [&str; 4] = ["revision", "time", "until-revision", "until"];
 
 /// The shell command that applies exactly this plan. It omits the password, and will prompt for it.
-pub(super) fn command(line: &CommandLine, servers: &RemoteServers, past: &BackedUpState, live: &LiveCluster<'_>) -> String {
+pub(super) fn command(
+    line: &CommandLine,
+    servers: &RemoteServers,
+    past: &BackedUpState,
+    live: &LiveCluster<'_>,
+) -> String {
     let program = env::args_os().next().unwrap_or_else(|| PROGRAM.into());
     let mut text = format!("{} undo", quoted_bytes(program.as_bytes()));
     for (flag, value) in line.0.iter().filter_map(|(flag, value)| Some(((*flag)?, value.as_bytes()))) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-use etchd_platform::grpc_client::{CONNECTION_REFUSED, AuthenticatedConnection};
+use etchd_platform::grpc_client::{AuthenticatedConnection, CONNECTION_REFUSED};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
@@ -13,7 +13,9 @@ use etchd_stdx::limits::keys::{CONNECT_PAUSE_MILLISECONDS, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
-use etchd_tool::remote::{ConnectAttempt, CallError, RemoteServers, call, not_followed, setting, variable_of};
+use etchd_tool::remote::{
+    CallError, ConnectAttempt, RemoteServers, call, not_followed, setting, variable_of,
+};
 
 /// The number of attempts while every server reports "connection refused", because the previous command may have
 /// just started one.
@@ -119,7 +121,10 @@ impl CommandClient {
     }
 
     /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1.
-    pub(super) fn with_any(&self, mut work: impl FnMut(&mut AuthenticatedConnection) -> Result<i32, RequestFailure>) -> i32 {
+    pub(super) fn with_any(
+        &self,
+        mut work: impl FnMut(&mut AuthenticatedConnection) -> Result<i32, RequestFailure>,
+    ) -> i32 {
         let mut failures = Vec::new();
         for _ in 0..CONNECT_ROUNDS_MAX {
             failures.clear();

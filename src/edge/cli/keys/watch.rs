@@ -35,7 +35,11 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
     Ok(CommandClient::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
 }
 
-fn follow(connection: &mut AuthenticatedConnection, request: &[u8], start: Revision) -> Result<i32, RequestFailure> {
+fn follow(
+    connection: &mut AuthenticatedConnection,
+    request: &[u8],
+    start: Revision,
+) -> Result<i32, RequestFailure> {
     // The first revision not yet printed; `None` until the server has created the watch.
     let mut next = None;
     let mut message = connection.open_stream(Rpc::Watch.row().path, request);
@@ -49,7 +53,9 @@ fn follow(connection: &mut AuthenticatedConnection, request: &[u8], start: Revis
         // A watch that has lost its permission has a compact revision, too, but also a reason.
         if response.compact_revision != 0 && response.cancel_reason.is_empty() {
             let (text, oldest) = (COMPACTED.message, response.compact_revision);
-            return Err(RequestFailure::Final(format!("{text}; the oldest available revision is --rev={oldest}")));
+            return Err(RequestFailure::Final(format!(
+                "{text}; the oldest available revision is --rev={oldest}"
+            )));
         }
         if response.canceled {
             return Err(RequestFailure::Final(format!(

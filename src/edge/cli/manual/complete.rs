@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::words::{self, ValueHint, CommandWord};
+use super::words::{self, CommandWord, ValueHint};
 use etchd_member::config::commands::{self, COMMANDS};
 
 /// What the shell offers besides the candidates. The values are the directives of cobra, etcdctl's CLI library.
@@ -34,12 +34,17 @@ impl ValueHint {
     fn complete(&self, begun: &str) -> Completions {
         let beginning = |words: &[String], before: &str| {
             let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));
-            Completions(words.filter(|(word, _)| word.starts_with(begun)).collect(), CompletionDirective::Nothing)
+            Completions(
+                words.filter(|(word, _)| word.starts_with(begun)).collect(),
+                CompletionDirective::Nothing,
+            )
         };
         match self {
             ValueHint::Switch => beginning(&["true".to_owned(), "false".to_owned()], ""),
             ValueHint::OneOf(words) => beginning(words, ""),
-            ValueHint::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
+            ValueHint::SomeOf(words) => {
+                beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)])
+            }
             ValueHint::File => Completions(Vec::new(), CompletionDirective::Files),
             ValueHint::Directory => Completions(Vec::new(), CompletionDirective::Directories),
             ValueHint::Other(_) => Completions(Vec::new(), CompletionDirective::Nothing),
@@ -60,19 +65,21 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
     };
     let mut waits: Option<&CommandWord> = None;
     for word in before {
-        waits = if waits.is_some() { None } else { flag(word).filter(|flag| flag.value != ValueHint::Switch) };
+        waits =
+            if waits.is_some() { None } else { flag(word).filter(|flag| flag.value != ValueHint::Switch) };
     }
     if let Some(flag) = waits {
         return flag.value.complete(begun);
     }
     if let Some((name, value)) = begun.split_once('=') {
         if name.starts_with('-') {
-            return flag(name)
-                .map_or(Completions(Vec::new(), CompletionDirective::Nothing), |flag| flag.value.complete(value));
+            return flag(name).map_or(Completions(Vec::new(), CompletionDirective::Nothing), |flag| {
+                flag.value.complete(value)
+            });
         }
         let setting = words.iter().find(|word| word.name == name && word.value != ValueHint::Switch);
-        let Completions(values, _) =
-            setting.map_or(Completions(Vec::new(), CompletionDirective::Nothing), |word| word.value.complete(value));
+        let Completions(values, _) = setting
+            .map_or(Completions(Vec::new(), CompletionDirective::Nothing), |word| word.value.complete(value));
         let whole = values.into_iter().map(|(value, help)| (format!("{name}={value}"), help));
         return Completions(whole.collect(), CompletionDirective::Nothing);
     }
@@ -81,7 +88,10 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
         let flags = words
             .into_iter()
             .filter_map(|word| Some((format!("{dashes}{}", word.name.strip_prefix("--")?), word.help)));
-        return Completions(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), CompletionDirective::Nothing);
+        return Completions(
+            flags.filter(|(flag, _)| flag.starts_with(begun)).collect(),
+            CompletionDirective::Nothing,
+        );
     }
     let Some(command) = command else {
         let commands = COMMANDS.iter().filter(|command| before.is_empty() && command.name.starts_with(begun));
@@ -89,7 +99,8 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
         return Completions(described.collect(), CompletionDirective::Nothing);
     };
     let plain = words.into_iter().filter(|word| word.name.starts_with(begun) && !word.name.starts_with('-'));
-    let (plain, settings): (Vec<CommandWord>, Vec<CommandWord>) = plain.partition(|word| word.value == ValueHint::Switch);
+    let (plain, settings): (Vec<CommandWord>, Vec<CommandWord>) =
+        plain.partition(|word| word.value == ValueHint::Switch);
     let candidates = plain.into_iter().map(|word| (word.name, word.help)).collect::<Vec<_>>();
     if !settings.is_empty() {
         let settings = settings.into_iter().map(|word| (format!("{}=", word.name), word.help));

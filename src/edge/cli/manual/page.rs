@@ -2,9 +2,9 @@
 
 use roff::{Inline, Roff, bold, italic, roman};
 
-use super::words::{self, ValueHint, CommandWord};
+use super::words::{self, CommandWord, ValueHint};
 use etchd_member::config::commands::{COMMANDS, calls};
-use etchd_member::config::flags::{FlagSupport, FLAGS, Flag, HelpGroup};
+use etchd_member::config::flags::{FLAGS, Flag, FlagSupport, HelpGroup};
 use etchd_member::config::options::EXAMPLES;
 use etchd_member::server::EXIT_LOG_FAILED;
 use etchd_tool::command::{HelpRow, example_lines, sign};

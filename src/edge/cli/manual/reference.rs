@@ -1,7 +1,7 @@
 //! Generates the tables of `docs/flags.md`.
 
 use super::words::ValueHint;
-use etchd_member::config::flags::{FlagSupport, FLAGS, Flag, GATES, HelpGroup};
+use etchd_member::config::flags::{FLAGS, Flag, FlagSupport, GATES, HelpGroup};
 use etchd_stdx::generated_docs::{assert_current, cell};
 
 fn code(text: &str) -> String {

@@ -1,7 +1,7 @@
 //! A uniform description of the arguments of the server and the subcommands.
 
 use etchd_member::config::commands::meaning;
-use etchd_member::config::flags::{FlagSupport, FLAGS, Flag, GATES, HelpGroup, FlagKind, STAGES};
+use etchd_member::config::flags::{FLAGS, Flag, FlagKind, FlagSupport, GATES, HelpGroup, STAGES};
 use etchd_tool::command::{Command, HelpRow};
 
 /// A flag, a `NAME=VALUE` setting, or a literal word.
@@ -58,7 +58,8 @@ impl ValueHint {
             FlagKind::OneOf(words) => ValueHint::OneOf(owned(words)),
             FlagKind::SomeOf(words) => ValueHint::SomeOf(owned(words)),
             FlagKind::Gates => {
-                let gates = GATES.iter().filter(|gate| gate.class == FlagSupport::Works).map(|gate| gate.name);
+                let gates =
+                    GATES.iter().filter(|gate| gate.class == FlagSupport::Works).map(|gate| gate.name);
                 let all = STAGES.into_iter().chain(gates);
                 ValueHint::SomeOf(
                     all.flat_map(|gate| [format!("{gate}=true"), format!("{gate}=false")]).collect(),
@@ -87,7 +88,8 @@ impl ValueHint {
 
 /// The server flags that have an effect, under their current names.
 pub(super) fn of_server() -> Vec<CommandWord> {
-    let flags = FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works && flag.group != HelpGroup::Deprecated);
+    let flags =
+        FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works && flag.group != HelpGroup::Deprecated);
     let word = |flag: &Flag| CommandWord {
         name: format!("--{}", flag.name),
         value: ValueHint::of(flag),

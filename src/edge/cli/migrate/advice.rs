@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
+use super::facts::{ClusterSurvey, ComparisonResult, SurveyedMember};
 use super::obstacles::{USER_ADVICE, obstacles, warnings};
 use super::steps::{MigrationStep, StepBuilder};
 use super::{lists, releases};
@@ -130,13 +130,23 @@ fn not_started(learner: &SurveyedMember) -> Option<String> {
 }
 
 /// Returns the advice for migrating to etchd, and the learner that this step expects but is not yet a shadow.
-fn forth<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBuilder<'_>) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
+fn forth<'a>(
+    facts: &'a ClusterSurvey,
+    options: &MigrateOptions,
+    steps: &StepBuilder<'_>,
+) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
     let has_begun = facts.voters().any(SurveyedMember::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
         (None, None) => MigrationAdvice::at(MigrationStage::Done, None, None),
-        (None, Some((shadow, _))) => MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.remove_shadow(shadow))),
-        (Some(voter), _) if has_begun => MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.take_over(voter))),
-        (Some(_), Some((shadow, _))) if shadow.is_behind() => MigrationAdvice::at(MigrationStage::CatchingUp, None, None),
+        (None, Some((shadow, _))) => {
+            MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.remove_shadow(shadow)))
+        }
+        (Some(voter), _) if has_begun => {
+            MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.take_over(voter)))
+        }
+        (Some(_), Some((shadow, _))) if shadow.is_behind() => {
+            MigrationAdvice::at(MigrationStage::CatchingUp, None, None)
+        }
         (Some(voter), Some((_, verdict))) => match too_early(verdict, options.trial, facts.now) {
             None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
                 MigrationStage::Comparing,
@@ -149,7 +159,11 @@ fn forth<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBui
         (Some(_), None) => match facts.other_learners().find(|learner| !learner.has_run()) {
             Some(new) => {
                 return (
-                    MigrationAdvice::at(MigrationStage::CatchingUp, not_started(new), Some(steps.start_shadow(new))),
+                    MigrationAdvice::at(
+                        MigrationStage::CatchingUp,
+                        not_started(new),
+                        Some(steps.start_shadow(new)),
+                    ),
                     Some(new),
                 );
             }
@@ -184,11 +198,19 @@ fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String
 }
 
 /// Returns the advice for rolling back to etcd, and the learner that replaces a voter.
-fn back<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBuilder<'_>) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
+fn back<'a>(
+    facts: &'a ClusterSurvey,
+    options: &MigrateOptions,
+    steps: &StepBuilder<'_>,
+) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
     let voters = facts.voters().count();
     // A voter is missing midway through its replacement. Starting on the next one would shrink the cluster.
     let is_short = voters < options.voters.unwrap_or(if options.is_in_place { voters } else { voters | 1 });
-    let stage = if facts.voters().all(SurveyedMember::is_etchd) && !is_short { MigrationStage::Ready } else { MigrationStage::Mixed };
+    let stage = if facts.voters().all(SurveyedMember::is_etchd) && !is_short {
+        MigrationStage::Ready
+    } else {
+        MigrationStage::Mixed
+    };
     let rejects_tokens = |voter: &&SurveyedMember| {
         voter.rejection().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
             && releases::needs_restart(voter, facts)
@@ -213,10 +235,15 @@ fn back<'a>(facts: &'a ClusterSurvey, options: &MigrateOptions, steps: &StepBuil
             MigrationAdvice { obstacles: vec![missing], ..MigrationAdvice::at(stage, None, None) }
         }
         (None, ..) => MigrationAdvice::at(MigrationStage::Done, None, None),
-        (Some(voter), ..) if options.is_in_place => MigrationAdvice::at(stage, None, Some(steps.roll_back(voter))),
+        (Some(voter), ..) if options.is_in_place => {
+            MigrationAdvice::at(stage, None, Some(steps.roll_back(voter)))
+        }
         (Some(voter), ..) => {
             let step = if voters == 1 { steps.restore_etcd(voter) } else { steps.replace_by_etcd(voter) };
-            MigrationAdvice { warnings: vec![IN_PLACE.to_owned()], ..MigrationAdvice::at(stage, None, Some(step)) }
+            MigrationAdvice {
+                warnings: vec![IN_PLACE.to_owned()],
+                ..MigrationAdvice::at(stage, None, Some(step))
+            }
         }
     };
     (advice, None)

@@ -22,7 +22,7 @@ mod tests;
 
 use std::time::Duration;
 
-use self::advice::{MigrationAdvice, MigrateOptions};
+use self::advice::{MigrateOptions, MigrationAdvice};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 use etchd_tool::remote::RemoteServers;

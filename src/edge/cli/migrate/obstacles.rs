@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::advice::MigrationStage;
-use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
+use super::facts::{ClusterSurvey, ComparisonResult, SurveyedMember};
 use super::{lists, releases};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
 use etchd_platform::tls;
@@ -128,8 +128,9 @@ fn is_last_etcd_left(facts: &ClusterSurvey) -> bool {
 /// A message for each etchd voter that would raise the cluster version.
 fn rising_version(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     let is_older = facts.cluster_version().is_some_and(|version| Some(version) < major_minor(ETCD_VERSION));
-    let lets_rise =
-        move |voter: &&SurveyedMember| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
+    let lets_rise = move |voter: &&SurveyedMember| {
+        is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version)
+    };
     facts.voters().filter(lets_rise).map(|voter| {
         format!(
             "{} will upgrade the cluster version once all members are etchd, because it has \

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::advice::{MigrationAdvice, MigrationStage};
-use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember};
-use super::steps::{StepAction, MigrationStep, ActionKind};
+use super::facts::{ClusterSurvey, ComparisonResult, SurveyedMember};
+use super::steps::{ActionKind, MigrationStep, StepAction};
 use etchd_sequencer::node::memory_to_hold;
 use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::text::{COLUMNS, visible, wrapped};
@@ -21,7 +21,8 @@ const LOG_SPACE_BYTES: u64 = 128 << 20;
 /// The bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. Keys are
 /// included only once an etchd member has reported their number.
 fn needs(facts: &ClusterSurvey) -> (u64, u64) {
-    let keys = facts.members.iter().filter_map(SurveyedMember::report).map(|report| report.keys).max().unwrap_or(0);
+    let keys =
+        facts.members.iter().filter_map(SurveyedMember::report).map(|report| report.keys).max().unwrap_or(0);
     (
         memory_to_hold(facts.data_bytes(), keys),
         facts.data_bytes().saturating_mul(3).saturating_add(LOG_SPACE_BYTES),
@@ -31,8 +32,13 @@ fn needs(facts: &ClusterSurvey) -> (u64, u64) {
 pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     let mut rows = vec![("cluster", cluster(facts))];
     rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", shadow(facts, verdict))));
-    if matches!(advice.stage, MigrationStage::NoShadow | MigrationStage::CatchingUp | MigrationStage::Comparing | MigrationStage::Ready)
-        && facts.voters().any(|voter| !voter.is_etchd())
+    if matches!(
+        advice.stage,
+        MigrationStage::NoShadow
+            | MigrationStage::CatchingUp
+            | MigrationStage::Comparing
+            | MigrationStage::Ready
+    ) && facts.voters().any(|voter| !voter.is_etchd())
     {
         let (memory, disk) = needs(facts);
         let (memory, disk) = (bytes(memory as f64), bytes(disk as f64));

@@ -41,7 +41,10 @@ pub(super) struct StepBuilder<'a> {
 }
 
 impl<'a> StepBuilder<'a> {
-    pub(crate) fn new(facts: &'a ClusterSurvey, etcdctl_flags: &'a [(&'static str, String)]) -> StepBuilder<'a> {
+    pub(crate) fn new(
+        facts: &'a ClusterSurvey,
+        etcdctl_flags: &'a [(&'static str, String)],
+    ) -> StepBuilder<'a> {
         StepBuilder { facts, etcdctl_flags }
     }
 
@@ -127,7 +130,10 @@ impl<'a> StepBuilder<'a> {
                 self.described(voter),
                 self.fitting_etcd(),
             ),
-            actions: on(voter, [ActionKind::Stop, ActionKind::Run(words(&convert)), ActionKind::Start(words("etcd $FLAGS"))]),
+            actions: on(
+                voter,
+                [ActionKind::Stop, ActionKind::Run(words(&convert)), ActionKind::Start(words("etcd $FLAGS"))],
+            ),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember, MemberReport};
+use super::facts::{ClusterSurvey, ComparisonResult, MemberReport, SurveyedMember};
 use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -43,7 +43,9 @@ pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<Strin
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
         query_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
     });
-    let Some(FirstVoter { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
+    let Some(FirstVoter { endpoint, mut connection, list, status }) = first.next() else {
+        return Err(failures);
+    };
     // Reuse the token: one login is enough, and a member without a leader could not serve one.
     let requester =
         SurveyClient { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
@@ -188,5 +190,9 @@ pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -
         }
         thread::sleep(PAUSE);
     }
-    if pairs.iter().all(|pair| *pair == pairs[0]) { ComparisonResult::Different } else { ComparisonResult::Unknown }
+    if pairs.iter().all(|pair| *pair == pairs[0]) {
+        ComparisonResult::Different
+    } else {
+        ComparisonResult::Unknown
+    }
 }

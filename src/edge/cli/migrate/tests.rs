@@ -1,7 +1,7 @@
 //! Tests of the advice on synthetic clusters. `tests/compat/migrate.py` follows the advice on real ones.
 
 use super::advice::MigrationStage;
-use super::facts::{ComparisonResult, ClusterSurvey, SurveyedMember, MemberReport};
+use super::facts::{ClusterSurvey, ComparisonResult, MemberReport, SurveyedMember};
 use super::*;
 use etchd_member::config::commands::line_of;
 use etchd_state::shadow::{ShadowReport, ShadowVerdict};
@@ -53,7 +53,10 @@ fn cluster(letters: &str) -> ClusterSurvey {
             list: None,
             rejection: None,
         };
-        SurveyedMember { listed, response: if "nx".contains(letter) { Err("refused".into()) } else { Ok(response) } }
+        SurveyedMember {
+            listed,
+            response: if "nx".contains(letter) { Err("refused".into()) } else { Ok(response) },
+        }
     };
     let mut members: Vec<SurveyedMember> = letters.chars().zip(1..).map(member).collect();
     let list: Vec<ListedMember> = members.iter().map(|member| member.listed.clone()).collect();
@@ -81,7 +84,8 @@ fn verdict(facts: &mut ClusterSurvey) -> &mut ShadowVerdict {
 
 /// The stage, the exit code, and the text without its line breaks.
 fn reported(facts: &ClusterSurvey, flags: &str) -> (MigrationStage, i32, String) {
-    let advice = MigrationAdvice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
+    let advice =
+        MigrationAdvice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (
@@ -94,11 +98,23 @@ fn reported(facts: &ClusterSurvey, flags: &str) -> (MigrationStage, i32, String)
 #[test]
 fn each_stage_has_its_next_step() {
     for (letters, flags, stage, code, said) in [
-        ("eee", "", MigrationStage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
+        (
+            "eee",
+            "",
+            MigrationStage::NoShadow,
+            0,
+            "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner",
+        ),
         ("eeen", "", MigrationStage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
         ("eees", "--after 72h", MigrationStage::Comparing, 3, "equal for another 47 hours"),
         ("eees", "--after 72h", MigrationStage::Comparing, 3, "otherwise once per hour"),
-        ("ehes", "", MigrationStage::Mixed, 0, "`kubeadm join` needs. Before you join a node, remove the shadow"),
+        (
+            "ehes",
+            "",
+            MigrationStage::Mixed,
+            0,
+            "`kubeadm join` needs. Before you join a node, remove the shadow",
+        ),
         ("eees", "", MigrationStage::Ready, 0, "Replace m2, which is a follower."),
         ("ehes", "--after 72h", MigrationStage::Mixed, 0, "Replace m3, which is a follower."),
         ("ehh", "", MigrationStage::Mixed, 0, "Replace m1, which is the leader."),
@@ -110,7 +126,13 @@ fn each_stage_has_its_next_step() {
         ("hee", "--back", MigrationStage::Mixed, 0, "ETCDCTL_ENDPOINTS=h2:2379 etcdctl member remove 1"),
         ("hh", "--back", MigrationStage::Mixed, 1, "A voter seems to be missing."),
         ("hhh", "--back --voters 4", MigrationStage::Mixed, 1, "A voter seems to be missing."),
-        ("hh", "--back --voters 2", MigrationStage::Ready, 0, "member remove 2 # On the machine of m2: # Stop"),
+        (
+            "hh",
+            "--back --voters 2",
+            MigrationStage::Ready,
+            0,
+            "member remove 2 # On the machine of m2: # Stop",
+        ),
         (
             "hhh",
             "--back",
@@ -122,7 +144,13 @@ fn each_stage_has_its_next_step() {
         ("hhl", "--back", MigrationStage::Mixed, 0, "etcdctl member promote 3"),
         ("h", "--back", MigrationStage::Ready, 0, "=http://h1:2380 && mv -T"),
         ("hhh", "--back", MigrationStage::Ready, 0, "Add --in-place"),
-        ("hhh", "--back --in-place", MigrationStage::Ready, 0, "m2: # Stop the server. etchd rollback --to=3.5"),
+        (
+            "hhh",
+            "--back --in-place",
+            MigrationStage::Ready,
+            0,
+            "m2: # Stop the server. etchd rollback --to=3.5",
+        ),
         ("hh", "--back --in-place", MigrationStage::Ready, 0, "The cluster is unavailable meanwhile."),
         ("eee", "--back", MigrationStage::Done, 0, "All members are etcd."),
     ] {

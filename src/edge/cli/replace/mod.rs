@@ -143,7 +143,11 @@ fn survey_cluster(servers: &RemoteServers) -> Result<ClusterSurvey, String> {
     }
 }
 
-fn survey_again(servers: &RemoteServers, expected_cluster: u64, deadline: Monotonic) -> Result<ClusterSurvey, String> {
+fn survey_again(
+    servers: &RemoteServers,
+    expected_cluster: u64,
+    deadline: Monotonic,
+) -> Result<ClusterSurvey, String> {
     loop {
         match survey_cluster(servers) {
             Ok(facts) if cluster_id(&facts).is_some_and(|id| id != expected_cluster) => {
@@ -211,7 +215,9 @@ impl Replacer<'_> {
                 self.save(MemberReplacement { is_finished: true, ..replacement })?;
                 return Ok(Some(say(&format!("{name} {verb}. The new member is {new_id:x}."))));
             }
-            ReplaceStep::FinishOther(replacement) => self.save(MemberReplacement { is_finished: true, ..replacement })?,
+            ReplaceStep::FinishOther(replacement) => {
+                self.save(MemberReplacement { is_finished: true, ..replacement })?
+            }
         }
         Ok(None)
     }
@@ -223,7 +229,8 @@ impl Replacer<'_> {
     /// Sends a request to the leader, because a follower forwards a promotion without the client's certificate.
     fn send(&self, facts: &ClusterSurvey, rpc: Rpc, request: &impl Encode) -> Result<(), ReplaceBlocker> {
         let leader = facts.voters().find(|voter| facts.leads(voter)).and_then(|leader| endpoint(leader).ok());
-        let leader = leader.ok_or_else(|| ReplaceBlocker::Transient("the leader does not respond".to_owned()))?;
+        let leader =
+            leader.ok_or_else(|| ReplaceBlocker::Transient("the leader does not respond".to_owned()))?;
         let mut connection = self.servers.connect(leader).map_err(ReplaceBlocker::Transient)?;
         call::<()>(&mut connection, rpc, &encode(request)).map_err(|error| classify(&error))
     }
@@ -235,7 +242,9 @@ fn classify(error: &CallError) -> ReplaceBlocker {
     if rejection.text == status::LEARNER_NOT_READY.message {
         ReplaceBlocker::CatchingUp
     } else if rejection.text == status::TOO_MANY_LEARNERS.message {
-        ReplaceBlocker::Fatal(format!("{error}. Promote or remove another learner, then run this command again."))
+        ReplaceBlocker::Fatal(format!(
+            "{error}. Promote or remove another learner, then run this command again."
+        ))
     } else if [status::PERMISSION_DENIED, status::USER_EMPTY].iter().any(|it| rejection.text == it.message) {
         ReplaceBlocker::Fatal(format!("{error}. Use --user to authenticate as a user with the root role."))
     } else if rejection.code == Code::InvalidArgument as u32 {

@@ -116,10 +116,18 @@ fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep,
     if facts.leads(old) {
         return Ok(ReplaceStep::TransferLeadership { to: successor.listed.id });
     }
-    Ok(ReplaceStep::Remove(MemberReplacement { name: options.name.clone(), old_id, peer_urls, is_finished: false }))
+    Ok(ReplaceStep::Remove(MemberReplacement {
+        name: options.name.clone(),
+        old_id,
+        peer_urls,
+        is_finished: false,
+    }))
 }
 
-fn find_voter<'a>(facts: &'a ClusterSurvey, options: &ReplaceOptions) -> Result<&'a SurveyedMember, ReplaceBlocker> {
+fn find_voter<'a>(
+    facts: &'a ClusterSurvey,
+    options: &ReplaceOptions,
+) -> Result<&'a SurveyedMember, ReplaceBlocker> {
     let name = visible(&options.name);
     let named: Vec<_> = facts.members.iter().filter(|member| member.listed.name == options.name).collect();
     match named[..] {
@@ -162,7 +170,9 @@ fn check_other(member: &SurveyedMember) -> Result<(), ReplaceBlocker> {
         Ok(response) if response.status.leader == 0 => {
             Err(ReplaceBlocker::Transient(format!("{name} has no leader")))
         }
-        Ok(response) if response.is_behind => Err(ReplaceBlocker::Transient(format!("{name} has not caught up"))),
+        Ok(response) if response.is_behind => {
+            Err(ReplaceBlocker::Transient(format!("{name} has not caught up")))
+        }
         Ok(_) => Ok(()),
     }
 }
@@ -210,7 +220,10 @@ fn resume(
     let peer_urls = options.peer_urls.as_ref().unwrap_or(&saved.peer_urls);
     let Some(new) = new else {
         check_urls_are_free(facts.members.iter(), peer_urls)?;
-        return Ok(ReplaceStep::AddLearner(MemberReplacement { peer_urls: peer_urls.clone(), ..saved.clone() }));
+        return Ok(ReplaceStep::AddLearner(MemberReplacement {
+            peer_urls: peer_urls.clone(),
+            ..saved.clone()
+        }));
     };
     if *peer_urls != saved.peer_urls {
         return fatal(format!(
@@ -233,7 +246,11 @@ fn resume(
 
 /// Handles a repeated command whose replacement is done. It fails if the new member is down or has other URLs,
 /// because replacing that one has to be requested explicitly.
-fn finish(saved: &MemberReplacement, new: &SurveyedMember, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
+fn finish(
+    saved: &MemberReplacement,
+    new: &SurveyedMember,
+    options: &ReplaceOptions,
+) -> Result<ReplaceStep, ReplaceBlocker> {
     let has_other_urls = options.peer_urls.as_ref().is_some_and(|urls| *urls != saved.peer_urls);
     if new.response.is_ok() && !has_other_urls {
         return Ok(ReplaceStep::Finish { replacement: saved.clone(), new_id: new.listed.id });

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 
 use etchd_member::recovery::OnProgress;
-use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
+use etchd_sequencer::etcd::snapshot::{SnapshotGenerator, SnapshotParts};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
 use etchd_stdx::work::WorkBudget;

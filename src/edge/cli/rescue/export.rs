@@ -9,7 +9,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use super::database::MeasuredDatabase;
-use super::{OfflineState, OfflineDataDir, RecoverySafeguards, read, with_progress};
+use super::{OfflineDataDir, OfflineState, RecoverySafeguards, read, with_progress};
 use etchd_consensus::cluster::survivors::has_all_writes;
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;

@@ -20,7 +20,7 @@ pub use self::export::{ExportResult, export};
 pub use self::recover::run;
 pub use self::safeguards::RecoverySafeguards;
 use etchd_consensus::raft::EntryKind;
-use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome};
+use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_directory, share_lock,

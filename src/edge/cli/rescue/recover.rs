@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::prompt::confirm;
 use super::safeguards::SafeguardPlan;
-use super::{OfflineState, OfflineDataDir, RecoverySafeguards, lease_ttl_min, read, with_progress};
+use super::{OfflineDataDir, OfflineState, RecoverySafeguards, lease_ttl_min, read, with_progress};
 use etchd_consensus::cluster::survivors::{InvalidSurvivors, Survivor, SurvivorVerdict, evaluate};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
@@ -54,7 +54,11 @@ fn places(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
     Ok(directories)
 }
 
-fn recover(directories: &[DataLocation], safeguards: &RecoverySafeguards, is_agreed: bool) -> Result<(), String> {
+fn recover(
+    directories: &[DataLocation],
+    safeguards: &RecoverySafeguards,
+    is_agreed: bool,
+) -> Result<(), String> {
     let mut found = Vec::new();
     for (directory, log) in directories {
         // Lock all directories before reporting on any, because one running server invalidates the whole result.
@@ -121,7 +125,10 @@ fn recover(directories: &[DataLocation], safeguards: &RecoverySafeguards, is_agr
     let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
-    if is_alone && plan.as_ref().is_ok_and(SafeguardPlan::is_empty) && !read(&offline.data)?.has_uncommitted_change {
+    if is_alone
+        && plan.as_ref().is_ok_and(SafeguardPlan::is_empty)
+        && !read(&offline.data)?.has_uncommitted_change
+    {
         print(&format!("\n{} has no other members: start it with its usual flags.\n", directory.display()));
         return Ok(());
     }

@@ -7,18 +7,18 @@ use super::database::MeasuredDatabase;
 use super::{OfflineDataDir, lease_ttl_min, with_progress};
 use etchd_consensus::cluster::releases;
 use etchd_consensus::raft;
-use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome};
+use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
 use etchd_member::import::{StartFlags, etcd_cluster_version, rejection_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, EtcdFiles, DataDirLayout, RollbackDirectory, has_data_of_etcd, has_former_layout,
-    has_note, is_in_use, is_mirrored, is_rolling_back, own_directory,
+    DataDirLayout, DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd,
+    has_former_layout, has_note, is_in_use, is_mirrored, is_rolling_back, own_directory,
 };
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::etcd::rollback::{RollbackError, RollbackData, MinorVersion};
+use etchd_sequencer::etcd::rollback::{MinorVersion, RollbackData, RollbackError};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
 use etchd_state::apply::alarms::kind;
@@ -110,7 +110,10 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
 }
 
 /// Reads etcd's files back. An earlier run may have written them with other flags.
-fn verify(DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout, target: MinorVersion) -> Result<(), String> {
+fn verify(
+    DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout,
+    target: MinorVersion,
+) -> Result<(), String> {
     match etcd_cluster_version(data_dir, Some(etcd_wal_dir)).map(|version| MinorVersion::parse(&version?)) {
         Ok(Some(cluster)) if cluster > target => Err(format!(
             "the data is in etcd's format, but etcd {target} cannot start with its cluster version. Start etcd \
@@ -168,7 +171,8 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
     let found = with_progress(|on_progress| {
         recovery::read_within_memory(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
     });
-    let (restored, RecoveryOutcome::Log(mut log)) = found.map_err(|error| explain(recover_error(error, data)))?
+    let (restored, RecoveryOutcome::Log(mut log)) =
+        found.map_err(|error| explain(recover_error(error, data)))?
     else {
         return Err(no_wal());
     };
@@ -233,7 +237,10 @@ fn convert(
 }
 
 /// Rejects an etcd release that would diverge from the other members.
-fn check_rules(RollbackData { identity, view, .. }: &RollbackData, successor: &TargetRelease<'_>) -> Result<(), String> {
+fn check_rules(
+    RollbackData { identity, view, .. }: &RollbackData,
+    successor: &TargetRelease<'_>,
+) -> Result<(), String> {
     let (has_users, release) = (view.auth.is_enabled(), successor.release);
     let has_others = view.members.iter().any(|member| member.id != identity.member_id);
     let matters =

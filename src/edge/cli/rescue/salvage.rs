@@ -18,12 +18,13 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, CheckpointReader, SegmentEntry, in_order, rebuild, repair,
+    CheckpointReader, FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, SegmentEntry, in_order,
+    rebuild, repair,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::FileName;
-use etchd_store::mvcc::{CheckedImage, LostRecords, StoreMetadata, SalvagedSegment, salvage_segment};
+use etchd_store::mvcc::{CheckedImage, LostRecords, SalvagedSegment, StoreMetadata, salvage_segment};
 use etchd_store::revfile::DeadRecords;
 
 /// The label in the progress display.
@@ -82,7 +83,8 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
 
 /// The state before the first entry.
 pub(super) fn empty() -> Applier {
-    let marks = StoreMetadata { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
+    let marks =
+        StoreMetadata { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
     let (store, replicated) =
         rebuild(marks, Vec::new(), Some(ReplicatedState::default()), Clock.entropy_u64(), system::PAGES);
     Applier::new(store, replicated, lease_ttl_min())
@@ -188,7 +190,8 @@ impl SalvageFindings {
         let segments = in_order(found);
         let revision = segments.last().map_or(1, |(image, _)| image.span()[1].0);
         let next_file = names.iter().map(|name| name.number()).max().unwrap_or(0) + 1;
-        let marks = StoreMetadata { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
+        let marks =
+            StoreMetadata { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
         let newest = names.iter().filter(|name| matches!(name, FileName::State(_))).max();
         let state = newest.map_or(Ok(None), |name| self.state(data, name.number()))?;
         let lacks_state = state.is_none();
@@ -236,7 +239,12 @@ impl SalvageFindings {
     }
 
     /// Replays the WAL on top of the checkpoint.
-    fn go_on(mut self, data: &DataDirectory, checkpoint: SalvagedCheckpoint, log: &SalvagedLog) -> OfflineState {
+    fn go_on(
+        mut self,
+        data: &DataDirectory,
+        checkpoint: SalvagedCheckpoint,
+        log: &SalvagedLog,
+    ) -> OfflineState {
         let SalvagedCheckpoint { mut state, applied, lacks_state, .. } = checkpoint;
         let path = data.log().path().display().to_string();
         if log.repaired > 0 {

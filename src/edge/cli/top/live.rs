@@ -13,7 +13,7 @@ use termion::screen::IntoAlternateScreen as _;
 use termion::{clear, color, cursor, style};
 
 use super::client::{StatsFailure, UsageClient};
-use super::members::{MemberSample, MemberPoller, TargetMember};
+use super::members::{MemberPoller, MemberSample, TargetMember};
 use super::summary::{DisplayOptions, MEASURES, TopSummary};
 use super::{screen, text};
 use etchd_platform::os::clock::Clock;
@@ -48,7 +48,8 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
         request
     };
     let windows: Vec<Sender<ReportWindow>> = targets.iter().cloned().enumerate().map(begin).collect();
-    let waiting = |target: &TargetMember| target.placeholder(StatsFailure::Other("no response yet".to_owned()));
+    let waiting =
+        |target: &TargetMember| target.placeholder(StatsFailure::Other("no response yet".to_owned()));
     let responses = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
     thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));

@@ -122,7 +122,9 @@ impl MemberSample {
     }
 
     pub(super) fn conditions(&self) -> impl Iterator<Item = MemberCondition> {
-        MemberCondition::ALL.into_iter().filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
+        MemberCondition::ALL
+            .into_iter()
+            .filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
     }
 }
 

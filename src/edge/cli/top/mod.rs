@@ -36,8 +36,10 @@ const PRINTED_SIZE: (usize, usize) = (120, 40);
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     line.limit_words(0)?;
-    let choice =
-        DisplayOptions { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &ReportWindow::ALL)? };
+    let choice = DisplayOptions {
+        measure: line.choice("sort", &MEASURES)?,
+        window: line.choice("window", &ReportWindow::ALL)?,
+    };
     let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);
     let (is_cluster, servers) = (line.is_set("cluster")?, RemoteServers::of(line, Duration::from_secs(5))?);
     let targets = match if is_cluster { members::list(&servers) } else { Ok(TargetMember::given(&servers)) } {

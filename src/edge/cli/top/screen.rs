@@ -206,7 +206,8 @@ mod tests {
     use etchd_state::usage::UsageMetric;
     use etchd_state::usage::messages::{MemberState, UsageRow};
 
-    const CHOICE: DisplayOptions = DisplayOptions { measure: UsageMetric::Requests, window: ReportWindow::Now };
+    const CHOICE: DisplayOptions =
+        DisplayOptions { measure: UsageMetric::Requests, window: ReportWindow::Now };
 
     #[test]
     fn every_terminal_gets_printable_lines_that_fit() {

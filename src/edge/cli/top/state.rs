@@ -87,7 +87,10 @@ mod tests {
         };
         let (alarm, disk) = ("memberID:1 alarm:NOSPACE ", "no space on the disk of the log: at least 40 MiB");
         assert_eq!(conditions(1, &[]), []);
-        assert_eq!(conditions(0, &["memberID:1 alarm:CORRUPT"]), [MemberCondition::NoLeader, MemberCondition::Corrupt]);
+        assert_eq!(
+            conditions(0, &["memberID:1 alarm:CORRUPT"]),
+            [MemberCondition::NoLeader, MemberCondition::Corrupt]
+        );
         assert_eq!(conditions(1, &[alarm]), [MemberCondition::NoSpace]);
         assert_eq!(conditions(1, &[alarm, disk]), [MemberCondition::DiskFull]);
         assert_eq!(

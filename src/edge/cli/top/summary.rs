@@ -8,7 +8,7 @@ use super::client::StatsFailure;
 use super::members::MemberSample;
 use super::state::MemberCondition;
 use etchd_state::usage::messages::{LatencySummary, SizeResponse, TopResponse, UsageRow};
-use etchd_state::usage::{UsageMetric, ReportWindow, prefixes, printable};
+use etchd_state::usage::{ReportWindow, UsageMetric, prefixes, printable};
 
 /// The measures and their names, with the default first. A name's first letter is its shortcut in the live view.
 pub(super) const MEASURES: [(UsageMetric, &str); 5] = [
@@ -67,7 +67,8 @@ impl<'a> TopSummary<'a> {
             .flat_map(|response| &response.figures)
             .filter(|report| seen.insert(report.member_id))
             .collect();
-        let open = |row: &TopRow| if choice.measure == UsageMetric::Watches { row.open_watches as f64 } else { 0.0 };
+        let open =
+            |row: &TopRow| if choice.measure == UsageMetric::Watches { row.open_watches as f64 } else { 0.0 };
         let weight = |row: &TopRow| row.rates[choice.measure as usize] + open(row);
         let mut clients = add_up(&reports, |report| &report.clients);
         clients.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
@@ -113,8 +114,9 @@ fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow
     let mut sums: BTreeMap<&[u8], TopRow> = BTreeMap::new();
     for report in reports {
         for row in rows(report) {
-            let sum =
-                sums.entry(&row.name).or_insert_with(|| TopRow { name: row.name.clone(), ..TopRow::default() });
+            let sum = sums
+                .entry(&row.name)
+                .or_insert_with(|| TopRow { name: row.name.clone(), ..TopRow::default() });
             sum.rates.iter_mut().zip(row.per_second(report.nanoseconds)).for_each(|(sum, rate)| *sum += rate);
             sum.open_watches = sum.open_watches.saturating_add(row.open_watches);
         }
@@ -239,7 +241,9 @@ pub(super) mod tests {
     fn rates_are_added_over_the_members_and_sorted_by_the_chosen_measure() {
         let mut responses = cluster();
         responses[2].state.as_mut().expect("it has one").is_disk_full = true;
-        let json = |measure| TopSummary::new(&responses, None, DisplayOptions { measure, window: ReportWindow::Now }).json();
+        let json = |measure| {
+            TopSummary::new(&responses, None, DisplayOptions { measure, window: ReportWindow::Now }).json()
+        };
         let by_requests = json(UsageMetric::Requests);
         assert_eq!(by_requests["clients"][0]["client"], "user:hog\\n");
         assert_eq!(by_requests["clients"][0]["requests_per_second"], 40.0);

@@ -1,7 +1,7 @@
 //! The flags that limit allowed origins and hosts, and a client's concurrent streams.
 
 use super::options::{ConfigNotice, FlagOptions};
-use etchd_clients::front::{HttpAccessPolicy, Allowlist};
+use etchd_clients::front::{Allowlist, HttpAccessPolicy};
 use etchd_consensus::cluster::urls;
 use etchd_stdx::limits::http2::STREAMS_ADVERTISED_MAX;
 
@@ -40,7 +40,7 @@ pub(super) fn concurrent_streams_max(options: &FlagOptions, notices: &mut Vec<Co
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::{RequestedCommand, ConfigFiles, parse};
+    use super::super::options::{ConfigFiles, RequestedCommand, parse};
     use super::*;
 
     fn options(argument: &str, file: &str) -> Result<Box<FlagOptions>, String> {

@@ -8,7 +8,7 @@ use super::options::{ConfigNotice, FlagOptions};
 use super::security::{SecurityConfig, spoken};
 use super::{ConfigError, HostFacts};
 use etchd_clients::front::ListenerRole;
-use etchd_consensus::cluster::urls::{self, UrlScheme, Url};
+use etchd_consensus::cluster::urls::{self, Url, UrlScheme};
 use etchd_platform::tls;
 
 /// The default advertised peer URL.
@@ -80,7 +80,9 @@ impl AddressConfig {
         let peer_replaced = replace_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
         let client_replaced = replace_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
         if let (true, Some(address)) = (peer_replaced || client_replaced, host.default_address) {
-            found.notices.push(ConfigNotice::Adjusted(format!("detected default host for advertise: {address}")));
+            found
+                .notices
+                .push(ConfigNotice::Adjusted(format!("detected default host for advertise: {address}")));
         }
         AddressConfig {
             listen_client: listeners,

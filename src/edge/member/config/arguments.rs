@@ -1,7 +1,7 @@
 //! Builds a configuration for subcommands that accept some of the server's flags.
 
-use super::options::{self, RequestedCommand, ConfigFiles, OptionsError};
-use super::{ServerConfig, HostFacts};
+use super::options::{self, ConfigFiles, OptionsError, RequestedCommand};
+use super::{HostFacts, ServerConfig};
 
 /// Returns the configuration that a server would build from these flags.
 ///
@@ -10,7 +10,9 @@ use super::{ServerConfig, HostFacts};
 pub fn from_arguments(arguments: &[String]) -> Result<ServerConfig, String> {
     let options = match options::parse(arguments, &[], &ConfigFiles::none()) {
         Ok(RequestedCommand::Serve(options, _)) => options,
-        Ok(RequestedCommand::Version | RequestedCommand::Help | RequestedCommand::Check(..)) => unreachable!("none was asked for"),
+        Ok(RequestedCommand::Version | RequestedCommand::Help | RequestedCommand::Check(..)) => {
+            unreachable!("none was asked for")
+        }
         Err(OptionsError::Usage(text) | OptionsError::Word { text, .. }) => return Err(text),
         Err(OptionsError::Rejected(texts, _)) => return Err(texts.join("; ")),
         Err(OptionsError::Conflict { variable, .. }) => unreachable!("{variable}: there are no variables"),

@@ -84,13 +84,18 @@ fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeo
     let mut read = |flag: &str, least: Duration| match options.positive(flag) {
         Some(timeout) if timeout >= least => timeout,
         _ => {
-            notices
-                .push(ConfigNotice::Adjusted(format!("{flag} increased to minimum value: {}s", least.as_secs())));
+            notices.push(ConfigNotice::Adjusted(format!(
+                "{flag} increased to minimum value: {}s",
+                least.as_secs()
+            )));
             least
         }
     };
     let least = PeerTimeouts::default();
-    PeerTimeouts { read: read("raft-read-timeout", least.read), write: read("raft-write-timeout", least.write) }
+    PeerTimeouts {
+        read: read("raft-read-timeout", least.read),
+        write: read("raft-write-timeout", least.write),
+    }
 }
 
 /// The initial members, or the source to discover them from.
@@ -152,7 +157,11 @@ impl BootstrapConfig {
     ///
     /// # Errors
     /// Returns an error if this member is missing, or if the text is invalid.
-    pub fn with_members(&self, text: &str, resolve: HostResolver<'_>) -> Result<BootstrapConfig, ConfigError> {
+    pub fn with_members(
+        &self,
+        text: &str,
+        resolve: HostResolver<'_>,
+    ) -> Result<BootstrapConfig, ConfigError> {
         let Member { name, peer_urls, .. } = self.own();
         let advertised = peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
         let advertised = advertised.map_err(|error| ConfigError(error.to_string()))?;
@@ -177,7 +186,13 @@ impl BootstrapConfig {
             .collect();
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let token = self.token.clone();
-        Ok(BootstrapConfig { member_id: own, cluster_id: cluster_id(&ids), members, joins: self.joins, token })
+        Ok(BootstrapConfig {
+            member_id: own,
+            cluster_id: cluster_id(&ids),
+            members,
+            joins: self.joins,
+            token,
+        })
     }
 
     /// The entry of this member.

@@ -7,11 +7,12 @@ use super::flags;
 use etchd_stdx::text::wrapped;
 use etchd_tool::command::HelpRow::{Repeatable, Text, Word};
 use etchd_tool::command::{
-    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, HelpRow, SEE_ETCDCTL,
+    CACERT, CERT, Command, DIAL_TIMEOUT, HelpRow, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, SEE_ETCDCTL,
     SKIP_VERIFY, TIMEOUT, USER, filled,
 };
 
-const WRITE_OUT: HelpRow = Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
+const WRITE_OUT: HelpRow =
+    Word("--write-out", "table|json", "Output format (also -w). JSON is printed once.");
 
 // Rows shared by the subcommands that mirror etcdctl.
 const PREFIX: HelpRow =
@@ -26,7 +27,8 @@ const EACH_ENDPOINT: HelpRow = Repeatable(
     "HOST:PORT,...",
     "Servers to contact, each individually. The default is 127.0.0.1:2379.",
 );
-const ANY_USER: HelpRow = Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
+const ANY_USER: HelpRow =
+    Word("--user", "NAME[:PASSWORD]", "User to log in as, if authentication is enabled.");
 const MONITORING_USER: HelpRow = Word(
     "--user",
     "NAME[:PASSWORD]",

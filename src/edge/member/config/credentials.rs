@@ -42,7 +42,10 @@ impl CredentialConfig {
     ///
     /// # Errors
     /// Returns the first error, with etcd's text.
-    pub fn new(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<CredentialConfig, ConfigError> {
+    pub fn new(
+        options: &FlagOptions,
+        notices: &mut Vec<ConfigNotice>,
+    ) -> Result<CredentialConfig, ConfigError> {
         let given = options.uint("bcrypt-cost");
         let in_bounds = u32::try_from(given).ok().filter(|cost| (COST_MIN..=COST_MAX).contains(cost));
         if in_bounds.is_none() {

@@ -79,7 +79,9 @@ impl DiscoverySource {
             return Err(ConfigError("--discovery-endpoints must not contain empty endpoints".to_owned()));
         }
         Ok(match (domain.is_empty(), endpoints.is_empty()) {
-            (false, _) => Some(DiscoverySource::Records { domain, suffix: options.text("discovery-srv-name") }),
+            (false, _) => {
+                Some(DiscoverySource::Records { domain, suffix: options.text("discovery-srv-name") })
+            }
             (true, false) => Some(DiscoverySource::Service(DiscoveryService::new(options, token, endpoints))),
             (true, true) => None,
         })

@@ -1,8 +1,8 @@
 //! The configuration file (`--config-file`): YAML whose keys are flag names, some of them in nested maps. As in
 //! etcd, flags and environment variables have no effect alongside it, except for those listed in `options`.
 
-use super::flags::{self, FlagSupport, Flag, HelpGroup, FlagKind};
-use super::yaml::{self, YamlMap, NO, YES, Yaml};
+use super::flags::{self, Flag, FlagKind, FlagSupport, HelpGroup};
+use super::yaml::{self, NO, YES, Yaml, YamlMap};
 
 /// A flag, and its value in command-line syntax.
 pub(crate) type FileSetting = (&'static Flag, String);
@@ -202,7 +202,12 @@ fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
 }
 
 /// Reads one map of the file. `place` is its path, and is empty for the top level.
-fn section(place: &str, map: &YamlMap, contents: &mut ConfigFile, unknown: &mut Vec<String>) -> Result<(), String> {
+fn section(
+    place: &str,
+    map: &YamlMap,
+    contents: &mut ConfigFile,
+    unknown: &mut Vec<String>,
+) -> Result<(), String> {
     // The keys are sorted. As in Go, the last one wins if several map to the same field.
     for (written, value) in map {
         let name = fold(written);
@@ -278,10 +283,14 @@ fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<Strin
         {
             number.clone()
         }
-        (FlagKind::Uint | FlagKind::Size, Yaml::Number { json: number, .. }) if number.parse::<u64>().is_ok() => {
+        (FlagKind::Uint | FlagKind::Size, Yaml::Number { json: number, .. })
+            if number.parse::<u64>().is_ok() =>
+        {
             number.clone()
         }
-        (FlagKind::Uint32, Yaml::Number { json: number, .. }) if number.parse::<u32>().is_ok() => number.clone(),
+        (FlagKind::Uint32, Yaml::Number { json: number, .. }) if number.parse::<u32>().is_ok() => {
+            number.clone()
+        }
         (FlagKind::Size | FlagKind::SignedSize, Yaml::String(size)) if !size.is_empty() => size.clone(),
         (
             FlagKind::Bool
@@ -331,7 +340,9 @@ const UNMARSHAL: &str = "error unmarshaling JSON: while decoding JSON: json: can
 fn expected(kind: FlagKind) -> String {
     match kind {
         FlagKind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
-        FlagKind::Bool | FlagKind::Int | FlagKind::Uint | FlagKind::Uint32 => format!("{}, not in quotes", kind.expected()),
+        FlagKind::Bool | FlagKind::Int | FlagKind::Uint | FlagKind::Uint32 => {
+            format!("{}, not in quotes", kind.expected())
+        }
         FlagKind::Text | FlagKind::Path => format!("{} in quotes", kind.expected()),
         _ => kind.expected(),
     }

@@ -243,7 +243,14 @@ const fn ignored(
 /// A macro, because a `const fn` cannot build the help text from the replacement's name.
 macro_rules! alias {
     ($name:literal, $of:literal, $kind:expr, $default:literal $(,)?) => {
-        row(HelpGroup::Deprecated, FlagSupport::Alias($of), $name, $kind, $default, concat!("Replaced by --", $of, "."))
+        row(
+            HelpGroup::Deprecated,
+            FlagSupport::Alias($of),
+            $name,
+            $kind,
+            $default,
+            concat!("Replaced by --", $of, "."),
+        )
     };
 }
 
@@ -255,8 +262,10 @@ const fn gone(name: &'static str, kind: FlagKind, default: &'static str, help: &
     row(HelpGroup::Deprecated, FlagSupport::Gone(NONE), name, kind, default, help)
 }
 
-use HelpGroup::{Auth, Clustering, Deprecated, Etchd, Features, Logging, Member, Monitoring, Security, Unsafe};
 use FlagKind::{Bool, Duration, Gates, Int, OneOf, Path, SignedSize, Size, SomeOf, Text, Uint, Uint32, Urls};
+use HelpGroup::{
+    Auth, Clustering, Deprecated, Etchd, Features, Logging, Member, Monitoring, Security, Unsafe,
+};
 
 /// All flags, in the order of the help page.
 pub const FLAGS: &[Flag] = &[

@@ -1,7 +1,7 @@
 //! "Did you mean" hints for unknown arguments and environment variables.
 
 use super::commands::{self, COMMANDS};
-use super::flags::{self, FlagSupport, FLAGS, Flag, HelpGroup, FlagKind};
+use super::flags::{self, FLAGS, Flag, FlagKind, FlagSupport, HelpGroup};
 use etchd_tool::command::HelpRow;
 use etchd_tool::command_line::nearest;
 

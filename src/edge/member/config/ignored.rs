@@ -8,7 +8,8 @@ use super::security::list;
 
 /// True if the value of this flag in `ignored` would protect the member better than `effective` does.
 pub(super) fn is_stricter(name: &str, ignored: &FlagOptions, effective: &FlagOptions) -> bool {
-    let has_tls = |options: &FlagOptions, flag: &str| options.urls(flag).iter().any(|url| url.scheme.is_secure());
+    let has_tls =
+        |options: &FlagOptions, flag: &str| options.urls(flag).iter().any(|url| url.scheme.is_secure());
     let client_flags = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
     let (client_tls, peer_tls) =
         (client_flags.iter().any(|flag| has_tls(effective, flag)), has_tls(effective, "listen-peer-urls"));

@@ -33,7 +33,7 @@ pub mod values;
 mod yaml;
 
 use self::addresses::AddressConfig;
-pub use self::addresses::{ListenerConfig, ListenTarget, PEER_URL_DEFAULT};
+pub use self::addresses::{ListenTarget, ListenerConfig, PEER_URL_DEFAULT};
 use self::cluster::ClusterConfig;
 pub use self::cluster::{BootstrapConfig, have_same_urls};
 use self::credentials::CredentialConfig;
@@ -98,7 +98,10 @@ impl ServerConfig {
     /// # Errors
     ///
     /// Returns all errors.
-    pub fn new(options: &FlagOptions, host: &HostFacts<'_>) -> Result<(ServerConfig, Vec<ConfigNotice>), Vec<ConfigError>> {
+    pub fn new(
+        options: &FlagOptions,
+        host: &HostFacts<'_>,
+    ) -> Result<(ServerConfig, Vec<ConfigNotice>), Vec<ConfigError>> {
         let mut found = ConfigFindings::default();
         let log = log::read(options, &mut found);
         let storage = StorageConfig::new(options, &mut found.notices);

@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use super::file;
-use super::flags::{self, FlagSupport, FLAGS, Flag, GATES, FeatureGate, HelpGroup, FlagKind, STAGES};
+use super::flags::{self, FLAGS, FeatureGate, Flag, FlagKind, FlagSupport, GATES, HelpGroup, STAGES};
 use super::values::{
     ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
     parse_uint32,
@@ -205,7 +205,9 @@ impl FlagOptions {
 
     /// The state of a feature gate.
     pub fn gate(&self, name: &str) -> bool {
-        let FlagValue::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        let FlagValue::Gates(gates) = self.value("feature-gates") else {
+            unreachable!("its flag has them all")
+        };
         GATES.iter().zip(gates).any(|(gate, is_on)| gate.name == name && is_on)
     }
 
@@ -216,7 +218,9 @@ impl FlagOptions {
 
     /// The state of each feature gate, in the order of [`GATES`].
     pub fn gates(&self) -> Vec<bool> {
-        let FlagValue::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        let FlagValue::Gates(gates) = self.value("feature-gates") else {
+            unreachable!("its flag has them all")
+        };
         gates
     }
 
@@ -368,7 +372,9 @@ pub fn parse_into(
         errors
     };
     for (name, value) in &mut options.set {
-        if let (Some(FlagKind::Path), FlagValue::Text(path)) = (flags::find(name).map(|flag| flag.kind), value) {
+        if let (Some(FlagKind::Path), FlagValue::Text(path)) =
+            (flags::find(name).map(|flag| flag.kind), value)
+        {
             *path = without_quotes(name, std::mem::take(path), files, &mut notices);
         }
     }
@@ -442,7 +448,12 @@ fn too_weak(no_effect: &str, flag: &Flag) -> String {
 /// Strips quotes around a whole path, which `docker --env-file` and some supervisors pass on as part of the value.
 /// Other values keep their quotes, because etcd derives IDs from them. A path that exists with its quotes is kept
 /// too, such as the data directory of an earlier run.
-fn without_quotes(flag: &str, path: String, files: &ConfigFiles<'_>, notices: &mut Vec<ConfigNotice>) -> String {
+fn without_quotes(
+    flag: &str,
+    path: String,
+    files: &ConfigFiles<'_>,
+    notices: &mut Vec<ConfigNotice>,
+) -> String {
     let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
     let Some(inner) = inner else { return path };
     if (files.exists)(&path) {
@@ -480,7 +491,10 @@ enum ParsedArguments<'a> {
 }
 
 /// Works like Go's `FlagSet.Parse`: it stops at the first argument that is not a flag, or after `--`.
-fn parse_arguments<'a>(mut rest: &'a [String], options: &mut FlagOptions) -> Result<ParsedArguments<'a>, OptionsError> {
+fn parse_arguments<'a>(
+    mut rest: &'a [String],
+    options: &mut FlagOptions,
+) -> Result<ParsedArguments<'a>, OptionsError> {
     let usage = |text: String| Err(OptionsError::Usage(text));
     while let Some((argument, after)) = rest.split_first() {
         if argument.len() < 2 || !argument.starts_with('-') {
@@ -559,7 +573,8 @@ fn read_environment(
             Ok(read) => {
                 options.set.insert(flag.name, read);
                 let value = if is_password(flag.name, value) { "(hidden)" } else { without_key(flag, value) };
-                notices.push(ConfigNotice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
+                notices
+                    .push(ConfigNotice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }
             // etcd 3.7 ignores these variables, because it has no flags for them.
             Err(_) if matches!(flag.class, FlagSupport::Alias(_)) => continue,
@@ -748,7 +763,8 @@ fn read_gates(text: &str) -> Result<Vec<bool>, ValueError> {
         })?;
         gates.insert(name, on);
     }
-    let state = |gate: &FeatureGate| gates.get(gate.name).or(gates.get(gate.stage)).copied().unwrap_or(gate.default);
+    let state =
+        |gate: &FeatureGate| gates.get(gate.name).or(gates.get(gate.stage)).copied().unwrap_or(gate.default);
     Ok(GATES.iter().map(state).collect())
 }
 
@@ -791,7 +807,10 @@ mod tests {
         exists: &|path| path == "'old'",
     };
 
-    fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<RequestedCommand, OptionsError> {
+    fn parse(
+        arguments: &[String],
+        environment: &[(String, String)],
+    ) -> Result<RequestedCommand, OptionsError> {
         super::parse(arguments, environment, &FILES)
     }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::ConfigError;
 use super::options::{ConfigNotice, FlagOptions};
-use etchd_consensus::cluster::urls::{UrlScheme, Url};
+use etchd_consensus::cluster::urls::{Url, UrlScheme};
 use etchd_platform::tls::{self, TlsSettings, TlsVersion};
 
 /// The settings for TLS on one kind of listener.
@@ -158,7 +158,11 @@ impl TlsFlagNames {
             ..common(TlsSettings::new(certificate.into(), key.into()))
         };
         let ignored = |url: &Url, what: &str| {
-            ConfigNotice::Adjusted(format!("scheme is {} {what} ({kind}-url {})", url.scheme.name(), url.as_str()))
+            ConfigNotice::Adjusted(format!(
+                "scheme is {} {what} ({kind}-url {})",
+                url.scheme.name(),
+                url.as_str()
+            ))
         };
         for url in urls.iter().filter(|url| !url.scheme.is_secure()) {
             notices.push(ignored(url, "while key and cert files are present; ignoring key and cert files"));

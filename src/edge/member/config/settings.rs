@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value as Json};
 
 use super::ServerConfig;
-use super::flags::{FlagSupport, FLAGS, HelpGroup};
+use super::flags::{FLAGS, FlagSupport, HelpGroup};
 use super::options::FlagOptions;
 use etchd_clients::front::Allowlist;
 use etchd_platform::log::LogLevel;
@@ -60,7 +60,8 @@ impl ServerConfig {
 /// The flags that were given, as a command line. Passwords are left out.
 pub fn given(options: &FlagOptions) -> String {
     let is_shown = |name: &str| options.is_set(name) && !LEFT_OUT.contains(&name);
-    let flags = FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, FlagSupport::Alias(_)));
+    let flags =
+        FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, FlagSupport::Alias(_)));
     let texts = flags.map(|flag| match options.shown(flag.name) {
         Json::String(text) => format!("--{}={text}", flag.name),
         other => format!("--{}={other}", flag.name),

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::options::{ConfigNotice, FlagOptions};
-use etchd_platform::disk::{DiskOptions, DataDirLayout, PlaceholderKind, SyncPolicy};
+use etchd_platform::disk::{DataDirLayout, DiskOptions, PlaceholderKind, SyncPolicy};
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
 /// The storage settings.

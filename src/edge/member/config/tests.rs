@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::discovery::DiscoveryConfig;
-use super::options::{RequestedCommand, ConfigFiles, parse};
+use super::options::{ConfigFiles, RequestedCommand, parse};
 use super::*;
 use etchd_clients::front::ListenerRole;
 use etchd_platform::tls;
@@ -375,7 +375,10 @@ fn listeners_for_some() {
     let serves =
         |line| config(line).addresses.listen_client.iter().map(|listen| listen.serves).collect::<Vec<_>>();
     assert_eq!(serves(line), [ListenerRole::Metrics, ListenerRole::Grpc, ListenerRole::Http]);
-    assert_eq!(serves("--listen-metrics-urls http://127.0.0.1:2"), [ListenerRole::Metrics, ListenerRole::Clients]);
+    assert_eq!(
+        serves("--listen-metrics-urls http://127.0.0.1:2"),
+        [ListenerRole::Metrics, ListenerRole::Clients]
+    );
 }
 
 /// A single member has no peers, so the scheme of the peer URLs has no effect, except that the member's
@@ -449,7 +452,10 @@ fn advertised_host_follows_the_default_route() {
     let (config, notices) = convert(line).unwrap();
     assert_eq!(config.addresses.advertise_client_urls, ["http://192.0.2.2:35479"]);
     assert_eq!(config.cluster.bootstrap.unwrap().own().peer_urls, ["http://192.0.2.2:35480"]);
-    assert_eq!(notices, [ConfigNotice::Adjusted("detected default host for advertise: 192.0.2.2".to_owned())]);
+    assert_eq!(
+        notices,
+        [ConfigNotice::Adjusted("detected default host for advertise: 192.0.2.2".to_owned())]
+    );
 }
 
 #[test]

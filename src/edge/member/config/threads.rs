@@ -48,7 +48,11 @@ pub struct ThreadConfig {
 
 impl ThreadConfig {
     /// Reads the flags.
-    pub(super) fn new(options: &FlagOptions, host: &HostFacts<'_>, found: &mut ConfigFindings) -> ThreadConfig {
+    pub(super) fn new(
+        options: &FlagOptions,
+        host: &HostFacts<'_>,
+        found: &mut ConfigFindings,
+    ) -> ThreadConfig {
         let (shards, shards_reason) = match saturate(options.uint("shards")) {
             0 => default_shards(host, options.uint("memory-bytes")),
             some => (some, "set by --shards"),

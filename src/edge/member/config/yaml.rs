@@ -187,10 +187,15 @@ struct YamlLoader {
 impl YamlLoader {
     fn take(&mut self, event: EventData) -> Result<(), String> {
         match event {
-            EventData::SequenceStart { anchor, .. } => self.start(CollectionItems::Sequence(Vec::new()), anchor),
-            EventData::MappingStart { anchor, .. } => self.start(CollectionItems::Mapping(YamlMap::new(), None), anchor),
+            EventData::SequenceStart { anchor, .. } => {
+                self.start(CollectionItems::Sequence(Vec::new()), anchor)
+            }
+            EventData::MappingStart { anchor, .. } => {
+                self.start(CollectionItems::Mapping(YamlMap::new(), None), anchor)
+            }
             EventData::SequenceEnd | EventData::MappingEnd => {
-                let OpenCollection { items, anchor, size } = self.open.pop().expect("the parser pairs start and end");
+                let OpenCollection { items, anchor, size } =
+                    self.open.pop().expect("the parser pairs start and end");
                 let value = match items {
                     CollectionItems::Sequence(items) => Yaml::Array(items),
                     CollectionItems::Mapping(map, _) => Yaml::Map(map),
@@ -252,7 +257,9 @@ impl YamlLoader {
     }
 
     fn set_key(&mut self, new: MappingKey) {
-        if let Some(OpenCollection { items: CollectionItems::Mapping(_, key), size, .. }) = self.open.last_mut() {
+        if let Some(OpenCollection { items: CollectionItems::Mapping(_, key), size, .. }) =
+            self.open.last_mut()
+        {
             if let MappingKey::Named(name) = &new {
                 *size = size.saturating_add(size_of(name));
             }
@@ -276,7 +283,9 @@ impl YamlLoader {
             CollectionItems::Mapping(map, key) => match key.take() {
                 // An alias can be a key, too.
                 None => match node.value {
-                    Yaml::String(name) | Yaml::Number { json: name, .. } => *key = Some(MappingKey::Named(name)),
+                    Yaml::String(name) | Yaml::Number { json: name, .. } => {
+                        *key = Some(MappingKey::Named(name))
+                    }
                     Yaml::Boolean(name) => *key = Some(MappingKey::Named(name.to_string())),
                     Yaml::Null => *key = Some(MappingKey::Named(String::new())),
                     Yaml::Map(_) | Yaml::Array(_) => {

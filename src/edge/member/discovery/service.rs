@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::config::BootstrapConfig;
 use crate::config::discovery::DiscoveryService;
 use crate::start::StartError;
-use etchd_consensus::cluster::registry::{self, RegistrationState, DiscoveryRegistry, SizeError};
+use etchd_consensus::cluster::registry::{self, DiscoveryRegistry, RegistrationState, SizeError};
 use etchd_platform::grpc_client::{AuthenticatedConnection, OpenError};
 use etchd_platform::tls;
 
@@ -151,7 +151,8 @@ impl DiscoveryClient<'_> {
         }
         let mut reasons = Vec::new();
         for endpoint in &self.service.endpoints {
-            let opened = AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
+            let opened =
+                AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
             let response = opened.and_then(|mut connection| {
                 let response = connection.call(path, request).map_err(RequestError::Transient)?;
                 self.connection = Some(connection);

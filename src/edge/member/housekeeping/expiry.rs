@@ -9,7 +9,9 @@ use std::time::Duration;
 use super::two_numbers;
 use crate::config::ServerConfig;
 use crate::import::has_v2_keys;
-use etchd_platform::disk::{DataDirLayout, NoteKind, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored};
+use etchd_platform::disk::{
+    DataDirLayout, NoteKind, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored,
+};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 

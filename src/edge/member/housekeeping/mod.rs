@@ -15,7 +15,7 @@ use std::time::Duration;
 use self::expiry::CopyExpiry;
 use self::quota::QuotaNote;
 use crate::config::ServerConfig;
-use etchd_platform::disk::{DataDirectory, CorruptionEvidence, NoteFile};
+use etchd_platform::disk::{CorruptionEvidence, DataDirectory, NoteFile};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::two_numbers;
 use crate::config::ServerConfig;
-use etchd_platform::disk::{NoteKind, NoteFile};
+use etchd_platform::disk::{NoteFile, NoteKind};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
 /// How the note file encodes an unlimited quota.

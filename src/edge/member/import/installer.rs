@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::received::{LockedFiles, check_records, import_of};
-use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{DataStore, recover_error};
-use etchd_platform::disk::{DataDirectory, SnapshotInstall, JobThrottle, TransientDatabase, while_loading};
+use etchd_platform::disk::{DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, while_loading};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
 use etchd_sequencer::etcd::import::EtcdImport;
@@ -46,7 +46,8 @@ impl SnapshotInstaller {
     ) -> Result<Option<RestoredState>, ImportFailure> {
         let (bytes, mut before) = (database.bytes().len() as u64, memory::measure());
         before.used = before.used.saturating_sub(bytes);
-        let keeps_images = matches!(database, TransientDatabase::Memory(_)) && !before.is_tight_for_start(bytes, 0);
+        let keeps_images =
+            matches!(database, TransientDatabase::Memory(_)) && !before.is_tight_for_start(bytes, 0);
         let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
         let import = import_of(database.bytes(), mark, pages)?;
         let (directory, data) = (self.data.received().directory(), self.files(throttle).open_converted()?);

@@ -40,13 +40,13 @@ use crate::listeners::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{
-    DiskError, DataDirLayout, PlaceholderKind, RelocationOutcome, Relocation, advice_on, is_inside, outlives_member,
-    write_placeholder,
+    DataDirLayout, DiskError, PlaceholderKind, Relocation, RelocationOutcome, advice_on, is_inside,
+    outlives_member, write_placeholder,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, EtcdImport};
-use etchd_sequencer::etcd::source::{SourceError, EtcdSource, check_snapshot};
+use etchd_sequencer::etcd::source::{EtcdSource, SourceError, check_snapshot};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::quoted;
 
@@ -193,7 +193,11 @@ fn chown_command(request: &ImportRequest) -> Option<String> {
 }
 
 /// Imports the opened source, and returns a description of what was done.
-fn import_to(target: &target::ImportTarget, request: &ImportRequest, opened: &OpenedSource) -> Result<String, ImportFailure> {
+fn import_to(
+    target: &target::ImportTarget,
+    request: &ImportRequest,
+    opened: &OpenedSource,
+) -> Result<String, ImportFailure> {
     let import = begin_import(request, opened)?;
     let state = source::state(&request.source, import.transaction_id())?;
     let origin = ImportOrigin { path: &request.source, state: &state, bytes: opened.bytes() };
@@ -201,11 +205,17 @@ fn import_to(target: &target::ImportTarget, request: &ImportRequest, opened: &Op
 }
 
 /// Reads everything in the source except its records, and writes nothing.
-fn begin_import<'a>(request: &ImportRequest, opened: &'a OpenedSource) -> Result<EtcdImport<'a>, ImportFailure> {
-    let failed = |error| ImportFailure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
+fn begin_import<'a>(
+    request: &ImportRequest,
+    opened: &'a OpenedSource,
+) -> Result<EtcdImport<'a>, ImportFailure> {
+    let failed =
+        |error| ImportFailure::new(format!("{}: {error}", request.source.display()), CORRUPTION_ADVICE);
     let source = match opened {
         OpenedSource::Member(member) => EtcdSource::of_member(&member.files()).map_err(failed)?,
-        OpenedSource::Database(file) if request.skips_hash_check => EtcdSource::of_database(file).map_err(failed)?,
+        OpenedSource::Database(file) if request.skips_hash_check => {
+            EtcdSource::of_database(file).map_err(failed)?
+        }
         OpenedSource::Database(file) => {
             let database = check_snapshot(file).map_err(|error| {
                 let advice = match error {
@@ -226,7 +236,8 @@ fn begin_import<'a>(request: &ImportRequest, opened: &'a OpenedSource) -> Result
     }
     check_v2_keys(&source, request.drops_v2_keys)?;
     let import_as = request.import_as.clone();
-    let options = import::ImportOptions { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
+    let options =
+        import::ImportOptions { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
     EtcdImport::new(source, options).map_err(rejected(&request.source))
 }
 

@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use super::source::{self, OpenedSource};
 use super::target::step_failed;
-use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::config::ServerConfig;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskOptions, ReceivedFiles, SyncPolicy, JobThrottle, is_in_use, sync_directory,
+    DataDirectory, DiskOptions, JobThrottle, ReceivedFiles, SyncPolicy, is_in_use, sync_directory,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
@@ -143,8 +143,11 @@ impl LockedFiles<'_> {
 
     /// Opens the directory of the converted checkpoint, and creates it if necessary.
     pub(super) fn open_converted(&self) -> Result<DataDirectory, ImportFailure> {
-        let options =
-            DiskOptions { data_dir: self.received().directory().to_owned(), wal_dir: None, syncs: SyncPolicy::On };
+        let options = DiskOptions {
+            data_dir: self.received().directory().to_owned(),
+            wal_dir: None,
+            syncs: SyncPolicy::On,
+        };
         DataDirectory::open_unfinished(&options).map_err(disk_failed)
     }
 
@@ -192,7 +195,11 @@ impl StateReplacer for LockedFiles<'_> {
         sync_directory(self.received().directory()).map_err(failed("sync", self.received().directory()))
     }
 
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, ImportFailure> {
+    fn reset_wal(
+        &self,
+        mark: &InstallMark,
+        position: (Term, LogIndex),
+    ) -> Result<wal::WalWriter, ImportFailure> {
         steps::reset_log(wal::WalConfig::standard(), self.data, mark, position, Clock.entropy_u64())
             .map_err(disk_failed)
     }

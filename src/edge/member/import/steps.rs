@@ -5,13 +5,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::recovery::{self, DataStore, RecoverError};
-use etchd_consensus::wal::{self, WalIdentity, NoLog, WalWriter};
+use etchd_consensus::wal::{self, NoLog, WalIdentity, WalWriter};
 use etchd_sequencer::etcd::import::{self, EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::InstallMark;
 use etchd_state::checkpoint::{CorruptFile, Manifest, RestoredState, check_segment};
 use etchd_stdx::append::{AppendBuf, BufAppender};
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::files::{SyncBatch, FileContent, FileName, next_batch};
+use etchd_store::files::{FileContent, FileName, SyncBatch, next_batch};
 use etchd_store::mvcc::{CheckedImage, SealedSegment};
 
 /// The manifest of the only checkpoint that an import writes.

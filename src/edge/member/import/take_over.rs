@@ -28,7 +28,7 @@ use crate::listeners::{self, while_unready};
 use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
-    DiskError, DataDirLayout, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
+    DataDirLayout, DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
     has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
     lock_for_take_over, move_directory, outdated_wal, outlives_placeholder, overwritten_by_older_copy,
     own_directory, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
@@ -193,8 +193,8 @@ pub(super) fn rejection(layout: &DataDirLayout, flags: StartFlags) -> Option<Imp
 /// The files are missing, corrupt or in use.
 pub fn etcd_cluster_version(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<String>, StartError> {
     let OpenedSource::Member(member) = source::open(data_dir, wal_dir)? else { return Ok(None) };
-    let source =
-        EtcdSource::of_member(&member.files()).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
+    let source = EtcdSource::of_member(&member.files())
+        .map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
     Ok(source.tables.membership.cluster_version)
 }
 
@@ -371,7 +371,10 @@ fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> 
     if flags.is_shadow && is_of_voter(&source) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
                       prints the commands to add one";
-        return Err(ImportFailure::new("--shadow is set, but this data belongs to a voting etcd member", advice));
+        return Err(ImportFailure::new(
+            "--shadow is set, but this data belongs to a voting etcd member",
+            advice,
+        ));
     }
     Ok(())
 }

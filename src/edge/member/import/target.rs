@@ -15,13 +15,13 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::steps::{self, StepError};
-use super::writer::{SegmentPolicy, ImportWriter, copy};
+use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, IMPORTED, DataDirLayout, MEMBER, OWN, SyncPolicy, UNFINISHED_IMPORT,
-    UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link, is_there,
-    move_directory, sync_directory, sync_parent,
+    DataDirLayout, DataDirectory, DiskError, DiskOptions, IMPORTED, MEMBER, OWN, SyncPolicy,
+    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link,
+    is_there, move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
@@ -59,7 +59,13 @@ impl ImportTarget {
     pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> ImportTarget {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
         let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
-        ImportTarget { shown: shown.to_owned(), unfinished: path.join(UNFINISHED_IMPORT), path, wal_dir, missing }
+        ImportTarget {
+            shown: shown.to_owned(),
+            unfinished: path.join(UNFINISHED_IMPORT),
+            path,
+            wal_dir,
+            missing,
+        }
     }
 
     /// Checks that the data directory is unused.
@@ -79,13 +85,20 @@ impl ImportTarget {
     }
 
     /// Imports, and returns a description of what was done.
-    pub(crate) fn fill(&self, import: EtcdImport<'_>, origin: ImportOrigin<'_>) -> Result<String, ImportFailure> {
+    pub(crate) fn fill(
+        &self,
+        import: EtcdImport<'_>,
+        origin: ImportOrigin<'_>,
+    ) -> Result<String, ImportFailure> {
         if let Some(wal_dir) = self.wal_dir.as_ref()
             && !self.unfinished.join(SOURCE).exists()
             && has_segments(wal_dir)
         {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
-            return Err(ImportFailure::new(what, "Move its .log files elsewhere, or choose another --wal-dir"));
+            return Err(ImportFailure::new(
+                what,
+                "Move its .log files elsewhere, or choose another --wal-dir",
+            ));
         }
         create_directory(&self.path).map_err(failed("create", &self.path))?;
         let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());

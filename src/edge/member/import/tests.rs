@@ -12,13 +12,13 @@ use crate::recovery::{self, DataDirContent};
 use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, ReceiveRunner, SnapshotInstall, MEMBER, OWN, ScratchDir, SyncPolicy, JobThrottle,
-    UNFINISHED_IMPORT, has_note, retire_etcd_files,
+    DataDirectory, DiskError, DiskOptions, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir,
+    SnapshotInstall, SyncPolicy, UNFINISHED_IMPORT, has_note, retire_etcd_files,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::BoltDatabase;
 use etchd_sequencer::etcd::import::ImportAs;
-use etchd_sequencer::etcd::received::{InstallMark, StateReplacer, SharedOutputs};
+use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, StateReplacer};
 use etchd_sequencer::etcd::samples::{database_at, long_database};
 use etchd_sequencer::etcd::snap::RaftSnapshot;
 use etchd_sequencer::etcd::wal::SnapshotMetadata;
@@ -133,7 +133,8 @@ fn a_killed_import_goes_on() {
 
     // Restores the state after `named` segments were durable. Later files are incomplete or left over.
     let unfinished = new.join(MEMBER).join(UNFINISHED_IMPORT);
-    let database = BoltDatabase::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
+    let database =
+        BoltDatabase::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
     let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
     let kill = |named: usize, state: &str| {
         fs::rename(new.join("member/etchd"), new.join("made")).expect("renames");
@@ -362,7 +363,8 @@ fn a_start_finishes_an_install_that_was_killed_at_any_step() {
     for (steps, is_in_memory) in (0..6).flat_map(|steps| [(steps, false), (steps, true)]) {
         let scratch = ScratchDir::new("killed");
         let (mut member, mark) = (Receiving::new(&scratch, false, is_in_memory), install_mark());
-        let check = |done: Result<(), ImportFailure>| done.unwrap_or_else(|failure| panic!("{}", failure.what));
+        let check =
+            |done: Result<(), ImportFailure>| done.unwrap_or_else(|failure| panic!("{}", failure.what));
         if steps < 2 {
             check(member.files().write_mark(&mark));
             (0..steps).for_each(|_| steps::remove_log(&member.data).expect("removes"));
@@ -405,7 +407,8 @@ fn a_checkpoint_directory_on_another_volume_gets_a_copy() {
 #[test]
 fn a_database_beyond_its_message_is_rejected_before_raft_sees_it() {
     let scratch = ScratchDir::new("beyond");
-    let installer = SnapshotInstaller::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
+    let installer =
+        SnapshotInstaller::new(&open(&scratch.0.join("data")).expect("opens"), SharedOutputs::default());
     let mark = install_mark().to_string();
     installer.check(&database_at(POSITION.1.0), &mark).expect("it is at its message's index");
     let rejection =
@@ -461,8 +464,11 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     let scratch = ScratchDir::new("import");
     let wal_dir = scratch.0.join("wal");
     let request = request(&scratch, &[]);
-    let options =
-        DiskOptions { data_dir: request.data_dir.clone(), wal_dir: Some(wal_dir.clone()), syncs: SyncPolicy::On };
+    let options = DiskOptions {
+        data_dir: request.data_dir.clone(),
+        wal_dir: Some(wal_dir.clone()),
+        syncs: SyncPolicy::On,
+    };
     let import_and_start = || {
         carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
         DataDirectory::open(&options)

@@ -13,7 +13,7 @@ use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_sequencer::etcd::import::EtcdImport;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::limits::import::STEP_BYTES;
-use etchd_store::files::{SyncBatch, FileContent, FileName};
+use etchd_store::files::{FileContent, FileName, SyncBatch};
 
 /// How many segments may be queued for writing before the reader blocks.
 const SEGMENTS_AHEAD: usize = 2;

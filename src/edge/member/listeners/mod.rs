@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::unready::StandIn;
 pub(crate) use self::unready::{NoopWaker, UnreadyReason, while_unready};
 use crate::config::security::{GeneratedCertificate, TlsConfig};
-use crate::config::{ServerConfig, ListenTarget};
+use crate::config::{ListenTarget, ServerConfig};
 use crate::start::{CLIENT_ADDRESS, StartError};
 use etchd_clients::front::ListenerRole;
 use etchd_platform::log;
@@ -84,7 +84,11 @@ impl ClientListeners {
     }
 
     /// From now on, reports `reason` to clients and monitoring.
-    pub(crate) fn reject_all(&mut self, config: &ServerConfig, reason: UnreadyReason) -> Result<(), StartError> {
+    pub(crate) fn reject_all(
+        &mut self,
+        config: &ServerConfig,
+        reason: UnreadyReason,
+    ) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // Stop the old threads first, because they reset the shared sockets to blocking mode on exit.
             (self.monitoring, self.rejecting) = (None, None);
@@ -170,7 +174,8 @@ fn address_error(failed: ListenError, flags: &'static str) -> StartError {
 /// Reads the settings for TLS with clients, if there is a certificate and an address that uses TLS. As with
 /// etcd, the files are not read otherwise.
 fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, StartError> {
-    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
+    let is_secure =
+        config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
     tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
     generate(clients)?;

@@ -16,7 +16,7 @@ use crate::config::ServerConfig;
 use crate::start::{CLIENT_ADDRESS, StartError};
 use crate::status::http::{self, HttpStep, decide, fields};
 use crate::status::metrics::ProcessStats;
-use etchd_clients::front::{self, HttpAccessPolicy, RemotePeer, ListenerRole};
+use etchd_clients::front::{self, HttpAccessPolicy, ListenerRole, RemotePeer};
 use etchd_clients::gateway;
 use etchd_platform::io::{WakeBackend, Waker};
 use etchd_platform::os::clock::Clock;
@@ -24,7 +24,7 @@ use etchd_platform::os::system;
 use etchd_platform::tls;
 use etchd_protocol::session::{self, Code, Session, SessionEvent, Transmit};
 use etchd_stdx::limits::shard::{SEND_BYTES_MAX, SEND_PIECES_MAX, UNREADY_CLIENTS_MAX};
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 
 /// The time between two polls.
@@ -176,11 +176,19 @@ struct EarlyClient {
 
 impl EarlyClients {
     fn accept(&mut self, socket: OwnedFd, listener: usize, serves: ListenerRole, now: Monotonic) {
-        let session =
-            Session::new(serves.session(session::SessionConfig::new(front::resolve), &RemotePeer::default()), now);
+        let session = Session::new(
+            serves.session(session::SessionConfig::new(front::resolve), &RemotePeer::default()),
+            now,
+        );
         let is_open = !self.secure.is_secure(listener);
-        let key =
-            self.clients.insert(EarlyClient { since: now, socket, serves, session, is_open, unsent: Vec::new() });
+        let key = self.clients.insert(EarlyClient {
+            since: now,
+            socket,
+            serves,
+            session,
+            is_open,
+            unsent: Vec::new(),
+        });
         if !is_open {
             self.secure.accept(key, listener, None, now);
         }
@@ -258,7 +266,9 @@ impl EarlyClients {
                 tls::TlsEvent::Send(_, records) => client.unsent.extend(records),
                 tls::TlsEvent::Sent(_) | tls::TlsEvent::Resume(_) => {}
                 // No legitimate client sends enough here to cause backpressure.
-                tls::TlsEvent::Pause(_) | tls::TlsEvent::Ended(..) | tls::TlsEvent::Close(_) => self.remove(key),
+                tls::TlsEvent::Pause(_) | tls::TlsEvent::Ended(..) | tls::TlsEvent::Close(_) => {
+                    self.remove(key)
+                }
             }
         }
     }
@@ -341,9 +351,11 @@ impl EarlyClient {
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
                         HttpStep::Response(http::gateway_error(Code::Unavailable, &unavailable()))
                     }
-                    Ok(()) => {
-                        decide(&request, self.serves, &http::MemberStatus { is_repairing, ..Default::default() })
-                    }
+                    Ok(()) => decide(
+                        &request,
+                        self.serves,
+                        &http::MemberStatus { is_repairing, ..Default::default() },
+                    ),
                     Err(reason) => HttpStep::Response(http::not_served(reason, &request.method)),
                 };
                 let response = match step {
@@ -454,7 +466,8 @@ mod tests {
         let settings = tls::TlsSettings::new(certificate, key);
         let server = Arc::new(tls::TlsServer::new(&settings).expect("they are good"));
         let threads = tls::HandshakeThreads::start(&server, 1, 1).expect("a thread");
-        let secure = tls::ShardTls { endpoint: "client", listeners: [tls::ListenerSecurity::Tls].into(), threads };
+        let secure =
+            tls::ShardTls { endpoint: "client", listeners: [tls::ListenerSecurity::Tls].into(), threads };
         let (listener, address) = listener();
         let (working, over) = channel::<()>();
         let thread = thread::spawn(move || {

@@ -7,7 +7,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use super::{
-    DataStore, RepairDecision, RepairDiagnosis, DataDirContent, RecoveredData, RecoverError, RepairStore, create, recover_or_repair,
+    DataDirContent, DataStore, RecoverError, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore,
+    create, recover_or_repair,
 };
 use crate::config::ServerConfig;
 use crate::start::{CORRUPTION_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
@@ -16,15 +17,15 @@ use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRejected};
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{self, WalIdentity, WalError};
-use etchd_platform::disk::{DataDirectory, DiskError, DataDirLayout, LogFiles, load_workers};
+use etchd_consensus::wal::{self, WalError, WalIdentity};
+use etchd_platform::disk::{DataDirLayout, DataDirectory, DiskError, LogFiles, load_workers};
 use etchd_platform::log;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{CorruptionKind, Manifest, CheckpointReader, RestoredState};
+use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, Manifest, RestoredState};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;

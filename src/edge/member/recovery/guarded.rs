@@ -12,7 +12,7 @@ use etchd_consensus::wal::{self, RecoveryOutcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;
 use etchd_sequencer::node::{MemoryUse, START_BYTES_PER_KEY};
-use etchd_state::checkpoint::{CorruptionKind, CheckpointReader, RestoredState};
+use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, RestoredState};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;

@@ -25,11 +25,11 @@ use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRejected};
 use etchd_consensus::wal::{
-    self, EndMark, FreshSegment, WalIdentity, NoLog, RecoveryOutcome, RecoveredWal, WalRecovery, RecoveryStart, WalError,
-    ResumePoint, SegmentBlock, WalWriter,
+    self, EndMark, FreshSegment, NoLog, RecoveredWal, RecoveryOutcome, RecoveryStart, ResumePoint,
+    SegmentBlock, WalError, WalIdentity, WalRecovery, WalWriter,
 };
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{CorruptFile, CorruptionKind, CheckpointReader, RestoredState};
+use etchd_state::checkpoint::{CheckpointReader, CorruptFile, CorruptionKind, RestoredState};
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
@@ -346,10 +346,15 @@ fn read_log<S: DataStore>(
 }
 
 /// Returns the WAL if it matches the checkpoint.
-fn fits_checkpoint<E>(outcome: RecoveryOutcome, restored: &RestoredState) -> Result<RecoveryOutcome, RecoverError<E>> {
+fn fits_checkpoint<E>(
+    outcome: RecoveryOutcome,
+    restored: &RestoredState,
+) -> Result<RecoveryOutcome, RecoverError<E>> {
     let Some(identity) = restored.identity else { return Ok(outcome) };
     match &outcome {
-        RecoveryOutcome::Log(log) if log.identity == identity && log.last.1 >= restored.applied.1 => Ok(outcome),
+        RecoveryOutcome::Log(log) if log.identity == identity && log.last.1 >= restored.applied.1 => {
+            Ok(outcome)
+        }
         RecoveryOutcome::Log(_) | RecoveryOutcome::NoLog(_) => Err(RecoverError::LogMissing),
     }
 }
@@ -399,7 +404,14 @@ fn resume<S: DataStore>(
     };
     let start = take_start(&restored, &mut recovered);
     let RecoveredWal { identity, hard_state, has_suspect_end, .. } = *recovered;
-    Ok(DataDirContent::Log(Box::new(RecoveredData { identity, writer, restored, start, hard_state, has_suspect_end })))
+    Ok(DataDirContent::Log(Box::new(RecoveredData {
+        identity,
+        writer,
+        restored,
+        start,
+        hard_state,
+        has_suspect_end,
+    })))
 }
 
 /// Takes the WAL's entries, and returns the state that Raft resumes with. Returns `None` for an empty WAL, as left

@@ -8,12 +8,12 @@
 //! repair resumes after a crash at any step. The server and the simulator use the same steps.
 
 use super::payloads::PayloadPolicy;
-use super::{DataStore, DataDirContent, OnProgress, RecoverError, create, read_log, read_with, resume};
+use super::{DataDirContent, DataStore, OnProgress, RecoverError, create, read_log, read_with, resume};
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::VoteFloor;
 use etchd_consensus::repair::{RepairMarker, RepairStage};
-use etchd_consensus::wal::{self, Lsn, RecoveryOutcome, WalError, IntactWalState};
-use etchd_state::checkpoint::{Manifest, ReplicatedState, CheckpointReader, RestoredState};
+use etchd_consensus::wal::{self, IntactWalState, Lsn, RecoveryOutcome, WalError};
+use etchd_state::checkpoint::{CheckpointReader, Manifest, ReplicatedState, RestoredState};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::FileName;
@@ -166,7 +166,8 @@ pub(super) fn diagnose<S: RepairStore>(
     };
     let mut names = store.names()?;
     names.sort_unstable();
-    let manifest = CheckpointReader::newest(&names).and_then(|name| Manifest::decode(&store.read(name).ok()?).ok());
+    let manifest =
+        CheckpointReader::newest(&names).and_then(|name| Manifest::decode(&store.read(name).ok()?).ok());
     let mut states = names.iter().rev().filter(|name| matches!(name, FileName::State(_)));
     let state = states.find_map(|name| ReplicatedState::decode(&store.read(*name).ok()?).ok());
     let (mut segments, mut remains) = (store.segments()?, IntactWalState::default());
@@ -212,7 +213,11 @@ pub(super) fn diagnose<S: RepairStore>(
 }
 
 /// The [`VoteFloor`] of a WAL that recovery accepts. Unlike [`IntactWalState`], recovery tolerates a torn last write.
-fn floor_of_whole_wal<S: DataStore>(config: wal::WalConfig, store: &S, manifest: &Manifest) -> Option<VoteFloor> {
+fn floor_of_whole_wal<S: DataStore>(
+    config: wal::WalConfig,
+    store: &S,
+    manifest: &Manifest,
+) -> Option<VoteFloor> {
     let no_payloads = PayloadPolicy::after(LogIndex(u64::MAX), u64::MAX);
     match read_log(config, store, manifest.log, Some(no_payloads), &mut |_, _, _| ()).ok()? {
         RecoveryOutcome::Log(log) => Some(VoteFloor { term: log.hard_state.term, last: log.last }),

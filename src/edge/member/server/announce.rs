@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
-use crate::config::{ServerConfig, ListenerConfig, ListenTarget, PEER_URL_DEFAULT};
+use crate::config::{ListenTarget, ListenerConfig, PEER_URL_DEFAULT, ServerConfig};
 use etchd_clients::front::ListenerRole;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::wal::WalIdentity;
@@ -141,7 +141,8 @@ pub(crate) fn restart(identity: &WalIdentity, committed: LogIndex, is_forced: bo
 /// `addresses` are the client addresses that are bound, such as `127.0.0.1:2379` or the path of a socket
 /// file. A port of 0 is replaced by the port that the kernel has chosen.
 pub(crate) fn ready(config: &ServerConfig, addresses: &[String]) {
-    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
+    let listens =
+        config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
     for (listen, address) in listens.clone().zip(addresses) {
         let traffic = match listen.serves {
             ListenerRole::Clients => "grpc+http",
@@ -218,7 +219,8 @@ pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new:
 
 /// The options with which etcdctl reaches one of the addresses of [`ready`].
 fn any_client_options(config: &ServerConfig, addresses: &[String]) -> Option<String> {
-    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
+    let listens =
+        config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
     let mut served = listens.zip(addresses).filter(|(listen, _)| listen.serves != ListenerRole::Http);
     served.find_map(|(listen, address)| client_options(config, listen, address))
 }

@@ -18,7 +18,7 @@ use crate::config::{BootstrapConfig, ServerConfig, settings};
 use crate::examine::{DataDirFindings, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::listeners;
-use crate::tls_preflight::{self, TlsProblem, ProblemScope};
+use crate::tls_preflight::{self, ProblemScope, TlsProblem};
 use etchd_platform::disk::{DataDirectory, MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
@@ -164,7 +164,8 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
             report.add(WARNING, format!("{what}; {advice}"));
         } else {
             report.problems.push(format!("{what}; {advice}"));
-            report.after_start += usize::from(scope != ProblemScope::Startup && data != StartupAction::Takeover);
+            report.after_start +=
+                usize::from(scope != ProblemScope::Startup && data != StartupAction::Takeover);
         }
     }
     for text in tls_preflight::warnings(config) {
@@ -203,7 +204,9 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
                     format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
                 (text, bytes, StartupAction::Takeover)
             }
-            Ok(DataDirFindings::Nothing) => ("none yet: startup creates a new member".to_owned(), 0, StartupAction::New),
+            Ok(DataDirFindings::Nothing) => {
+                ("none yet: startup creates a new member".to_owned(), 0, StartupAction::New)
+            }
         };
     let is_new = data == StartupAction::New;
     report.add("data", format!("{}: {text}", directory.display()));

@@ -17,7 +17,11 @@ pub(super) fn is_repeated(config: &ServerConfig) -> bool {
 }
 
 /// Checks the first startup after a release that wrote no note file, when the flag may also be a leftover.
-pub(super) fn check_upgrade(config: &ServerConfig, log: &RecoveredData, secure: Option<&PeerTls>) -> Result<(), StartError> {
+pub(super) fn check_upgrade(
+    config: &ServerConfig,
+    log: &RecoveredData,
+    secure: Option<&PeerTls>,
+) -> Result<(), StartError> {
     let is_known = is_repeated(config) || has_generation(&config.storage.layout.data_dir);
     if is_known || !config.cluster.force_new_cluster {
         return Ok(());

@@ -21,7 +21,7 @@ use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_platform::disk::may_have_data;
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
-use etchd_platform::tls::{TlsFailure, PeerTls};
+use etchd_platform::tls::{PeerTls, TlsFailure};
 use etchd_protocol::wire::http1::ResponseHead;
 
 /// The timeout for a request to a member, as in etcd.
@@ -111,7 +111,11 @@ fn check_new(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<()
 ///
 /// # Errors
 /// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
-fn check_return(found: &BootstrapConfig, secure: Option<&PeerTls>, election: Duration) -> Result<(), StartError> {
+fn check_return(
+    found: &BootstrapConfig,
+    secure: Option<&PeerTls>,
+    election: Duration,
+) -> Result<(), StartError> {
     // Only the leader responds with "lease not found". An empty request refers to lease 0, which never exists.
     let leads = |url: &&String| {
         let response = request("POST", url, "/leases", secure, SHORT_TIMEOUT);

@@ -32,16 +32,16 @@ use self::early_listener::{EarlyListener, bind_peers};
 use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, ProcessExit, run, run_with};
 use self::threads::CoreThreads;
-use crate::config::flags::{GATES, FeatureGate};
+use crate::config::flags::{FeatureGate, GATES};
 use crate::config::threads::receive_buffers_max;
-use crate::config::{ServerConfig, ListenerConfig};
+use crate::config::{ListenerConfig, ServerConfig};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::listeners::{self, ClientListeners, connections_max};
 use crate::recovery::{self, RecoveredData, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{CoreWiring, assemble};
-use crate::shard::{PeerLinks, EventLoop, LoopExit};
+use crate::shard::{EventLoop, LoopExit, PeerLinks};
 use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE};
 use crate::status::http::NO_DATA;
 use crate::status::metrics::FeatureMetric;
@@ -152,8 +152,8 @@ fn choose_io_and_serve(
     mut listeners: Option<ClientListeners>,
 ) -> Result<StopReason, StartError> {
     let preference = process.config.threads.io;
-    let choice =
-        pick::choose(preference, RingFeatures::probe).map_err(|error| StartError::SetUp(ReactorKind::Uring, error))?;
+    let choice = pick::choose(preference, RingFeatures::probe)
+        .map_err(|error| StartError::SetUp(ReactorKind::Uring, error))?;
     if let Some(warning) = &choice.warning {
         tracing::warn!("{warning}");
     }
@@ -429,8 +429,11 @@ fn run_member<I: HostIo>(
         ..node::NodeConfig::standard(identity.member_id)
     });
     let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
-    let feature =
-        |(gate, is_on): (&FeatureGate, &bool)| FeatureMetric { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
+    let feature = |(gate, is_on): (&FeatureGate, &bool)| FeatureMetric {
+        name: gate.name,
+        stage: gate.stage_name(),
+        is_on: *is_on,
+    };
     let wiring = CoreWiring {
         cores: config.threads.shards,
         connections_max,
@@ -502,8 +505,11 @@ fn run_member<I: HostIo>(
         announce::first_command(&config, &client_addresses);
     }
     program::announce_to_init();
-    let bound =
-        announce::BoundAddresses { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
+    let bound = announce::BoundAddresses {
+        clients: &client_addresses,
+        peers: &peer_addresses,
+        monitoring: &monitored,
+    };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
     if matches!(stopped, LoopExit::Requested) {
@@ -586,7 +592,8 @@ fn become_ready<I: HostIo>(
 
 /// The certificates that a server with this configuration uses.
 fn used_certificates(config: &ServerConfig) -> impl Iterator<Item = tls::CertificatesInUse<'_>> {
-    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
+    let is_secure =
+        config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let clients =
         if is_secure { config.security.clients.as_ref().map(|clients| ("", clients)) } else { None };
     let peers = config.security.peers.as_ref().map(|peers| ("peer-", peers));

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use super::{announce, check};
-use crate::config::options::{self, RequestedCommand, ConfigFiles, ConfigNotice, FlagOptions, OptionsError};
-use crate::config::{self, ServerConfig, HostFacts, commands};
+use crate::config::options::{self, ConfigFiles, ConfigNotice, FlagOptions, OptionsError, RequestedCommand};
+use crate::config::{self, HostFacts, ServerConfig, commands};
 use crate::listeners;
 use crate::start::{StartError, StopReason};
 use etchd_consensus::cluster::ETCD_VERSION;

@@ -4,7 +4,7 @@ use std::io;
 
 use crate::config::ServerConfig;
 use crate::start::StartError;
-use etchd_platform::disk::{NoteKind, NoteFile};
+use etchd_platform::disk::{NoteFile, NoteKind};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::ShadowVerdict;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::control::{self, CounterCollector};
 use super::first::{ExternalPredicate, FirstCore};
 use super::http::HttpRequests;
-use super::placement::{self, ShardPicker, FIRST};
+use super::placement::{self, FIRST, ShardPicker};
 use super::reports::ForeignClients;
-use super::{PeerLinks, CoreRole, SequencerDriver, Shard, ShardSlot};
+use super::{CoreRole, PeerLinks, SequencerDriver, Shard, ShardSlot};
 use crate::recovery::RecoveredData;
 use crate::status::metrics::FeatureMetric;
 use etchd_clients::front::{self, ClientFrontend};
@@ -67,7 +67,8 @@ pub fn assemble<S: Send>(
     wiring: CoreWiring,
 ) -> Vec<CoreParts<S>> {
     let CoreWiring { cores, connections_max, .. } = wiring;
-    let mut node = SequencerNode::new(node, raft, log.writer, front.ids.share(cores, cores + 1), log.restored);
+    let mut node =
+        SequencerNode::new(node, raft, log.writer, front.ids.share(cores, cores + 1), log.restored);
     // There is one epoch slot for each core, and one for the metrics of the first core.
     let (publisher, mut readers) = published(node.view(), cores + 1);
     let metrics_views = readers.pop().expect("one more than cores was made");
@@ -128,7 +129,8 @@ pub fn assemble<S: Send>(
         features: wiring.features,
         certificate_ends: wiring.certificate_ends,
     };
-    let roles = std::iter::once(CoreRole::First(Box::new(first))).chain(channels.into_iter().map(CoreRole::Other));
+    let roles =
+        std::iter::once(CoreRole::First(Box::new(first))).chain(channels.into_iter().map(CoreRole::Other));
     let parts = |(core, (shard, role))| {
         let shard = placement::serves(core, cores).then_some(shard);
         CoreParts {

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::status::metrics::{ShardCounts, MetricSources};
+use crate::status::metrics::{MetricSources, ShardCounts};
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, mailbox};
 

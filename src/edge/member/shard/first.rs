@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::control::{CounterCollector, CoreChannel, ToFirst, ToOther};
-use super::placement::{ShardPicker, FIRST};
+use super::control::{CoreChannel, CounterCollector, ToFirst, ToOther};
+use super::placement::{FIRST, ShardPicker};
 use super::{PeerLinks, SequencerDriver, ShardSlot};
-use crate::status::metrics::{FeatureMetric, ShardCounts, MetricSources};
+use crate::status::metrics::{FeatureMetric, MetricSources, ShardCounts};
 use etchd_platform::tls;
 use etchd_sequencer::node::{NodeEvent, View};
 use etchd_stdx::limits;

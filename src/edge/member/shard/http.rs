@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::reports;
-use super::scrape::{ScrapeFormat, PendingScrape, accepts_gzip};
+use super::scrape::{PendingScrape, ScrapeFormat, accepts_gzip};
 use crate::status::debug;
-use crate::status::http::{self, HealthCounters, EndpointResponse, HttpStep, WaitingRequest, decide, fields};
-use crate::status::metrics::{ShardCounts, MetricSources};
-use etchd_clients::front::{AllowedOrigin, ClientFrontend, HttpOrigin, NotServed, ListenerRole};
+use crate::status::http::{self, EndpointResponse, HealthCounters, HttpStep, WaitingRequest, decide, fields};
+use crate::status::metrics::{MetricSources, ShardCounts};
+use etchd_clients::front::{AllowedOrigin, ClientFrontend, HttpOrigin, ListenerRole, NotServed};
 use etchd_platform::io::Waker;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::profile::ProfileRecording;
@@ -125,7 +125,13 @@ impl HttpRequests {
         });
     }
 
-    fn send(&mut self, front: &mut ClientFrontend, to: &PendingHttpRequest, now: Monotonic, response: &EndpointResponse) {
+    fn send(
+        &mut self,
+        front: &mut ClientFrontend,
+        to: &PendingHttpRequest,
+        now: Monotonic,
+        response: &EndpointResponse,
+    ) {
         self.health.record(response);
         send(front, to, now, response);
     }
@@ -185,7 +191,11 @@ fn respond(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep
     let status = http::MemberStatus {
         cluster_version: view.cluster_version.as_deref().map(str::to_owned),
         // Only their kinds are used.
-        alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::ActiveAlarm::of(alarm.alarm)).collect(),
+        alarms: view
+            .shown_alarms(0, kind::NONE)
+            .iter()
+            .map(|alarm| http::ActiveAlarm::of(alarm.alarm))
+            .collect(),
         has_leader: view.leader != 0,
         is_learner: view.rejects_clients(),
         has_no_data: view.install == InstallPhase::NoData,

@@ -17,15 +17,16 @@ use super::snapshots::SnapshotTransfers;
 use crate::status::metrics::PeerMetrics;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
-    self, ConnectionId, MemberContact, DialFailed, PeerEffect, PeerQuery, PeerRequest, PeerResponse, PeerTransport, QueryId,
+    self, ConnectionId, DialFailed, MemberContact, PeerEffect, PeerQuery, PeerRequest, PeerResponse,
+    PeerTransport, QueryId,
 };
 use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::WalIdentity;
 use etchd_platform::io::{ConnId, DialError, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::RepeatedWarnings;
-use etchd_platform::tls::{TlsClients, TlsEvent, TlsFailure, PeerTls, TunnelInput, PeerTunnel};
+use etchd_platform::tls::{PeerTls, PeerTunnel, TlsClients, TlsEvent, TlsFailure, TunnelInput};
 use etchd_sequencer::etcd::received::SharedOutputs;
-use etchd_sequencer::node::{NodeEvent, SequencerNode, QueryOrigin};
+use etchd_sequencer::node::{NodeEvent, QueryOrigin, SequencerNode};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
@@ -346,7 +347,9 @@ impl PeerLinks {
     /// The per-peer counters.
     pub(super) fn counts(&self) -> Vec<PeerMetrics> {
         let peers = self.peers.counts();
-        peers.map(|(id, counts, is_active)| PeerMetrics { id: id.0, is_active, counts: counts.clone() }).collect()
+        peers
+            .map(|(id, counts, is_active)| PeerMetrics { id: id.0, is_active, counts: counts.clone() })
+            .collect()
     }
 
     /// The lengths of the queues to and from other members.
@@ -443,7 +446,12 @@ impl PeerLinks {
         node.handle_event(NodeEvent::Voters(capabilities.collect()), now);
     }
 
-    fn carry_out(&mut self, io: &mut impl Io, node: &mut SequencerNode, now: Monotonic) -> Result<bool, RemovedFromCluster> {
+    fn carry_out(
+        &mut self,
+        io: &mut impl Io,
+        node: &mut SequencerNode,
+        now: Monotonic,
+    ) -> Result<bool, RemovedFromCluster> {
         let mut has_updates = false;
         while let Some(effect) = self.peers.poll_effect(now) {
             match effect {
@@ -477,7 +485,9 @@ impl PeerLinks {
                     self.with_socket(connection, |conn| io.limit_unacknowledged(conn, time));
                 }
                 PeerEffect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
-                PeerEffect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),
+                PeerEffect::Resume(connection) => {
+                    self.with_socket(connection, |conn| io.resume_receive(conn))
+                }
                 PeerEffect::Deliver(message) => {
                     has_updates = true;
                     let (from, kind) = (message.from, message.kind);

@@ -69,8 +69,8 @@ use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
 use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::os::{background, heap, system};
 use etchd_platform::tls;
-use etchd_protocol::session::{ClientLimit, TransmitPart, ResponsePiece, SharedBytes, Transmit};
-use etchd_sequencer::node::{NodeEvent, FatalError, FromSequencer, ToSequencer, View};
+use etchd_protocol::session::{ClientLimit, ResponsePiece, SharedBytes, Transmit, TransmitPart};
+use etchd_sequencer::node::{FatalError, FromSequencer, NodeEvent, ToSequencer, View};
 use etchd_state::usage::PeriodCounters;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits;
@@ -784,7 +784,9 @@ fn fill(pieces: &mut SendPieces, transmit: &mut Transmit) {
         pieces.push(match part {
             TransmitPart::Copied(range) => copied.slice(range),
             TransmitPart::Piece(ResponsePiece::Bytes(bytes)) => bytes,
-            TransmitPart::Piece(ResponsePiece::Shared(memory, range)) => Bytes::from_owner(SharedRange(memory, range)),
+            TransmitPart::Piece(ResponsePiece::Shared(memory, range)) => {
+                Bytes::from_owner(SharedRange(memory, range))
+            }
         });
     }
 }

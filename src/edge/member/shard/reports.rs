@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use crate::start::WRONG_LIST_ADVICE;
 use crate::status::metrics::CODES;
-use etchd_clients::front::{AccessLine, SlowRequests, ClientWarning};
+use etchd_clients::front::{AccessLine, ClientWarning, SlowRequests};
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::peers::PeerEvent;
 use etchd_consensus::wal::WalIdentity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::RepeatedWarnings;
-use etchd_sequencer::node::{AutoCompaction, ComparedData, FullDisk, ShadowFinding, NodeReport, TransferReason};
+use etchd_sequencer::node::{
+    AutoCompaction, ComparedData, FullDisk, NodeReport, ShadowFinding, TransferReason,
+};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
@@ -146,7 +148,12 @@ fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
 }
 
 /// Logs a report. `compacting` is the duration of the last compaction so far.
-pub(super) fn log(report: &NodeReport, own: &WalIdentity, directories: &DiskDirectories, compacting: Duration) {
+pub(super) fn log(
+    report: &NodeReport,
+    own: &WalIdentity,
+    directories: &DiskDirectories,
+    compacting: Duration,
+) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match report {
         NodeReport::Defragmenting => tracing::info!("starting defragment"),

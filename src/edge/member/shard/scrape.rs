@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 
 use crate::status::debug;
 use crate::status::http::{self, EndpointResponse};
-use crate::status::metrics::{self, ProcessStats, MetricSources};
+use crate::status::metrics::{self, MetricSources, ProcessStats};
 use etchd_platform::io::Waker;
 use etchd_platform::os::background;
 use etchd_state::usage::UsageStats;

@@ -6,7 +6,7 @@ use super::links::{PeerLinks, RemovedFromCluster};
 use super::placement::FIRST;
 use super::reports::{self, DiskDirectories, LeaderlessSince};
 use super::slot::mark_interested;
-use super::{ShardSlot, LoopExit};
+use super::{LoopExit, ShardSlot};
 use crate::housekeeping::{Housekeeping, MemberEvent};
 use crate::status::metrics::DiskCounts;
 use etchd_consensus::wal::BatchBuffer;
@@ -17,9 +17,11 @@ use etchd_platform::os::heap;
 use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::os::restart;
 use etchd_platform::os::system;
-use etchd_sequencer::node::{NodeEffect, NodeEvent, FromSequencer, InstallPhase, SequencerNode, NodeReport, ToSequencer, View};
+use etchd_sequencer::node::{
+    FromSequencer, InstallPhase, NodeEffect, NodeEvent, NodeReport, SequencerNode, ToSequencer, View,
+};
 use etchd_stdx::limits;
-use etchd_stdx::mesh::{Publisher, MailboxReceiver, MailboxSender};
+use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, Publisher};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::files::{JobToken, NoSpace};

@@ -53,7 +53,9 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<HttpStep> 
         let moved = EndpointResponse::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
         return below.is_empty().then_some(HttpStep::Response(moved));
     };
-    let text = |code, text: String| Some(HttpStep::Response(EndpointResponse::new(code, vec![TEXT], text.into_bytes())));
+    let text = |code, text: String| {
+        Some(HttpStep::Response(EndpointResponse::new(code, vec![TEXT], text.into_bytes())))
+    };
     match profile {
         "" => {
             let html = ("Content-Type", "text/html; charset=utf-8");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::debug;
 use super::metrics::CONTENT_TYPE;
-use etchd_clients::front::{AllowedOrigin, NotServed, ListenerRole};
+use etchd_clients::front::{AllowedOrigin, ListenerRole, NotServed};
 use etchd_clients::gateway;
 use etchd_consensus::cluster::versions;
 use etchd_protocol::session::{Code, HttpRequest};
@@ -324,7 +324,9 @@ fn checks_response(
     for name in names {
         let failure = match *name {
             DATA_CORRUPTION if status.is_repairing => Some(REPAIRING),
-            DATA_CORRUPTION => status.alarms.contains(&ActiveAlarm::Corrupt).then_some("alarm activated: CORRUPT"),
+            DATA_CORRUPTION => {
+                status.alarms.contains(&ActiveAlarm::Corrupt).then_some("alarm activated: CORRUPT")
+            }
             NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
             SERIALIZABLE_READ | LINEARIZABLE_READ if kind == READYZ && status.is_superseded => {
@@ -376,7 +378,14 @@ impl EndpointResponse {
         headers: Vec<(&'static str, &'static str)>,
         body: impl Into<Bytes>,
     ) -> EndpointResponse {
-        EndpointResponse { code, headers, location: None, body: body.into(), health: None, checks: Vec::new() }
+        EndpointResponse {
+            code,
+            headers,
+            location: None,
+            body: body.into(),
+            health: None,
+            checks: Vec::new(),
+        }
     }
 
     /// The response to a method that the path does not support.
@@ -514,7 +523,11 @@ mod tests {
     use super::*;
 
     fn good() -> MemberStatus {
-        MemberStatus { cluster_version: Some("3.7.0".to_owned()), has_leader: true, ..MemberStatus::default() }
+        MemberStatus {
+            cluster_version: Some("3.7.0".to_owned()),
+            has_leader: true,
+            ..MemberStatus::default()
+        }
     }
 
     #[test]
@@ -594,7 +607,11 @@ mod tests {
         let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
         assert_eq!(body("/readyz?verbose=", &good()), (200, verbose.to_owned()));
         assert_eq!(body("/readyz/non_learner?verbose", &good()), (200, "[+]non_learner ok\nok\n".to_owned()));
-        let learner = MemberStatus { is_learner: true, alarms: vec![ActiveAlarm::Corrupt, ActiveAlarm::NoSpace], ..good() };
+        let learner = MemberStatus {
+            is_learner: true,
+            alarms: vec![ActiveAlarm::Corrupt, ActiveAlarm::NoSpace],
+            ..good()
+        };
         let (code, content_type, text) =
             send_request("GET", "/readyz", &learner, Err("etcdserver: no leader"));
         assert_eq!((code, content_type.as_str()), (503, "text/plain; charset=utf-8"));
@@ -686,7 +703,9 @@ mod tests {
     fn results_are_counted() {
         let mut counters = HealthCounters::default();
         let learner = MemberStatus { is_learner: true, ..good() };
-        for (target, status) in [("/health", good()), ("/health", MemberStatus::default()), ("/readyz", learner)] {
+        for (target, status) in
+            [("/health", good()), ("/health", MemberStatus::default()), ("/readyz", learner)]
+        {
             let response = match handle("GET", target, &status) {
                 HttpStep::Response(response) => response,
                 HttpStep::NeedsRead(waiting) => waiting.finish(Ok(())),

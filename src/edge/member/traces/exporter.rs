@@ -71,7 +71,12 @@ impl SpanExporter {
         }
     }
 
-    pub(super) fn run(&mut self, queue: &SpanQueue, spans: &Receiver<Box<[TraceSpan]>>, stopped: &Receiver<()>) {
+    pub(super) fn run(
+        &mut self,
+        queue: &SpanQueue,
+        spans: &Receiver<Box<[TraceSpan]>>,
+        stopped: &Receiver<()>,
+    ) {
         let mut pause = INTERVAL;
         loop {
             let stops = stopped.recv_timeout(pause) == Err(RecvTimeoutError::Disconnected);
@@ -107,13 +112,20 @@ impl SpanExporter {
     }
 
     /// Keeps or removes the first `count` spans, depending on the export's result. Returns the backoff, if any.
-    fn settle(&mut self, queue: &SpanQueue, count: usize, sent: &ExportOutcome, now: Monotonic) -> Option<Duration> {
+    fn settle(
+        &mut self,
+        queue: &SpanQueue,
+        count: usize,
+        sent: &ExportOutcome,
+        now: Monotonic,
+    ) -> Option<Duration> {
         let (dropped, pause) = match sent {
             Ok(partial) => (partial.as_ref().map_or(0, |(rejected, _)| (count as u64).min(*rejected)), None),
             Err(ExportFailure::Rejected(_)) => (count as u64, None),
             Err(ExportFailure::Unreachable(_)) => return Some(Duration::from_millis(PAUSE_MILLISECONDS)),
             Err(ExportFailure::Passing(_, requested_delay)) => {
-                let tried = now.since(self.retry.get_or_insert(RetryBatch { spans: count, since: now }).since);
+                let tried =
+                    now.since(self.retry.get_or_insert(RetryBatch { spans: count, since: now }).since);
                 // Pausing for the total time spent so far gives exponential backoff.
                 let pause =
                     tried.clamp(Duration::from_secs(1), RETRY_MAX / 4).max(RETRY_MAX.min(*requested_delay));
@@ -136,7 +148,11 @@ impl SpanExporter {
         let (settings, address) = (&self.settings, &self.settings.address);
         let is_due = |kind: &str| self.repeats.count(kind.to_owned(), Clock.now()).is_some();
         match sent {
-            Err(ExportFailure::Unreachable(reason) | ExportFailure::Passing(reason, _) | ExportFailure::Rejected(reason)) => {
+            Err(
+                ExportFailure::Unreachable(reason)
+                | ExportFailure::Passing(reason, _)
+                | ExportFailure::Rejected(reason),
+            ) => {
                 if self.is_well && is_due("failure") {
                     self.is_well = false;
                     tracing::warn!(%address, %reason, "failed to export spans to the trace collector");
@@ -185,8 +201,9 @@ impl SpanExporter {
             Some(known) => known,
             None => {
                 let mut connection = self.connect().map_err(ExportFailure::Unreachable)?;
-                let response =
-                    connection.call(EXPORT, request).map_err(|why| ExportFailure::Passing(why, Duration::ZERO))?;
+                let response = connection
+                    .call(EXPORT, request)
+                    .map_err(|why| ExportFailure::Passing(why, Duration::ZERO))?;
                 (connection, response)
             }
         };

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn long_states_do_not_make_the_queue_larger() {
-        let ((queue, spans), span) = (queue(), TraceSpan { state: "s".repeat(STATE_BYTES_MAX).into(), ..span() });
+        let ((queue, spans), span) =
+            (queue(), TraceSpan { state: "s".repeat(STATE_BYTES_MAX).into(), ..span() });
         (0..4_000).for_each(|_| queue.push(vec![span.clone()]));
         let queued = spans.try_iter().count();
         assert!(

@@ -31,7 +31,10 @@ pub(super) struct ExporterSettings {
 impl ExporterSettings {
     /// Also returns the names of invalid variables and entries. As in etcd, these are ignored and do not prevent
     /// startup.
-    pub(super) fn new(config: &TraceConfig, variable: &dyn Fn(&str) -> Option<String>) -> (ExporterSettings, Vec<String>) {
+    pub(super) fn new(
+        config: &TraceConfig,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> (ExporterSettings, Vec<String>) {
         let mut ignored = Vec::new();
         let set = |name: String| {
             let value = variable(&name)?.trim().to_owned();

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::incoming::{ReceiveRunner, SnapshotInstall};
-use super::layout::{CHECKPOINTS, DataDirLayout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_directory};
+use super::layout::{
+    CHECKPOINTS, DataDirLayout, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, home, own_directory,
+};
 use super::lock::{LOCK, lock_member, take_lock};
 use super::paths::{is_there, remove_if_there};
 use super::placeholder;
@@ -19,7 +21,8 @@ use super::relocate::remove_leftovers;
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
 use super::{
-    DataFiles, CorruptionEvidence, WalMirror, NoteKind, NoteFile, ReceivedFiles, has_data_of_etcd, has_note, imported_log,
+    CorruptionEvidence, DataFiles, NoteFile, NoteKind, ReceivedFiles, WalMirror, has_data_of_etcd, has_note,
+    imported_log,
 };
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;

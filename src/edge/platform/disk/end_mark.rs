@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
     use crate::disk::{DataDirectory, ScratchDir};
-    use etchd_consensus::wal::{WalConfig, WalIdentity, NoLog, WalWriter};
+    use etchd_consensus::wal::{NoLog, WalConfig, WalIdentity, WalWriter};
 
     #[test]
     fn a_copy_is_recognized_unless_the_member_had_stopped() {

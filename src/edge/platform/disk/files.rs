@@ -17,10 +17,10 @@ use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;
 use crate::os::{mapped, system};
-use etchd_state::checkpoint::{CorruptionKind, CheckpointReader, SegmentRead};
+use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, SegmentRead};
 use etchd_stdx::append::{AppendBuf, BufAppender};
 use etchd_stdx::limits::files::READ_BYTES;
-use etchd_store::files::{SyncBatch, FileContent, FileName, RESERVE};
+use etchd_store::files::{FileContent, FileName, RESERVE, SyncBatch};
 use etchd_store::mvcc::ScannedSegment;
 
 /// The directory of checkpoints. Clones are cheap and refer to the same files.
@@ -265,7 +265,12 @@ impl DataFiles {
 
 /// Scans a file through a buffer. That is cheaper than reading its mapping, and a disk error does not raise
 /// `SIGBUS`.
-fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut SegmentRead<'_>) -> io::Result<()> {
+fn scan_file(
+    mut file: &File,
+    bytes: usize,
+    buffer: &mut Vec<u8>,
+    scan: &mut SegmentRead<'_>,
+) -> io::Result<()> {
     buffer.resize(buffer.len().max(bytes), 0);
     for at in (0..bytes).step_by(READ_BYTES) {
         let end = bytes.min(at + READ_BYTES);
@@ -293,7 +298,8 @@ mod tests {
         let files = DataFiles::new(scratch.0.clone(), SyncPolicy::On);
         for bytes in [1, 4_096, WRITE_BYTES_MAX + 9_000, 2 * WRITE_BYTES_MAX + 300_001] {
             let image = image(bytes);
-            let contents = [FileContent::Image, FileContent::Uncached].map(|content| content(Arc::clone(&image)));
+            let contents =
+                [FileContent::Image, FileContent::Uncached].map(|content| content(Arc::clone(&image)));
             let batch = (1..).map(FileName::Records).zip(contents).collect();
             assert!(files.write(batch, &JobThrottle::default()).is_ok());
             // O_DIRECT rejects unaligned memory, so the write falls back to the page cache.

@@ -235,7 +235,10 @@ mod tests {
         assert_eq!(flush.way(false), DurabilityMethod::Write);
         let mut rejected = FlushSelector::new();
         rejected.tried(false);
-        assert_eq!((rejected.way(true), rejected.way(false)), (DurabilityMethod::Sync, DurabilityMethod::Sync));
+        assert_eq!(
+            (rejected.way(true), rejected.way(false)),
+            (DurabilityMethod::Sync, DurabilityMethod::Sync)
+        );
     }
 
     #[test]

@@ -54,7 +54,10 @@ pub fn has_generation(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The disk is full or has failed. The directory is valid anyway.
-pub fn advance_generation(DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout, unix_millis: u64) -> io::Result<()> {
+pub fn advance_generation(
+    DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout,
+    unix_millis: u64,
+) -> io::Result<()> {
     if has_earlier_marker(data_dir) {
         return Ok(());
     }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, sync_parent};
 use super::foreign::{has_database_of_etcd, is_of_etcd};
-use super::layout::{DATABASE, IMPORTED, DataDirLayout, MEMBER, ROLLED_BACK, snap_dir};
+use super::layout::{DATABASE, DataDirLayout, IMPORTED, MEMBER, ROLLED_BACK, snap_dir};
 use super::notes::NoteKind;
 use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, set_aside};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
@@ -229,7 +229,9 @@ mod tests {
         write(&data.join("imported/member/snap/db"));
         symlink(&disk, data.join("imported/member/wal")).expect("links");
         symlink(&disk, data.join("imported.1")).expect("links");
-        let [copy] = &OldCopy::find(&DataDirLayout::resolve(&data, None))[..] else { panic!("there is one copy") };
+        let [copy] = &OldCopy::find(&DataDirLayout::resolve(&data, None))[..] else {
+            panic!("there is one copy")
+        };
         assert_eq!(copy.unchecked, Some(data.join("imported/member")));
         copy.delete().expect("deletes");
         assert!(!is_there(&data.join(IMPORTED)) && others.iter().all(|path| path.is_file()));

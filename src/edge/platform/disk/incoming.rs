@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory, sync_parent};
-use super::{DataDirectory, CorruptionEvidence};
-use super::{ReceivedFiles, SyncPolicy, JobThrottle};
+use super::{CorruptionEvidence, DataDirectory};
+use super::{JobThrottle, ReceivedFiles, SyncPolicy};
 use crate::io::FileError;
 use crate::os::memory;
 use crate::os::shrinking::ShrinkingBuffer;
@@ -208,7 +208,9 @@ impl ReceiveRunner {
 
     fn finish(&mut self, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
         let transient = match mem::take(&mut self.buffer) {
-            ReceiveBuffer::Empty => return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty")),
+            ReceiveBuffer::Empty => {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty"));
+            }
             ReceiveBuffer::Memory(database) => {
                 self.check(&database, memory::measure())?;
                 Some(TransientDatabase::Memory(ShrinkingBuffer::new(database)))

@@ -14,7 +14,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use super::directory::{is_unreadable, no_space};
-use super::throttle::{WalPacer, JobThrottle};
+use super::throttle::{JobThrottle, WalPacer};
 use super::verify::verify;
 use super::{DataDirectory, ReceiveRunner};
 use crate::io::{FileError, Waker};

@@ -75,7 +75,11 @@ impl DataDirLayout {
         } else {
             is_apart(&wal, &member) || has_segments(&wal)
         };
-        DataDirLayout { data_dir: data_dir.to_owned(), wal_dir: is_separate.then(|| wal.clone()), etcd_wal_dir: wal }
+        DataDirLayout {
+            data_dir: data_dir.to_owned(),
+            wal_dir: is_separate.then(|| wal.clone()),
+            etcd_wal_dir: wal,
+        }
     }
 
     /// The directories that can have etcd's WAL. `etcdutl` restores to `member/wal` unless it gets `--wal-dir`.
@@ -163,8 +167,9 @@ mod tests {
         let scratch = ScratchDir::new("layout");
         let (data, path) = (scratch.0.join("data"), |name: &str| scratch.0.join(name));
         let create = |name| fs::create_dir_all(path(name)).expect("creates");
-        let resolve =
-            |flag: Option<&str>| (home(&data), DataDirLayout::resolve(&data, flag.map(path).as_deref()).wal_dir);
+        let resolve = |flag: Option<&str>| {
+            (home(&data), DataDirLayout::resolve(&data, flag.map(path).as_deref()).wal_dir)
+        };
         assert_eq!(resolve(None), (path("data/member"), None));
         assert_eq!(resolve(Some("wal")).1, Some(path("wal")));
         ["data/member", "snap", "wal"].into_iter().for_each(create);

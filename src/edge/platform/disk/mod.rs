@@ -57,17 +57,17 @@ pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
 pub use incoming::{ReceiveRunner, SnapshotInstall, TransientDatabase};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
-    IMPORTED, DataDirLayout, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
+    DataDirLayout, IMPORTED, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
     has_former_layout, home, is_own_link, own_directory, snap_dir,
 };
 pub use loading::{load_workers, while_loading};
 pub use lock::{is_in_use, share_lock};
 pub use mirror::{WalMirror, is_mirrored};
-pub use notes::{NoteKind, NoteFile};
+pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
 pub use placeholder::{PlaceholderKind, has_note, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{RelocationOutcome, Relocation, bytes_below, outlives_member, two_states};
+pub use relocate::{Relocation, RelocationOutcome, bytes_below, outlives_member, two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::ScratchDir;

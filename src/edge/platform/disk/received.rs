@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{read_note, sync_directory, sync_parent, write_file};
 use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home};
 use super::paths::{entries, is_apart, is_there};
-use super::{TrashDir, CorruptionEvidence};
+use super::{CorruptionEvidence, TrashDir};
 use crate::os::system;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;

@@ -21,8 +21,9 @@ use std::time::Duration;
 use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
-    DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT, UNFINISHED_ROLLBACK,
-    UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_directory, snap_dir,
+    DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
+    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_directory,
+    snap_dir,
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;
@@ -206,8 +207,9 @@ impl RollbackDirectory {
         let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
         for home in homes(&self.data_dir) {
             let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
-            paths
-                .extend(directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)));
+            paths.extend(
+                directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)),
+            );
         }
         paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_own_link(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;

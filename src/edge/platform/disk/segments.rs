@@ -151,7 +151,12 @@ impl LogFiles {
     }
 
     /// Like [`LogFiles::create_segment`], but throttled to leave the disk free for WAL writes.
-    pub(super) fn make_segment(&self, number: u64, bytes: u64, throttle: &JobThrottle) -> Result<(), FileError> {
+    pub(super) fn make_segment(
+        &self,
+        number: u64,
+        bytes: u64,
+        throttle: &JobThrottle,
+    ) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
         let result = self.fill_and_name(&unfinished, &path, bytes, throttle);
@@ -197,8 +202,11 @@ impl LogFiles {
         if path.exists() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let cache =
-            if self.rejects_direct || self.syncs == SyncPolicy::Off { PageCache::Fill } else { PageCache::Bypass };
+        let cache = if self.rejects_direct || self.syncs == SyncPolicy::Off {
+            PageCache::Fill
+        } else {
+            PageCache::Bypass
+        };
         let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
         let file = segment.file();
         // Check the free space first, because a failing attempt would take the last free bytes from other writers.

@@ -560,9 +560,11 @@ mod tests {
         const EXT4: i64 = 0xEF53;
         const FUSE: i64 = 0x6573_5546;
         const VIRTUAL_9P: i64 = 0x0102_1997;
-        for (kind, way) in
-            [(EXT4, DurabilityMethod::Write), (FUSE, DurabilityMethod::Sync), (VIRTUAL_9P, DurabilityMethod::Sync)]
-        {
+        for (kind, way) in [
+            (EXT4, DurabilityMethod::Write),
+            (FUSE, DurabilityMethod::Sync),
+            (VIRTUAL_9P, DurabilityMethod::Sync),
+        ] {
             let scratch = ScratchDir::new("kind");
             let mut data = DataDirectory::open(&scratch.options()).expect("opens");
             data.assume_file_system(kind);

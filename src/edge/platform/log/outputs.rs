@@ -18,8 +18,8 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::FATAL;
-use super::queue::{CRITICAL, LogLine, LineQueue};
-use super::rotation::{RotatedFile, LogRotation};
+use super::queue::{CRITICAL, LineQueue, LogLine};
+use super::rotation::{LogRotation, RotatedFile};
 use super::sink;
 use crate::net::reason;
 use crate::os::clock::Clock;
@@ -124,7 +124,11 @@ impl LogOutputs {
     /// Returns the first error, with etcd's text.
     pub(crate) fn open(outputs: &[LogOutput], rotation: Option<LogRotation>) -> Result<LogOutputs, String> {
         let outputs = if outputs.is_empty() { &[LogOutput::Stderr][..] } else { outputs };
-        outputs.iter().map(|output| output.open(rotation)).collect::<Result<Vec<OpenOutput>, _>>().map(LogOutputs)
+        outputs
+            .iter()
+            .map(|output| output.open(rotation))
+            .collect::<Result<Vec<OpenOutput>, _>>()
+            .map(LogOutputs)
     }
 
     /// Gives each output a queue and a thread that writes its lines.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Deadline, DeadlineStream, is_over, reason};
 use crate::os::clock::Clock;
-use etchd_protocol::wire::dns::{self, DnsOutcome, SrvRecord, ResolverSettings};
+use etchd_protocol::wire::dns::{self, DnsOutcome, ResolverSettings, SrvRecord};
 use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
 
 const PORT: u16 = 53;
@@ -79,7 +79,11 @@ fn settings() -> ResolverSettings {
 
 /// Queries the servers in turn for a fully qualified name, until one gives a definite result. The error has the
 /// last server and the reason.
-fn query_all(settings: &ResolverSettings, name: &str, query: QueryEncoder) -> Result<DnsOutcome, (String, String)> {
+fn query_all(
+    settings: &ResolverSettings,
+    name: &str,
+    query: QueryEncoder,
+) -> Result<DnsOutcome, (String, String)> {
     let mut failed = None;
     for server in settings.servers.iter().cycle().take(settings.servers.len() * settings.attempts as usize) {
         let why = match query_server(settings, server, name, query) {
@@ -95,7 +99,12 @@ fn query_all(settings: &ResolverSettings, name: &str, query: QueryEncoder) -> Re
     Err(failed.expect("there is a server and an attempt"))
 }
 
-fn query_server(settings: &ResolverSettings, server: &str, name: &str, query: QueryEncoder) -> io::Result<DnsOutcome> {
+fn query_server(
+    settings: &ResolverSettings,
+    server: &str,
+    name: &str,
+    query: QueryEncoder,
+) -> io::Result<DnsOutcome> {
     // `to_socket_addrs` also handles the interface suffix that link-local addresses have.
     let server = (server, PORT).to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?;
     // The ID is random, so that only an attacker who sees the query can forge a response.

@@ -52,7 +52,10 @@ impl ProfileRecording {
     ///
     /// # Errors
     /// A thread cannot be started.
-    pub fn begin(time: Duration, report: impl FnOnce() + Send + 'static) -> std::io::Result<ProfileRecording> {
+    pub fn begin(
+        time: Duration,
+        report: impl FnOnce() + Send + 'static,
+    ) -> std::io::Result<ProfileRecording> {
         let (give, result) = channel();
         let wanted = Arc::new(());
         let is_wanted = Arc::downgrade(&wanted);

@@ -28,7 +28,11 @@ struct SampleSlot {
 }
 
 static SLOTS: [SampleSlot; SLOTS_COUNT] = [const {
-    SampleSlot { filled: AtomicU64::new(0), thread: AtomicI32::new(0), registers: [const { AtomicU64::new(0) }; 4] }
+    SampleSlot {
+        filled: AtomicU64::new(0),
+        thread: AtomicI32::new(0),
+        registers: [const { AtomicU64::new(0) }; 4],
+    }
 }; SLOTS_COUNT];
 /// The number of samples that were begun, and of those that were collected.
 static BEGUN: AtomicU64 = AtomicU64::new(0);

@@ -88,7 +88,13 @@ impl ProfileStacks {
             ..ExplicitModuleSectionInfo::default()
         };
         self.unwinder.add_module(Module::new(path.to_owned(), addresses.clone(), bias, sections));
-        self.code.push(CodeObject { addresses, position, path: path.to_owned(), bias, functions: elf.functions() });
+        self.code.push(CodeObject {
+            addresses,
+            position,
+            path: path.to_owned(),
+            bias,
+            functions: elf.functions(),
+        });
         Some(())
     }
 

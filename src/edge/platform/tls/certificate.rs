@@ -63,8 +63,9 @@ pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
 pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
     let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let Some(certificate) = certificate else { return false };
-    Certificate::parse(&certificate)
-        .is_ok_and(|parsed| CertificatePurpose::Server.is_allowed_by(&parsed) && parsed.ip_addresses().contains(&host))
+    Certificate::parse(&certificate).is_ok_and(|parsed| {
+        CertificatePurpose::Server.is_allowed_by(&parsed) && parsed.ip_addresses().contains(&host)
+    })
 }
 
 /// The serial numbers in a CRL file.

@@ -13,7 +13,7 @@ use rustls::{
 };
 
 use super::identity::ReloadingIdentity;
-use super::outbound::{TlsConnector, ServerVerifier};
+use super::outbound::{ServerVerifier, TlsConnector};
 use super::trust::{CaBundle, TrustStore, authorities};
 use super::{error_text, suites};
 use crate::net::is_over;

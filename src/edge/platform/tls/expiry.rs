@@ -43,7 +43,9 @@ enum CertificateFileKind {
 impl CertificateFileKind {
     fn advice(self) -> &'static str {
         match self {
-            CertificateFileKind::Own => "replace the certificate and key files; the server reloads them automatically",
+            CertificateFileKind::Own => {
+                "replace the certificate and key files; the server reloads them automatically"
+            }
             CertificateFileKind::Generated => {
                 "remove the certificate and key files, and restart the server to generate new ones"
             }
@@ -218,7 +220,8 @@ fn validity(contents: &[u8], kind: CertificateFileKind) -> Result<ValidityPeriod
     let all: Vec<ValidityPeriod> =
         certificates.filter_map(|certificate| certificate::validity(&certificate).ok()).collect();
     let now = Clock.unix_time().as_secs();
-    let lasting = all.iter().filter(|validity| kind != CertificateFileKind::Authorities || validity.end > now);
+    let lasting =
+        all.iter().filter(|validity| kind != CertificateFileKind::Authorities || validity.end > now);
     let first = lasting.min_by_key(|validity| validity.end);
     first
         .or_else(|| all.iter().max_by_key(|validity| validity.end))

@@ -65,7 +65,12 @@ impl<T> ReloadedFiles<T> {
     }
 }
 
-fn load<T>(paths: &[PathBuf], stamps: Vec<Option<FileStamp>>, make: &ValueBuilder<T>, read: FileReader) -> LastLoad<T> {
+fn load<T>(
+    paths: &[PathBuf],
+    stamps: Vec<Option<FileStamp>>,
+    make: &ValueBuilder<T>,
+    read: FileReader,
+) -> LastLoad<T> {
     let read = |path: &PathBuf| read(path).map_err(|error| open_error(path, &error));
     let contents: Result<Vec<_>, String> = paths.iter().map(read).collect();
     LastLoad {

@@ -64,7 +64,8 @@ impl Handshake {
             none => none.insert(Box::new(server.begin()?)),
         };
         let mut plain = Vec::new();
-        let RecordOutcome { used, is_over, error } = records::run(connection, &mut self.input, &mut plain, output);
+        let RecordOutcome { used, is_over, error } =
+            records::run(connection, &mut self.input, &mut plain, output);
         self.input.drain(..used);
         if let Some(error) = error {
             return Err(error);
@@ -84,7 +85,9 @@ impl Handshake {
 
     /// Decides whether to accept the client, if `step` has completed its handshake.
     pub(super) fn admit(&mut self, server: &TlsServer, mut step: HandshakeStep) -> HandshakeStep {
-        if let (HandshakeState::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
+        if let (HandshakeState::Done { common_name, .. }, Some(connection)) =
+            (&mut step.state, &mut self.connection)
+        {
             match server.admit(connection, self.client.map(|client| client.ip())) {
                 Ok(name) => *common_name = name,
                 Err(rejection) => {

@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 
 use super::certificate;
 use super::files::ReloadedFiles;
-use etchd_state::credentials::pem::{self, PemMismatch, ExpectedPem};
+use etchd_state::credentials::pem::{self, ExpectedPem, PemMismatch};
 
 /// The keys that rustls signs with. etcd also accepts 1024-bit RSA.
 const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
@@ -38,7 +38,8 @@ impl ReloadingIdentity {
         provider: Arc<CryptoProvider>,
     ) -> Result<ReloadingIdentity, String> {
         let paths = [certificate, key];
-        let files = ReloadedFiles::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
+        let files =
+            ReloadedFiles::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
         let good = Mutex::new(files.get().0?);
         Ok(ReloadingIdentity { files, paths, good })
     }
@@ -139,7 +140,10 @@ fn no_certificate(contents: &[u8]) -> String {
         }
         _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped(&labels),
     };
-    format!("tls: {what}: {}", PemMismatch::find(contents, ExpectedPem::Certificate).unwrap_or(PemMismatch::Corrupt))
+    format!(
+        "tls: {what}: {}",
+        PemMismatch::find(contents, ExpectedPem::Certificate).unwrap_or(PemMismatch::Corrupt)
+    )
 }
 
 /// Go's error text for a file without a private key, and the cause.
@@ -158,7 +162,10 @@ fn no_key(contents: &[u8]) -> String {
                 + &skipped(&labels)
         }
     };
-    format!("tls: {what}: {}", PemMismatch::find(contents, ExpectedPem::PrivateKey).unwrap_or(PemMismatch::Corrupt))
+    format!(
+        "tls: {what}: {}",
+        PemMismatch::find(contents, ExpectedPem::PrivateKey).unwrap_or(PemMismatch::Corrupt)
+    )
 }
 
 fn skipped(labels: &[String]) -> String {

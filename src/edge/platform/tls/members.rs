@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection};
 
 use super::error_text::TlsFailure;
 use super::identity::{CachedIdentity, ReloadingIdentity};
-use super::outbound::{TlsConnector, ServerVerifier};
+use super::outbound::{ServerVerifier, TlsConnector};
 use super::outbox::EncryptedOutbox;
 use super::server::{TlsServer, versions};
 use super::settings::{ListenerKind, TlsSettings};

@@ -109,13 +109,21 @@ pub(super) struct EstablishedConnection {
 
 impl EstablishedConnection {
     /// `pending` is the input that the handshake has not consumed.
-    pub(super) fn new(connection: Box<UnbufferedServerConnection>, pending: Vec<u8>) -> EstablishedConnection {
+    pub(super) fn new(
+        connection: Box<UnbufferedServerConnection>,
+        pending: Vec<u8>,
+    ) -> EstablishedConnection {
         EstablishedConnection { connection: Some(connection), pending }
     }
 
     /// Decrypts records in place, as [`run`] does, and keeps the unconsumed input. Input after close_notify
     /// or an error is discarded.
-    pub(super) fn receive(&mut self, bytes: &mut [u8], plain: &mut Vec<u8>, out: &mut Vec<u8>) -> RecordOutcome {
+    pub(super) fn receive(
+        &mut self,
+        bytes: &mut [u8],
+        plain: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> RecordOutcome {
         // All plaintext was taken, so rustls stops wanting to read only after close_notify.
         let Some(connection) = self.connection.as_mut().filter(|connection| connection.wants_read()) else {
             return RecordOutcome::default();

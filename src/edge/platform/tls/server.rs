@@ -67,7 +67,8 @@ impl TlsServer {
             ));
         }
         let provider = suites::provider(&settings.suites)?;
-        let identity = Arc::new(ReloadingIdentity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?);
+        let identity =
+            Arc::new(ReloadingIdentity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?);
         if is_empty(client_certificate) != is_empty(client_key) {
             return Err(format!(
                 "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}]",
@@ -76,7 +77,9 @@ impl TlsServer {
             ));
         }
         let outgoing = (!is_empty(client_certificate))
-            .then(|| ReloadingIdentity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider)))
+            .then(|| {
+                ReloadingIdentity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider))
+            })
             .transpose()?
             .map(Arc::new);
         let error = |error: Error| format!("tls: {error}");

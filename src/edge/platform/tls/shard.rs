@@ -126,7 +126,11 @@ enum TlsStage {
 
 impl TlsClients {
     /// The TLS connections of a shard, which the threads wake through `queue`.
-    pub(super) fn new(endpoint: &'static str, listeners: Arc<[ListenerSecurity]>, queue: HandshakeQueue) -> TlsClients {
+    pub(super) fn new(
+        endpoint: &'static str,
+        listeners: Arc<[ListenerSecurity]>,
+        queue: HandshakeQueue,
+    ) -> TlsClients {
         TlsClients { endpoint, listeners, queue: Some(queue), ..TlsClients::default() }
     }
 
@@ -148,8 +152,14 @@ impl TlsClients {
             self.clients.resize_with(key.slot() + 1, || None);
         }
         let stage = TlsStage::Silent(Vec::new(), client);
-        let client =
-            TlsConnection { key, listener, stage, outbox: EncryptedOutbox::default(), is_paused: false, is_over: false };
+        let client = TlsConnection {
+            key,
+            listener,
+            stage,
+            outbox: EncryptedOutbox::default(),
+            is_paused: false,
+            is_over: false,
+        };
         self.clients[key.slot()] = Some(Box::new(client));
         self.handshakes.push_back((now, key));
         self.silent.push_back((now, key));
@@ -373,7 +383,11 @@ impl TlsClients {
 
     /// Encrypts session data. Returns the bytes to send now, or `None` if they are queued behind the in-flight
     /// send. [`TlsEvent::Sent`] reports when they have been sent.
-    pub fn seal<'a>(&mut self, key: SlabKey, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
+    pub fn seal<'a>(
+        &mut self,
+        key: SlabKey,
+        pieces: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Option<Vec<u8>> {
         let client = find(&mut self.clients, key)?;
         let TlsStage::Open(open) = &mut client.stage else { return None };
         let sealed = open.seal(pieces, &mut self.plain);
@@ -495,7 +509,10 @@ impl TlsClients {
 
 impl TlsConnection {
     fn is_shaking(&self) -> bool {
-        matches!(self.stage, TlsStage::Silent(..) | TlsStage::Shaking(_) | TlsStage::Ready(_) | TlsStage::Away(_))
+        matches!(
+            self.stage,
+            TlsStage::Silent(..) | TlsStage::Shaking(_) | TlsStage::Ready(_) | TlsStage::Away(_)
+        )
     }
 }
 

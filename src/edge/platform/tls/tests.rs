@@ -19,20 +19,23 @@ use rustls::{
 };
 
 use self::made::{Authority, Form, Made};
-use super::outbound::{TlsConnector, ServerVerifier};
+use super::outbound::{ServerVerifier, TlsConnector};
 use super::settings::ListenerKind;
 use super::suites::SUITE_OVERRIDE;
 use super::trust::CaBundle;
 use super::verifier::AllowedNames;
 use super::x509::TrustRoots;
-use super::{TlsClients, TlsEvent, HandshakeThreads, PeerTls, ShardTls, ListenerSecurity, TlsServer, TlsSettings, PeerTunnel};
+use super::{
+    HandshakeThreads, ListenerSecurity, PeerTls, PeerTunnel, ShardTls, TlsClients, TlsEvent, TlsServer,
+    TlsSettings,
+};
 use crate::disk::ScratchDir;
 use crate::io::{WakeBackend, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::tls::{
     CA_REMOVAL_SECONDS, GRACE_MILLISECONDS, HANDSHAKE_SECONDS, HANDSHAKES_AT_ONCE, SILENT_MAX,
 };
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 
 /// A test has failed if the threads give no result for this time.
@@ -557,7 +560,8 @@ fn dialling(trusted: &[u8], settings: &TlsSettings) -> Arc<ClientConfig> {
         .with_safe_default_protocol_versions()
         .expect("versions");
     let allowed = Some(AllowedNames::new(settings, ListenerKind::Members));
-    let verifier = ServerVerifier::with(Some(TrustRoots::new(CaBundle::parse(trusted).certificates)), allowed);
+    let verifier =
+        ServerVerifier::with(Some(TrustRoots::new(CaBundle::parse(trusted).certificates)), allowed);
     TlsConnector::new(builder, verifier, None, &[b"h2"]).config
 }
 

@@ -10,7 +10,7 @@ use std::thread::Builder;
 
 use super::handshake::{Handshake, HandshakeStep};
 use super::server::TlsServer;
-use super::shard::{TlsClients, ListenerSecurity};
+use super::shard::{ListenerSecurity, TlsClients};
 use crate::io::Waker;
 use etchd_stdx::limits::tls::HANDSHAKES_AT_ONCE;
 
@@ -93,7 +93,12 @@ impl HandshakeThreads {
     fn queue(&self, waker: Waker) -> HandshakeQueue {
         // The channel is bounded by the number of handshakes that the threads may have.
         let (results, back) = channel();
-        HandshakeQueue { threads: self.clone(), reply: HandshakeReply { results, waker }, results: back, away: 0 }
+        HandshakeQueue {
+            threads: self.clone(),
+            reply: HandshakeReply { results, waker },
+            results: back,
+            away: 0,
+        }
     }
 }
 

@@ -15,10 +15,10 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::files::{ReloadedFiles, open_error};
 use super::identity::ReloadingIdentity;
 use super::settings::TlsSettings;
-use super::x509::{CertificateFields, MALFORMED, CertificatePurpose, TrustRoots};
+use super::x509::{CertificateFields, CertificatePurpose, MALFORMED, TrustRoots};
 use super::{certificate, verifier};
 use crate::os::clock::Clock;
-use etchd_state::credentials::pem::{PemMismatch, ExpectedPem};
+use etchd_state::credentials::pem::{ExpectedPem, PemMismatch};
 use etchd_stdx::limits::tls::{CA_POLL_SECONDS, CA_REMOVAL_SECONDS};
 use etchd_stdx::time::Monotonic;
 
@@ -174,8 +174,13 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
         make: impl Fn(TrustRoots) -> T + Send + Sync + 'static,
     ) -> TrustStore<T> {
         let current = Mutex::new(Arc::new(make(TrustRoots::new(&initial))));
-        let reloader =
-            TrustReloader { read: Box::new(read), make: Box::new(make), initial, own, state: Mutex::default() };
+        let reloader = TrustReloader {
+            read: Box::new(read),
+            make: Box::new(make),
+            initial,
+            own,
+            state: Mutex::default(),
+        };
         TrustStore(Arc::new(SharedTrust { reloader: Some(reloader), current }))
     }
 
@@ -285,8 +290,9 @@ impl<T> TrustReloader<T> {
     fn is_needed(&self, ca: &AddedCa, others: &[AddedCa]) -> bool {
         let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
         self.own.iter().map(|identity| identity.newest()).any(|own| {
-            let is_valid =
-                |roots| verifier::verify_chain(roots, &own.cert, UnixTime::now(), CertificatePurpose::Any).is_ok();
+            let is_valid = |roots| {
+                verifier::verify_chain(roots, &own.cert, UnixTime::now(), CertificatePurpose::Any).is_ok()
+            };
             is_valid(&with) && !is_valid(&without)
         })
     }

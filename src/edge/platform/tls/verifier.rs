@@ -15,7 +15,7 @@ use webpki::RawPublicKeyEntity;
 
 use super::certificate;
 use super::settings::{ListenerKind, TlsSettings};
-use super::x509::{Certificate, ChainError, MALFORMED, CertificatePurpose, TrustRoots};
+use super::x509::{Certificate, CertificatePurpose, ChainError, MALFORMED, TrustRoots};
 use crate::log::repeats::RepeatedWarnings;
 use crate::os::clock::Clock;
 

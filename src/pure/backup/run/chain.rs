@@ -10,9 +10,9 @@ use prost::Message;
 
 use super::messages::{ChainBreak, WatchResponse};
 use super::recent::RecentRevisions;
-use crate::changes::{ChangeBatch, RevisionCommit, RevisionDigest, KeyValue, LeaseTtl};
 use crate::changes::{AuthVersion, UsersSeen};
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::changes::{ChangeBatch, KeyValue, LeaseTtl, RevisionCommit, RevisionDigest};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_stdx::types::Revision;
 
 /// The most probes that may wait for their revisions. Dropping further ones only makes times less precise.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::messages::{RunConfig, RunEffect};
 use super::retry::RetryBackoff;
-use crate::names::{ObjectKind, BackupObject};
+use crate::names::{BackupObject, ObjectKind};
 use etchd_stdx::time::Monotonic;
 
 /// The number of objects in one page of an S3 listing.
@@ -72,7 +72,11 @@ impl ChainInventory {
     }
 
     /// Handles the result of a check, which is `None` if it failed. Returns a lost object, if any.
-    pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<BackupObject> {
+    pub(crate) fn checked(
+        &mut self,
+        lengths: Option<&[Option<u64>]>,
+        now: Monotonic,
+    ) -> Option<BackupObject> {
         let requested = std::mem::take(&mut self.requested);
         self.checked_at = now;
         match lengths {

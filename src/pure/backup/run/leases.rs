@@ -107,7 +107,10 @@ impl SeenLeases {
         let LeaseLookup { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);
         self.retry = RetryBackoff::default();
-        leases.into_iter().filter_map(|lease| Some(LeaseTtl { read_after: Some(revision?), ..lease })).collect()
+        leases
+            .into_iter()
+            .filter_map(|lease| Some(LeaseTtl { read_after: Some(revision?), ..lease }))
+            .collect()
     }
 }
 

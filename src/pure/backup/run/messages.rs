@@ -8,7 +8,7 @@ use prost::Message;
 use crate::changes::AuthVersion;
 use crate::changes::{KeyEvent, LeaseTtl};
 use crate::clock::ClockReading;
-use crate::names::{ChainId, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The settings of a run.

@@ -24,13 +24,14 @@ use self::chain::ChainTail;
 use self::inventory::ChainInventory;
 use self::leases::SeenLeases;
 pub use self::messages::{
-    BaseSnapshot, ChainBreak, RunConfig, RunEffect, EffectOutcome, ProbeResult, RunReport, RunStatus, StopSummary, WatchSpec, WatchResponse,
+    BaseSnapshot, ChainBreak, EffectOutcome, ProbeResult, RunConfig, RunEffect, RunReport, RunStatus,
+    StopSummary, WatchResponse, WatchSpec,
 };
 use self::outbox::UploadOutbox;
 use self::retry::{PAUSE_MAX, RetryBackoff};
-use self::watching::{WatchEndReason, RunWatches};
+use self::watching::{RunWatches, WatchEndReason};
 use crate::clock::{ClockReading, SteadyClock};
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use crate::retention::SILENCE_OF_ENDED;
 use etchd_state::api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::prng::Prng;
@@ -242,7 +243,10 @@ impl BackupRun {
                     Err(why) => self.end_chain(why, now.monotonic),
                 }
             }
-            EffectOutcome::Watched(_, Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why)) => {
+            EffectOutcome::Watched(
+                _,
+                Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why),
+            ) => {
                 self.leave_server("watch", why, now.monotonic);
             }
             EffectOutcome::Watched(_, Ok(response)) => self.watched(response, now),
@@ -376,7 +380,12 @@ impl BackupRun {
         self.effects.push_back(RunEffect::Report(RunReport::Broke(chain.received, why)));
     }
 
-    fn probed(&mut self, probe: ProbeResult, (requested, received): (BackupTime, Revision), now: ClockReading) {
+    fn probed(
+        &mut self,
+        probe: ProbeResult,
+        (requested, received): (BackupTime, Revision),
+        now: ClockReading,
+    ) {
         if self.is_stopping {
             return;
         }
@@ -526,11 +535,17 @@ impl BackupRun {
                 self.bases.step = BaseStep::Checking(base);
                 self.unwatch();
             }
-            (BaseStep::Checking(base), _) if id != Some(base.object.chain) => self.bases.step = BaseStep::None,
+            (BaseStep::Checking(base), _) if id != Some(base.object.chain) => {
+                self.bases.step = BaseStep::None
+            }
             (BaseStep::Checking(base), Some((chain, _))) => {
                 self.bases.step = BaseStep::Ready(base);
                 if self.bases.of(chain.id).is_none() && base.oldest < base.object.last {
-                    self.outbox.push_note(BackupObject { kind: ObjectKind::History, after: base.oldest, ..base.object });
+                    self.outbox.push_note(BackupObject {
+                        kind: ObjectKind::History,
+                        after: base.oldest,
+                        ..base.object
+                    });
                 }
             }
             // The notes are needed to interpret the base, so they must be stored first.

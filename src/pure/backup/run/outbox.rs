@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::messages::{RunConfig, RunEffect};
 use super::retry::{PAUSE_MAX, RetryBackoff};
-use crate::names::{ChainId, ObjectKind, BackupObject, BackupTime};
+use crate::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 
@@ -36,7 +36,13 @@ impl UploadOutbox {
         self.objects.iter().any(|(object, ..)| object.kind != ObjectKind::Changes)
     }
 
-    pub(crate) fn push(&mut self, object: BackupObject, contents: Bytes, complete_until: BackupTime, now: Monotonic) {
+    pub(crate) fn push(
+        &mut self,
+        object: BackupObject,
+        contents: Bytes,
+        complete_until: BackupTime,
+        now: Monotonic,
+    ) {
         self.bytes += contents.len();
         self.objects.push_back((object, contents, complete_until));
         self.empty_at = now;

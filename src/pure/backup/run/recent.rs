@@ -35,8 +35,9 @@ impl RecentRevisions {
 
     /// Drops the oldest revision, unless the rest would be too weak as evidence. Returns whether it did.
     pub(crate) fn forget_oldest(&mut self) -> bool {
-        let may_go =
-            |oldest: &RevisionDigest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
+        let may_go = |oldest: &RevisionDigest| {
+            self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX
+        };
         let Some(oldest) = self.digests.front().copied().filter(may_go) else { return false };
         self.bytes -= oldest.bytes;
         self.puts -= usize::from(oldest.has_put);

@@ -69,7 +69,12 @@ impl RunWatches {
     }
 
     /// Returns why the watch must end now, if it must.
-    pub(crate) fn classify(&mut self, chain: &ChainTail, config: &RunConfig, now: Monotonic) -> Option<WatchEndReason> {
+    pub(crate) fn classify(
+        &mut self,
+        chain: &ChainTail,
+        config: &RunConfig,
+        now: Monotonic,
+    ) -> Option<WatchEndReason> {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
         if !chain.is_behind() {
@@ -83,6 +88,10 @@ impl RunWatches {
         }
         let may_be_slow = (chain.lacks_revisions() || !repeats_little) && self.doublings < DOUBLINGS_MAX;
         self.doublings += u32::from(may_be_slow);
-        Some(if chain.is_comparing() && !may_be_slow { WatchEndReason::Unproven } else { WatchEndReason::Silent })
+        Some(if chain.is_comparing() && !may_be_slow {
+            WatchEndReason::Unproven
+        } else {
+            WatchEndReason::Silent
+        })
     }
 }

@@ -35,7 +35,9 @@ pub(super) fn give_up_proposals(
 /// Notifies the sequencer of all keepalives whose stream has ended. Retrying them would prolong a dead client's
 /// lock.
 #[cold]
-pub(super) fn give_up_renewals(ShardContext { calls, sequencer, has_abandoned_renewals, .. }: &mut ShardContext) {
+pub(super) fn give_up_renewals(
+    ShardContext { calls, sequencer, has_abandoned_renewals, .. }: &mut ShardContext,
+) {
     *has_abandoned_renewals = false;
     for (key, call) in calls.iter() {
         if matches!(call.state, CallState::Renewal { of, .. } if calls.get(of).is_none()) {

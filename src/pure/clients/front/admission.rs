@@ -14,7 +14,7 @@ use etchd_sequencer::node::View;
 use etchd_state::api::requests::{RangeRequest, TxnRequest};
 use etchd_state::api::rpcs::{RequiredPermission, Rpc};
 use etchd_state::api::status::{self, Status};
-use etchd_state::auth::{AccessKind, AuthState, AuthError, Caller, rules};
+use etchd_state::auth::{AccessKind, AuthError, AuthState, Caller, rules};
 use etchd_stdx::types::LeaseId;
 
 /// The access that a request needs, beyond what its RPC always does.
@@ -92,7 +92,9 @@ pub(super) fn admit(
             return Err(status::INVALID_AUTH_TOKEN);
         }
         check(permission, identity.caller(), wanted, view, config).map_err(AuthError::status)?;
-    } else if matches!(permission, RequiredPermission::Operator | RequiredPermission::Monitor) && !identity.is_local() {
+    } else if matches!(permission, RequiredPermission::Operator | RequiredPermission::Monitor)
+        && !identity.is_local()
+    {
         // Without users, as with kubeadm, only a certificate can identify an operator.
         let may_look = identity.is_certified() && permission == RequiredPermission::Monitor;
         if !may_look {
@@ -130,7 +132,12 @@ fn check(
     }
 }
 
-fn check_keys(auth: &AuthState, caller: Caller<'_>, wanted: RequiredAccess<'_>, view: &View) -> Result<(), AuthError> {
+fn check_keys(
+    auth: &AuthState,
+    caller: Caller<'_>,
+    wanted: RequiredAccess<'_>,
+    view: &View,
+) -> Result<(), AuthError> {
     let leases = &view.leases;
     match wanted {
         RequiredAccess::Entry => Ok(()),

@@ -11,7 +11,7 @@ use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use etchd_protocol::session::{self, AcceptedProtocols, RpcKind};
 use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::api::rpcs::{StreamingKind, Rpc};
+use etchd_state::api::rpcs::{Rpc, StreamingKind};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_state::credentials::password;
 use etchd_state::usage::UsageStats;

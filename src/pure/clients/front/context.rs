@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::calls::early_reads::EarlyReads;
-use super::calls::{Call, CallTable, CallOrigin, CallState};
+use super::calls::{Call, CallOrigin, CallState, CallTable};
 use super::config::{FrontConfig, ListenerRole};
 use super::connections::connection::ClientConnection;
 use super::generations::StoreGenerations;
@@ -311,8 +311,9 @@ impl ShardContext {
     /// Proposes the withdrawal of a just-cancelled call right away, so that it precedes the client's next request.
     /// If that is a retry, it then creates a key of its own, which it can withdraw in turn.
     pub(super) fn hurry_withdrawal(&mut self, view: &View) {
-        let is_withdrawal =
-            |key: &SlabKey| matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }));
+        let is_withdrawal = |key: &SlabKey| {
+            matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }))
+        };
         if self.steps.back().is_some_and(is_withdrawal)
             && self.sequencer.has_credit()
             && let Some(key) = self.steps.pop_back()
@@ -376,8 +377,13 @@ impl ShardContext {
                 // to users or roles rejects the entries in flight.
                 let is_lost = matches!(
                     reply,
-                    SequencerReply::Rejected(RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed)
-                        | SequencerReply::Applied(ApplyOutcome::Failed(ApplyError::Auth(AuthError::AuthOldRevision)))
+                    SequencerReply::Rejected(
+                        RequestRejection::TimedOut
+                            | RequestRejection::NotProposed
+                            | RequestRejection::LeaderFailed
+                    ) | SequencerReply::Applied(ApplyOutcome::Failed(ApplyError::Auth(
+                        AuthError::AuthOldRevision
+                    )))
                 );
                 if is_lost && self.now < withdrawal.until {
                     withdrawal.is_as_in_etcd = false;

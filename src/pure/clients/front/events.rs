@@ -7,16 +7,16 @@ use super::admission;
 use super::calls::CallOrigin;
 use super::config::ListenerRole;
 use super::connections::connection::ClientConnection;
-use super::context::{ShardContext, HttpOrigin};
+use super::context::{HttpOrigin, ShardContext};
 use super::leaderless::LeaderlessState;
 use super::overtaking;
 use super::request::{ConnectionScope, IncomingRequest};
 use super::run;
 use super::services::{self, RpcHandler, lease};
 use super::superseded;
-use etchd_protocol::session::{HttpRequest, RequestMetadata, SessionEvent, StreamId, MetadataValues};
+use etchd_protocol::session::{HttpRequest, MetadataValues, RequestMetadata, SessionEvent, StreamId};
 use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{SchedulingClass, StreamingKind, Rpc, ServedBy};
+use etchd_state::api::rpcs::{Rpc, SchedulingClass, ServedBy, StreamingKind};
 use etchd_state::api::status::{self, Status};
 use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits;
@@ -115,8 +115,8 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
         SessionEvent::DeadlineExceeded { stream } => {
             // An open-ended stream was meant to last until its deadline, so it has not failed.
             let call = scope.connection.calls.get(&stream).and_then(|call| scope.context.calls.get(*call));
-            let is_planned =
-                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != StreamingKind::Unary);
+            let is_planned = call
+                .is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != StreamingKind::Unary);
             give_up(
                 scope,
                 stream,
@@ -160,8 +160,15 @@ fn may_see_usage(
             return false;
         }
     }
-    let texts = MetadataValues { authorization: request.field("authorization").map(Arc::from), ..MetadataValues::default() };
-    let meta = RequestMetadata { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..RequestMetadata::default() };
+    let texts = MetadataValues {
+        authorization: request.field("authorization").map(Arc::from),
+        ..MetadataValues::default()
+    };
+    let meta = RequestMetadata {
+        texts: Some(Arc::new(texts)),
+        is_forwarded: request.is_forwarded(),
+        ..RequestMetadata::default()
+    };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
     admission::may_see_usage(identity, view, &context.config)
 }

@@ -6,7 +6,9 @@ use super::config::resolve;
 use super::request::ConnectionScope;
 use crate::gateway;
 use crate::gateway::socket::{self, AcceptedUpgrade, SocketText, is_upgrade};
-use etchd_protocol::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, SocketUpgrade};
+use etchd_protocol::session::{
+    Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, SocketUpgrade, StreamId,
+};
 use etchd_protocol::wire::grpc::head::ResolvedPath;
 use etchd_protocol::wire::http1::reason;
 use etchd_state::api::rpcs::Rpc;

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::{Call, CallTable, CallState};
+use super::calls::{Call, CallState, CallTable};
 use super::locks::{contender, observer};
 use etchd_sequencer::node::{InstallPhase, View};
 use etchd_stdx::slab::SlabKey;
@@ -68,7 +68,12 @@ impl StoreGenerations {
     /// Adapts all calls to a view with a different generation or install stage. If the store has changed, returns
     /// the reads that cannot continue.
     #[cold]
-    pub(super) fn follow(&mut self, calls: &mut CallTable, view: &View, now: Monotonic) -> Option<Vec<SlabKey>> {
+    pub(super) fn follow(
+        &mut self,
+        calls: &mut CallTable,
+        view: &View,
+        now: Monotonic,
+    ) -> Option<Vec<SlabKey>> {
         let (generation, _) = std::mem::replace(&mut self.seen, (view.generation, view.install));
         let frozen = (view.install == InstallPhase::OldData).then(|| Arc::new(view.clone()));
         let frozen = std::mem::replace(&mut self.frozen, frozen);

@@ -91,7 +91,9 @@ impl HttpAccessPolicy {
 
     /// Classifies the web page that a request comes from.
     pub fn page(&self, request: &HttpRequest) -> OriginTrust {
-        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return OriginTrust::Trusted };
+        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else {
+            return OriginTrust::Trusted;
+        };
         // A proxy may serve a page and this server at one address.
         let host = request.field("host").unwrap_or_default();
         let is_own =
@@ -230,15 +232,21 @@ mod tests {
             assert_eq!(said, format!("Moved({location:?})"), "{target}");
         }
         for target in ["/", "/v3/kv/range", "/v3/", "/health?a=//", "/a..b/...", "*", "/%2e%2e/x"] {
-            assert_eq!(send_request(&HttpAccessPolicy::default(), "GET", target, &[]).1, "served", "{target}");
+            assert_eq!(
+                send_request(&HttpAccessPolicy::default(), "GET", target, &[]).1,
+                "served",
+                "{target}"
+            );
         }
     }
 
     #[test]
     fn origins_match_as_browsers_send_them() {
         let listed = ["https://A.example:443", "http://b.example:80", "https://c.example:80"];
-        let access =
-            HttpAccessPolicy { origins: Allowlist::These(listed.map(str::to_owned).into()), ..HttpAccessPolicy::default() };
+        let access = HttpAccessPolicy {
+            origins: Allowlist::These(listed.map(str::to_owned).into()),
+            ..HttpAccessPolicy::default()
+        };
         let page = |access: &HttpAccessPolicy, origin| {
             access.page(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
         };

@@ -87,7 +87,11 @@ impl StreamUser {
     }
 
     /// The user of a request's token, with the user's current password hash.
-    pub(super) fn of_token(identity: &CallerIdentity, meta: &RequestMetadata, auth: &AuthState) -> Option<StreamUser> {
+    pub(super) fn of_token(
+        identity: &CallerIdentity,
+        meta: &RequestMetadata,
+        auth: &AuthState,
+    ) -> Option<StreamUser> {
         let user = auth.user(identity.user().filter(|_| meta.token().is_some())?)?;
         Some(StreamUser { name: Arc::clone(&user.name), password: Some(user.password.clone()) })
     }

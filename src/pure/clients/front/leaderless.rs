@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use super::calls::{Call, CallTable, CallState};
+use super::calls::{Call, CallState, CallTable};
 use super::superseded;
 use etchd_sequencer::node::View;
 use etchd_state::api::status::{self, Status};

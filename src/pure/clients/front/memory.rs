@@ -98,7 +98,8 @@ impl MemoryLedger {
     /// Reports to a connection's session whether the shard or its client is short of memory.
     #[inline]
     pub(super) fn set_pressure(&self, connection: &mut ClientConnection, shares: &ClientShares) {
-        let excess = |most| connection.memory.client().held(HeldResource::Bytes).saturating_sub(most) as usize;
+        let excess =
+            |most| connection.memory.client().held(HeldResource::Bytes).saturating_sub(most) as usize;
         connection.session.set_pressure(MemoryPressure {
             is_shard_full: self.share(connection, shares).is_some_and(|share| connection.held_bytes > share),
             client_excess: self.budgets.client.map_or(0, excess),

@@ -63,7 +63,7 @@ use context::ShardContext;
 use drain::DrainState;
 use fan_out::FanOutLane;
 use headroom::HeadroomGuard;
-use pinned::{PinTracker, AbortTarget};
+use pinned::{AbortTarget, PinTracker};
 use record::RequestRecorder;
 use request::ConnectionScope;
 use schedule::ClientScheduler;
@@ -89,13 +89,13 @@ pub use connections::output::ConnectionAction;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
-pub use http_policy::{HttpAccessPolicy, Allowlist, AllowedOrigin, NotServed};
+pub use http_policy::{AllowedOrigin, Allowlist, HttpAccessPolicy, NotServed};
 pub use peer::RemotePeer;
 pub use record::access_log::AccessLine;
-pub use record::counters::{ClientCount, ShardCounters, RpcDurations, RpcCounts, seconds};
+pub use record::counters::{ClientCount, RpcCounts, RpcDurations, ShardCounters, seconds};
 pub use record::meter::REPORT_INTERVAL;
 pub use record::slow_log::SlowRequests;
-pub use record::{RequestRecords, ClientWarning};
+pub use record::{ClientWarning, RequestRecords};
 
 /// Units that one long read may use before it yields to the next.
 const RANGE_QUANTUM_UNITS: u32 = 128;
@@ -291,7 +291,8 @@ impl ClientFrontend {
 
     /// Aborts a response that pins too much memory or disk space.
     fn abort(&mut self, victim: AbortTarget) {
-        let (AbortTarget::Snapshot(key, _) | AbortTarget::Stream(key, _) | AbortTarget::Connection(key)) = victim;
+        let (AbortTarget::Snapshot(key, _) | AbortTarget::Stream(key, _) | AbortTarget::Connection(key)) =
+            victim;
         let Some(connection) = self.connections.get_mut(key) else { return };
         self.context.recorder.aborted(connection);
         match victim {
@@ -699,7 +700,8 @@ impl ClientFrontend {
     /// The next warning for the log.
     #[inline]
     pub fn poll_warning(&mut self) -> Option<ClientWarning> {
-        let denied = self.context.watches.permitted.poll_denied().map(|user| ClientWarning::DeniedWatches { user });
+        let denied =
+            self.context.watches.permitted.poll_denied().map(|user| ClientWarning::DeniedWatches { user });
         denied.or_else(|| self.context.recorder.warnings.pop())
     }
 
@@ -707,8 +709,12 @@ impl ClientFrontend {
     /// and members. `cpu` and `log` are the core's CPU time and the WAL's load since the last call, which should
     /// be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
-        let ShardContext { recorder: RequestRecorder { meter, .. }, scheduler: ClientScheduler { shares, .. }, config, .. } =
-            &mut self.context;
+        let ShardContext {
+            recorder: RequestRecorder { meter, .. },
+            scheduler: ClientScheduler { shares, .. },
+            config,
+            ..
+        } = &mut self.context;
         for key in meter.take_counting() {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.is_counting = false;

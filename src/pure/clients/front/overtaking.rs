@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::request::ConnectionScope;
-use super::services::{self, ViewFreshness, RpcHandler, kv};
+use super::services::{self, RpcHandler, ViewFreshness, kv};
 use etchd_protocol::session::{RequestMetadata, SessionEvent};
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::shares::URGENT_BYTES_MAX;

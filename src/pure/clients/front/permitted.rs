@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::identity::StreamUser;
-use crate::watch::{WatchHub, StreamKey};
+use crate::watch::{StreamKey, WatchHub};
 use etchd_sequencer::node::View;
 use etchd_state::auth::{AuthState, PasswordHash, Permissions};
 use etchd_stdx::limits::watch::DENIED_HOLD_SECONDS;
@@ -117,7 +117,13 @@ pub(super) struct WatchPermissions {
 
 impl WatchPermissions {
     /// Records that a watch on this stream was admitted.
-    pub(super) fn add(&mut self, stream: StreamKey, subscriber: WatchSubscriber, is_json: bool, auth: &AuthState) {
+    pub(super) fn add(
+        &mut self,
+        stream: StreamKey,
+        subscriber: WatchSubscriber,
+        is_json: bool,
+        auth: &AuthState,
+    ) {
         let known = self.streams.entry(stream).or_insert_with(|| StreamAccess {
             checked: Some(subscriber.access(auth)),
             subscriber: subscriber.clone(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::calls::{Call, SliceOutcome, CallState};
+use super::calls::{Call, CallState, SliceOutcome};
 use super::request::{ConnectionScope, Responder};
 use super::services;
 use etchd_protocol::session::RequestMetadata;
@@ -51,6 +51,8 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
             scope.connection.release(&mut call);
             scope.context.recorder.retire(&mut call, &mut scope.context.calls);
         }
-        SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => scope.keep_read(call, slice),
+        SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => {
+            scope.keep_read(call, slice)
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admission::{Admission, RequiredAccess, admit};
-use super::calls::{Call, CallOrigin, SliceOutcome, CallState};
+use super::calls::{Call, CallOrigin, CallState, SliceOutcome};
 use super::config::FrontConfig;
 use super::connections::connection::ClientConnection;
 use super::context::ShardContext;
@@ -25,7 +25,7 @@ use etchd_state::api::codec::Encode;
 use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::{InternalRequest, LogOperation};
 use etchd_state::api::responses::{self, BodyBuilder, ResponseHeader};
-use etchd_state::api::rpcs::{RequiredPermission, RequestPriority};
+use etchd_state::api::rpcs::{RequestPriority, RequiredPermission};
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::status_of;
 use etchd_state::auth::Caller;
@@ -116,7 +116,11 @@ impl HandlerOutcome {
 impl<'a> IncomingRequest<'a> {
     /// A request that has just arrived, or one that restarts after waiting.
     #[inline]
-    pub(super) fn new(responder: Responder<'a>, meta: RequestMetadata, message: &'a Bytes) -> IncomingRequest<'a> {
+    pub(super) fn new(
+        responder: Responder<'a>,
+        meta: RequestMetadata,
+        message: &'a Bytes,
+    ) -> IncomingRequest<'a> {
         let ShardContext { authenticator, now, .. } = &mut *responder.context;
         let ClientConnection { known_token, peer, .. } = &mut *responder.connection;
         let identity = authenticator.identify(known_token, peer, &meta, responder.view, *now);
@@ -325,7 +329,11 @@ impl AdmittedRequest<'_, '_> {
     }
 
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
-    pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> CallState) -> HandlerOutcome {
+    pub(super) fn propose_for(
+        self,
+        proposal: Proposal,
+        state: impl FnOnce(Admission) -> CallState,
+    ) -> HandlerOutcome {
         let call = self.responder.open_charged_call(state(self.admission));
         self.responder.context.send_request(call, SequencerRequest::Propose(proposal));
         HandlerOutcome(NextAction::Nothing)
@@ -355,7 +363,11 @@ impl AdmittedRequest<'_, '_> {
 
     /// Starts a credential job. Its result goes to a new call, whose state receives the admission so that the
     /// request can continue with it.
-    pub(super) fn compute(self, job: CredentialJob, state: impl FnOnce(Admission) -> CallState) -> HandlerOutcome {
+    pub(super) fn compute(
+        self,
+        job: CredentialJob,
+        state: impl FnOnce(Admission) -> CallState,
+    ) -> HandlerOutcome {
         let state = state(self.admission);
         self.responder.compute(job, state);
         HandlerOutcome(NextAction::Nothing)

@@ -22,8 +22,8 @@ use super::context::ShardContext;
 use super::locks::{election, steps};
 use super::reads;
 use super::record::{CounterReadings, meter};
-use super::request::{ConnectionScope, NextAction, IncomingRequest};
-use super::services::{self, ViewFreshness, RpcHandler, auth, lease};
+use super::request::{ConnectionScope, IncomingRequest, NextAction};
+use super::services::{self, RpcHandler, ViewFreshness, auth, lease};
 use super::superseded;
 use etchd_protocol::session::RequestMetadata;
 use etchd_sequencer::node::{FromSequencer, InstallPhase, SequencerReply, SequencerRequest, View};
@@ -121,7 +121,8 @@ fn readings(request: &mut IncomingRequest<'_>) -> CounterReadings {
 }
 
 fn call_handler(request: &mut IncomingRequest<'_>) {
-    let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc) else {
+    let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc)
+    else {
         unreachable!("streams of requests do not come here")
     };
     let (rpc, view) = (request.origin().rpc, request.view());
@@ -168,7 +169,12 @@ pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, mes
 
 /// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be valid, the
 /// stream ends with that failure. Clients then reopen it, whereas they abandon a watch whose token is rejected.
-fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message: &Bytes, reply: &SequencerReply) {
+fn resume_with_message(
+    scope: &mut ConnectionScope<'_>,
+    stream: SlabKey,
+    message: &Bytes,
+    reply: &SequencerReply,
+) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
@@ -184,7 +190,11 @@ fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message
 
 /// The request for one message of a stream. Each message is authorized again, because permissions may have
 /// changed. Only a keepalive stream authenticates once.
-fn stream_request<'a>(scope: &'a mut ConnectionScope<'_>, stream: SlabKey, message: &'a Bytes) -> IncomingRequest<'a> {
+fn stream_request<'a>(
+    scope: &'a mut ConnectionScope<'_>,
+    stream: SlabKey,
+    message: &'a Bytes,
+) -> IncomingRequest<'a> {
     let call = scope.context.calls.get(stream).expect("the stream is there");
     let (CallState::Watch { meta, .. } | CallState::KeepAlive { meta, .. }) = &call.state else {
         unreachable!("only streams of requests have messages")

@@ -269,7 +269,9 @@ impl World {
                     transmit.slices().for_each(|slice| sent.extend_from_slice(slice));
                     self.front.handle_sent(key, &self.view, self.now);
                 }
-                Some(ConnectionAction::Close(key)) => self.sent.get_mut(&key).expect("it is connected").1 = true,
+                Some(ConnectionAction::Close(key)) => {
+                    self.sent.get_mut(&key).expect("it is connected").1 = true
+                }
                 Some(ConnectionAction::PauseReceive(_) | ConnectionAction::ResumeReceive(_)) => {}
             }
         }
@@ -471,8 +473,10 @@ fn the_bound_of_a_shard_fits_its_container_and_its_longest_request() {
         config.session.http_body_bytes_max = body_mib << 20;
         assert_eq!(config.held_bytes_max(), held_mib << 20);
     }
-    let mut world =
-        World { front: ClientFrontend::new(FrontConfig { memory_limit: 16 << 20, ..config() }), ..World::new(0) };
+    let mut world = World {
+        front: ClientFrontend::new(FrontConfig { memory_limit: 16 << 20, ..config() }),
+        ..World::new(0)
+    };
     let client = world.connect();
     (0..400).for_each(|put| world.send(client, &half_put(1 + 2 * put)));
     assert!(world.reached(ClientLimit::Memory) > 0 && world.front.gauges().held_bytes < 9 << 20);
@@ -501,7 +505,10 @@ fn values_that_wait_take_no_memory_of_their_own() {
     assert!(world.front.gauges().held_bytes < 100_000, "{} bytes", world.front.gauges().held_bytes);
     let good = world.connect();
     world.get(good, 1, b"small");
-    assert_eq!((world.resets(good), world.resets(slow), world.reached(ClientLimit::Memory)), (vec![], vec![], 0));
+    assert_eq!(
+        (world.resets(good), world.resets(slow), world.reached(ClientLimit::Memory)),
+        (vec![], vec![], 0)
+    );
 }
 
 #[test]
@@ -1007,12 +1014,14 @@ fn the_long_response_of_a_transaction_is_made_in_later_turns() {
     let ticket = lister.front.poll_request().expect("it is proposed").ticket;
     let kv = &lister.view.kv;
     let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: kv.compact_revision() };
-    let SliceStep::Done(Ok(response)) = TxnRun::new(lists).step(&mut state, &mut WorkBudget::new(u32::MAX)) else {
+    let SliceStep::Done(Ok(response)) = TxnRun::new(lists).step(&mut state, &mut WorkBudget::new(u32::MAX))
+    else {
         panic!("the lists are read");
     };
-    lister
-        .front
-        .handle_reply(FromSequencer::new(ticket, SequencerReply::Applied(ApplyOutcome::Txn(response))), &lister.view);
+    lister.front.handle_reply(
+        FromSequencer::new(ticket, SequencerReply::Applied(ApplyOutcome::Txn(response))),
+        &lister.view,
+    );
     let mut turns = 0;
     while lister.front.is_reading() {
         lister.turn();
@@ -1082,6 +1091,9 @@ fn input_that_waits_is_taken_before_more_is_received() {
         }
         held = held.max(lister.front.gauges().held_bytes);
     }
-    assert!(lister.front.counters().bounds_reached()[ClientLimit::Streams as usize] > 100, "it asks for too much");
+    assert!(
+        lister.front.counters().bounds_reached()[ClientLimit::Streams as usize] > 100,
+        "it asks for too much"
+    );
     assert!(held < 8 << 20, "{held}");
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::calls::snapshot_space::{FreeSpace, must_abort};
-use crate::watch::{WatchHub, StreamKey};
+use crate::watch::{StreamKey, WatchHub};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::pinned::WATCH_STALL_SECONDS;
 use etchd_stdx::time::Monotonic;

@@ -10,7 +10,7 @@ use super::connections::registry::ConnectionTable;
 use super::fan_out::{FanOut, FanOutLane};
 use super::permitted::WatchPermissions;
 use super::watch_pins::WatchPins;
-use crate::watch::{WatchHub, HubConfig, ReadyStream, StreamKey};
+use crate::watch::{HubConfig, ReadyStream, StreamKey, WatchHub};
 use etchd_sequencer::node::{InstallPhase, View};
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -116,7 +116,11 @@ impl ShardWatches {
                 && let Some(call) = calls.get(key)
                 && let Some(connection) = connections.get_mut(call.origin.connection)
             {
-                self.fan_out.add(connection, key, if may_wait { FanOutLane::Deferrable } else { FanOutLane::Urgent });
+                self.fan_out.add(
+                    connection,
+                    key,
+                    if may_wait { FanOutLane::Deferrable } else { FanOutLane::Urgent },
+                );
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{GatewayError, rejected};
-use etchd_protocol::session::{Code, RequestMetadata, MetadataValues};
+use etchd_protocol::session::{Code, MetadataValues, RequestMetadata};
 use etchd_protocol::wire::grpc::trace_context::TraceContext;
 use etchd_protocol::wire::http::names_proxy;
 use etchd_stdx::percent::decode_text;

@@ -21,9 +21,11 @@ use bytes::Bytes;
 
 use head::RequestFields;
 
-use etchd_protocol::session::{Code, HttpRequest, JsonMessage, RequestMetadata, MemoryPressure, Status, reject_in_text};
+use etchd_protocol::session::{
+    Code, HttpRequest, JsonMessage, MemoryPressure, RequestMetadata, Status, reject_in_text,
+};
 use etchd_protocol::wire::http1::reason;
-use etchd_state::api::rpcs::{StreamingKind, Rpc};
+use etchd_state::api::rpcs::{Rpc, StreamingKind};
 use etchd_state::api::schema::{API_FILES, Schema, SchemaRpc};
 use etchd_stdx::limits::http2::JSON_REQUESTS_MAX;
 

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::tokens::{JsonTokenKind, JsonToken, Tokenizer, integer};
+use super::tokens::{JsonToken, JsonTokenKind, Tokenizer, integer};
 use etchd_protocol::wire::protobuf::{
     BYTES, put_key, put_message_head, put_varint, sign_extended, varint_len,
 };
@@ -170,14 +170,19 @@ impl<'s> JsonReader<'s, '_> {
     fn scalar(&mut self, number: u32, field: &SchemaField) -> Result<(), String> {
         let token = self.tokens.next()?;
         // Zero is written only where it differs from a missing field.
-        let out =
-            ScalarWriter { number, is_explicit: field.repeated || field.union.is_some(), out: &mut self.out.bytes };
+        let out = ScalarWriter {
+            number,
+            is_explicit: field.repeated || field.union.is_some(),
+            out: &mut self.out.bytes,
+        };
         let (kind, is_taken) = match (field.kind.as_str(), &token.kind) {
             ("string", JsonTokenKind::Text(text)) => {
                 out.put_bytes(text.as_bytes());
                 ("string", Some(()))
             }
-            ("bytes", JsonTokenKind::Text(text)) => ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes))),
+            ("bytes", JsonTokenKind::Text(text)) => {
+                ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes)))
+            }
             ("bool", JsonTokenKind::Bool(value)) => {
                 out.put(u64::from(*value));
                 ("bool", Some(()))
@@ -294,7 +299,9 @@ fn fitting<T: TryFrom<i128>>(token: &JsonToken<'_>) -> Option<T> {
     let value = match &token.kind {
         JsonTokenKind::Number => integer(token.raw),
         JsonTokenKind::Text(text) if text.trim().len() == text.len() => integer(text.as_bytes()),
-        JsonTokenKind::Text(_) | JsonTokenKind::Null | JsonTokenKind::Bool(_) | JsonTokenKind::Bracket(_) => None,
+        JsonTokenKind::Text(_) | JsonTokenKind::Null | JsonTokenKind::Bool(_) | JsonTokenKind::Bracket(_) => {
+            None
+        }
     };
     T::try_from(value?).ok()
 }

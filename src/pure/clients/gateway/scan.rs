@@ -80,7 +80,8 @@ impl JsonScanner<'_> {
                     continue;
                 }
                 if next != b',' {
-                    let after = if kind == ClosingBracket::List { "array element" } else { "object key:value pair" };
+                    let after =
+                        if kind == ClosingBracket::List { "array element" } else { "object key:value pair" };
                     return Err(unexpected(next, &format!("after {after}")));
                 }
                 self.at += 1;

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 
 use super::head::RequestFields;
 use super::rpc_at;
-use etchd_protocol::session::{HttpRequest, HttpVersion, RequestMetadata, MetadataValues};
+use etchd_protocol::session::{HttpRequest, HttpVersion, MetadataValues, RequestMetadata};
 use etchd_state::api::rpcs::Rpc;
 
 pub use super::socket_text::SocketText;
@@ -77,7 +77,9 @@ pub fn open(request: &HttpRequest, page: OriginTrust, has_certificate: bool) -> 
     let (rpc, cookie) = (rpc_at(&request.path), cookie(request));
     let is_allowed = match page {
         OriginTrust::Trusted => true,
-        OriginTrust::Anonymous => cookie.is_none() && !has_certificate && request.field("authorization").is_none(),
+        OriginTrust::Anonymous => {
+            cookie.is_none() && !has_certificate && request.field("authorization").is_none()
+        }
         OriginTrust::Foreign => false,
     };
     if !is_allowed {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::read::is_about_enum;
 use super::{check_lengths, take_message};
-use etchd_protocol::session::{Code, TextReader, SocketTextError};
-use etchd_state::api::rpcs::{StreamingKind, Rpc};
+use etchd_protocol::session::{Code, SocketTextError, TextReader};
+use etchd_state::api::rpcs::{Rpc, StreamingKind};
 
 /// The text that a client has sent for one RPC.
 #[derive(Debug)]
@@ -71,8 +71,10 @@ impl TextReader for SocketText {
         if !self.search() {
             let is_blank = self.depth == 0;
             // As over HTTP, an empty text stands for the empty request of an RPC that has only one.
-            let is_request =
-                is_blank && self.taken == 0 && !self.text.is_empty() && self.rpc.row().kind != StreamingKind::Bidi;
+            let is_request = is_blank
+                && self.taken == 0
+                && !self.text.is_empty()
+                && self.rpc.row().kind != StreamingKind::Bidi;
             if is_blank || self.taken > 0 {
                 self.text = if is_blank { Vec::new() } else { self.text[self.taken..].to_vec() };
                 self.taken = 0;
@@ -144,7 +146,10 @@ mod tests {
             &[r#"{}{"\"#],
         ] {
             let (lengths, why) = read(Rpc::LeaseKeepAlive, messages);
-            assert!(lengths == [0] && matches!(why, Some(SocketTextError::Invalid(_))), "{messages:?}: {why:?}");
+            assert!(
+                lengths == [0] && matches!(why, Some(SocketTextError::Invalid(_))),
+                "{messages:?}: {why:?}"
+            );
         }
     }
 

@@ -91,7 +91,10 @@ impl<'a> Tokenizer<'a> {
             match self.next()?.kind {
                 JsonTokenKind::Bracket(b'[' | b'{') => open += 1,
                 JsonTokenKind::Bracket(_) => open -= 1,
-                JsonTokenKind::Null | JsonTokenKind::Bool(_) | JsonTokenKind::Number | JsonTokenKind::Text(_) => {}
+                JsonTokenKind::Null
+                | JsonTokenKind::Bool(_)
+                | JsonTokenKind::Number
+                | JsonTokenKind::Text(_) => {}
             }
             if open == 0 {
                 return Ok(());

@@ -13,10 +13,10 @@
 
 use std::collections::VecDeque;
 
-use super::event::{EMPTY, SliceEvents, EventListId};
+use super::event::{EMPTY, EventListId, SliceEvents};
 use super::index::WatcherClass;
 use super::pause::SweepPause;
-use super::registry::{WatcherFlags, NONE, WatcherRegistry, Watcher, WatcherState};
+use super::registry::{NONE, Watcher, WatcherFlags, WatcherRegistry, WatcherState};
 use super::stream::QueuedMessage;
 use super::{StreamKey, WatchBug};
 use etchd_stdx::fetch::FetchWait;
@@ -213,7 +213,12 @@ impl WatchFlow {
     }
 
     /// Delivers revisions as the head, up to that of the view.
-    pub(crate) fn run_head(&mut self, registry: &mut WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
+    pub(crate) fn run_head(
+        &mut self,
+        registry: &mut WatcherRegistry,
+        view: &KvView,
+        work: &mut WorkBudget,
+    ) -> SliceStep<()> {
         while self.next <= view.revision() {
             if work.is_spent() {
                 return SliceStep::More;
@@ -348,7 +353,13 @@ impl WatchFlow {
     }
 
     /// Delivers the next existing revision, if it is at most `last`.
-    fn step(&mut self, registry: &mut WatcherRegistry, view: &KvView, last: Revision, work: &mut WorkBudget) -> SliceStep<()> {
+    fn step(
+        &mut self,
+        registry: &mut WatcherRegistry,
+        view: &KvView,
+        last: Revision,
+        work: &mut WorkBudget,
+    ) -> SliceStep<()> {
         loop {
             match self.phase {
                 FlowPhase::Reading => match self.read(registry, view, last, work) {
@@ -474,7 +485,13 @@ impl WatchFlow {
     }
 
     /// Adds a record to the lists of its watchers.
-    fn match_record(&mut self, registry: &mut WatcherRegistry, view: &KvView, at: usize, work: &mut WorkBudget) {
+    fn match_record(
+        &mut self,
+        registry: &mut WatcherRegistry,
+        view: &KvView,
+        at: usize,
+        work: &mut WorkBudget,
+    ) {
         let record = &self.records[at];
         let revision = record.main();
         self.matched.clear();
@@ -517,7 +534,8 @@ impl WatchFlow {
             };
             if watcher.entry == NONE {
                 watcher.entry = self.entries.len() as u32;
-                let entry = WatcherEvents { watcher: number, is_touched: false, list: EMPTY, committed: EMPTY };
+                let entry =
+                    WatcherEvents { watcher: number, is_touched: false, list: EMPTY, committed: EMPTY };
                 self.entries.push(entry);
             }
             let entry = &mut self.entries[watcher.entry as usize];

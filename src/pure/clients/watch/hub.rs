@@ -18,7 +18,7 @@ use super::ending::EndingStreams;
 use super::flow::WatchFlow;
 use super::index::KeyInterval;
 use super::message::{EventBatch, WatchMessage};
-use super::registry::{WatcherFlags, NONE, WatcherRegistry, Watcher, WatcherState};
+use super::registry::{NONE, Watcher, WatcherFlags, WatcherRegistry, WatcherState};
 use super::stream::{QueuedMessage, WatchStream};
 use super::unread::UnreadStreams;
 use super::{HubConfig, StreamKey, WatchCreate};
@@ -188,7 +188,8 @@ impl WatchHub {
         let start = request.start_revision;
         if start != 0 && start < view.compact_revision() {
             let compact_revision = view.compact_revision();
-            self.registry.push(key, QueuedMessage::Compacted { watch_id: id, compact_revision, is_last: false });
+            self.registry
+                .push(key, QueuedMessage::Compacted { watch_id: id, compact_revision, is_last: false });
             if let Some(stream) = self.registry.streams.get_mut(key.0) {
                 stream.lost.insert(id);
             }
@@ -416,7 +417,9 @@ impl WatchHub {
         self.registry.events_sent += message.events();
         self.registry.relieve(key);
         self.registry.mark_progress_due(key);
-        if let QueuedMessage::Compacted { is_last: true, .. } | QueuedMessage::Denied { is_last: true, .. } = message {
+        if let QueuedMessage::Compacted { is_last: true, .. } | QueuedMessage::Denied { is_last: true, .. } =
+            message
+        {
             self.ending.add(key);
         }
         Some(message.into_message())
@@ -582,7 +585,11 @@ impl WatchHub {
     }
 
     /// Runs one part for a limited amount of work, which counts against the slice.
-    fn quantum(&mut self, work: &mut WorkBudget, part: impl FnOnce(&mut WatchHub, &mut WorkBudget) -> SliceStep<()>) -> SliceStep<()> {
+    fn quantum(
+        &mut self,
+        work: &mut WorkBudget,
+        part: impl FnOnce(&mut WatchHub, &mut WorkBudget) -> SliceStep<()>,
+    ) -> SliceStep<()> {
         let mut own = WorkBudget::fetching(QUANTUM_UNITS);
         let step = part(self, &mut own);
         work.charge(own.used());

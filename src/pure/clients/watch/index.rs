@@ -41,7 +41,13 @@ pub enum WatcherClass {
     Resting = 4,
 }
 
-const CLASSES: [WatcherClass; 5] = [WatcherClass::Synced, WatcherClass::Near, WatcherClass::Far, WatcherClass::Resumed, WatcherClass::Resting];
+const CLASSES: [WatcherClass; 5] = [
+    WatcherClass::Synced,
+    WatcherClass::Near,
+    WatcherClass::Far,
+    WatcherClass::Resumed,
+    WatcherClass::Resting,
+];
 
 /// A watched interval of keys, which is never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

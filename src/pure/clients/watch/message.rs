@@ -113,7 +113,8 @@ impl WatchMessage {
 
     /// The changes in the message.
     pub fn changes(&self) -> Vec<KeyChange> {
-        let bytes: Bytes = self.pieces().iter().map(MessagePiece::as_slice).collect::<Vec<_>>().concat().into();
+        let bytes: Bytes =
+            self.pieces().iter().map(MessagePiece::as_slice).collect::<Vec<_>>().concat().into();
         let mut changes = Vec::new();
         each_field(&bytes, |_, event| {
             let mut change =

@@ -37,8 +37,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use denied::HeldWatch;
-pub use hub::{WatchCounts, WatchHub, ReadyStream};
-pub use message::{EventBatch, WatchEncoder, HeaderIds, MessagePiece, WatchMessage};
+pub use hub::{ReadyStream, WatchCounts, WatchHub};
+pub use message::{EventBatch, HeaderIds, MessagePiece, WatchEncoder, WatchMessage};
 
 use etchd_stdx::limits;
 use etchd_stdx::slab::SlabKey;

@@ -25,9 +25,9 @@ use std::num::NonZeroU64;
 
 use foldhash::quality::FixedState;
 
-use super::index::{WatcherClass, WatchIndex, KeyInterval};
+use super::index::{KeyInterval, WatchIndex, WatcherClass};
 use super::pages::PagedList;
-use super::stream::{QueuedMessage, WatchStream, WatchQueueBudget};
+use super::stream::{QueuedMessage, WatchQueueBudget, WatchStream};
 use super::{HubConfig, StreamKey, WatchBug};
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, STALLED_QUEUE_MESSAGES};
 use etchd_stdx::slab::Slab;
@@ -626,7 +626,11 @@ impl WatcherRegistry {
 impl WatchStream {
     /// True if a watcher of the stream starts above `delivered`. Also removes the watchers that no longer do from
     /// `future`.
-    pub(crate) fn starts_in_future(&mut self, delivered: Revision, watchers: &mut PagedList<Watcher>) -> bool {
+    pub(crate) fn starts_in_future(
+        &mut self,
+        delivered: Revision,
+        watchers: &mut PagedList<Watcher>,
+    ) -> bool {
         while let Some(&(start, number)) = self.future.first() {
             if start > delivered {
                 return true;

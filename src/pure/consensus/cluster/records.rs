@@ -1,10 +1,11 @@
 //! Discovers the initial members from DNS SRV records (`--discovery-srv`), with etcd's rules.
 
-use super::urls::{UrlScheme, Url};
+use super::urls::{Url, UrlScheme};
 use etchd_protocol::wire::dns::SrvRecord;
 
 /// The services whose records list members, in the order in which etcd queries them. The results are combined.
-pub const SERVICES: [(UrlScheme, &str); 2] = [(UrlScheme::Https, "etcd-server-ssl"), (UrlScheme::Http, "etcd-server")];
+pub const SERVICES: [(UrlScheme, &str); 2] =
+    [(UrlScheme::Https, "etcd-server-ssl"), (UrlScheme::Http, "etcd-server")];
 
 /// The members listed in one service's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,8 +75,10 @@ mod tests {
     use super::*;
 
     fn find(name: &str, own: &str, scheme: UrlScheme, hosts: &[&str]) -> Result<DiscoveredMembers, String> {
-        let services: Vec<SrvRecord> =
-            hosts.iter().map(|host| SrvRecord { priority: 0, host: (*host).to_owned(), port: 2380 }).collect();
+        let services: Vec<SrvRecord> = hosts
+            .iter()
+            .map(|host| SrvRecord { priority: 0, host: (*host).to_owned(), port: 2380 })
+            .collect();
         let address_of = |host: &str, port: &str| match host {
             "gone" => Err(format!("lookup {host}: no such host")),
             "a" | "also-a" => Ok(format!("10.0.0.1:{port}")),
@@ -93,7 +96,8 @@ mod tests {
         assert_eq!(found.passed_over, [""; 0]);
         let found = find("m1", "http://10.0.0.1:2381", UrlScheme::Http, &["a"]).expect("it has an address");
         assert_eq!(found.members, ["0=http://a:2380"], "another port is another member");
-        let found = find("m1", "http://a:2380", UrlScheme::Http, &["a", "also-a"]).expect("it has an address");
+        let found =
+            find("m1", "http://a:2380", UrlScheme::Http, &["a", "also-a"]).expect("it has an address");
         assert_eq!(found.members, ["m1=http://a:2380", "m1=http://also-a:2380"]);
     }
 

@@ -173,7 +173,8 @@ mod tests {
     #[test]
     fn who_came_first_belongs_to_it() {
         let all = vec![entry(3, "c=3", 30), entry(1, " a=1\n", 10), entry(2, "b=2", 20)];
-        let registration_state = |own, size| DiscoveryRegistry::new("t", own).registration_state(all.clone(), size);
+        let registration_state =
+            |own, size| DiscoveryRegistry::new("t", own).registration_state(all.clone(), size);
         assert_eq!(registration_state(1, 4), RegistrationState::Waiting(3));
         assert_eq!(registration_state(9, 4), RegistrationState::Waiting(3));
         assert_eq!(registration_state(1, 3), RegistrationState::Complete("a=1,b=2,c=3".to_owned()));

@@ -21,7 +21,11 @@ pub struct ReleaseChange {
 /// Without these changes, etcd applies a request that etchd rejects.
 const RULES: [ReleaseChange; 5] = [
     ReleaseChange { since: [8, 0, 0], needs_users: true, text: "grants permissions for empty ranges" },
-    ReleaseChange { since: [28, 9, 0], needs_users: true, text: "skips permission checks in a nested transaction" },
+    ReleaseChange {
+        since: [28, 9, 0],
+        needs_users: true,
+        text: "skips permission checks in a nested transaction",
+    },
     ReleaseChange {
         since: [30, 11, 0],
         needs_users: true,

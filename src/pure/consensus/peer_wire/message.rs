@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::PeerWireError;
 use crate::raft::{ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta};
 use etchd_protocol::wire::protobuf::{
-    FieldReader, FieldValue, bytes_field_len, message_field_len, packed_varints, put_bytes_field, put_message_head,
-    put_uint_field, uint_field_len,
+    FieldReader, FieldValue, bytes_field_len, message_field_len, packed_varints, put_bytes_field,
+    put_message_head, put_uint_field, uint_field_len,
 };
 use etchd_stdx::limits::peers::ENTRIES_MAX;
 use etchd_stdx::types::{LogIndex, Term};
@@ -84,7 +84,9 @@ pub fn decode_message(bytes: &Bytes) -> Result<Option<MessageEnvelope>, PeerWire
             (4, FieldValue::Varint(term)) => message.term = Term(term),
             (5, FieldValue::Varint(term)) => message.log_term = Term(term),
             (6, FieldValue::Varint(index)) => message.index = LogIndex(index),
-            (7, FieldValue::Bytes(_)) if message.entries.len() == ENTRIES_MAX => return Err(PeerWireError::TooLarge),
+            (7, FieldValue::Bytes(_)) if message.entries.len() == ENTRIES_MAX => {
+                return Err(PeerWireError::TooLarge);
+            }
             (7, FieldValue::Bytes(entry)) => message.entries.push(decode_entry(&bytes.slice_ref(entry))?),
             (8, FieldValue::Varint(index)) => message.commit = LogIndex(index),
             (9, FieldValue::Bytes(snapshot)) => {
@@ -161,7 +163,9 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, PeerWireError> {
     let mut reader = FieldReader::new(bytes);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, FieldValue::Varint(kind)) => entry.kind = EntryKind::from_u64(kind).ok_or(PeerWireError::Value)?,
+            (1, FieldValue::Varint(kind)) => {
+                entry.kind = EntryKind::from_u64(kind).ok_or(PeerWireError::Value)?
+            }
             (2, FieldValue::Varint(term)) => entry.term = Term(term),
             (3, FieldValue::Varint(index)) => entry.index = LogIndex(index),
             (4, FieldValue::Bytes(payload)) => entry.payload = bytes.slice_ref(payload),

@@ -15,10 +15,10 @@ mod stream;
 #[cfg(any(test, feature = "internals"))]
 pub use message::encode_hard_state;
 pub use message::{
-    MessageEnvelope, ByteSink, conf_state_len, decode_conf_state, decode_entry, decode_hard_state, decode_message,
-    encode_conf_state, encode_entry, encode_message, encode_snapshot, entry_len, message_len,
+    ByteSink, MessageEnvelope, conf_state_len, decode_conf_state, decode_entry, decode_hard_state,
+    decode_message, encode_conf_state, encode_entry, encode_message, encode_snapshot, entry_len, message_len,
 };
-pub use stream::{StreamKind, StreamDecoder, StreamEncoder, SnapshotHead, encode_snapshot_head};
+pub use stream::{SnapshotHead, StreamDecoder, StreamEncoder, StreamKind, encode_snapshot_head};
 
 use std::fmt;
 

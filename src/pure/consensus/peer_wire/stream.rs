@@ -4,8 +4,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::PeerWireError;
 use super::message::{
-    MessageEnvelope, ByteSink, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
-    message_len,
+    ByteSink, MessageEnvelope, check_entries, decode_entry, decode_message, encode_entry, encode_message,
+    entry_len, message_len,
 };
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::limits::peers::{ENTRIES_MAX, FRAME_BYTES_MAX, WRITE_BYTES_MAX};
@@ -113,7 +113,14 @@ struct PartialEntries {
 impl StreamDecoder {
     /// A decoder for a new stream that comes from `from`.
     pub fn new(channel: StreamKind, from: MemberId, to: MemberId) -> StreamDecoder {
-        StreamDecoder { channel, from, to, position: AppendPosition::default(), input: UndecodedInput::default(), entries: None }
+        StreamDecoder {
+            channel,
+            from,
+            to,
+            position: AppendPosition::default(),
+            input: UndecodedInput::default(),
+            entries: None,
+        }
     }
 
     /// Adds received bytes. [`StreamDecoder::decode`] has to be called until it returns `None` before more bytes
@@ -174,8 +181,10 @@ impl StreamDecoder {
     }
 
     fn begin_entries(&self, count: u64) -> Result<PartialEntries, PeerWireError> {
-        let left =
-            usize::try_from(count).ok().filter(|count| *count <= ENTRIES_MAX).ok_or(PeerWireError::TooLarge)?;
+        let left = usize::try_from(count)
+            .ok()
+            .filter(|count| *count <= ENTRIES_MAX)
+            .ok_or(PeerWireError::TooLarge)?;
         let AppendPosition { term, index } = self.position;
         let (from, to) = (self.from, self.to);
         let append = Message {
@@ -271,7 +280,8 @@ impl UndecodedInput {
     /// must then be for the same frame.
     fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, PeerWireError> {
         let Some(length) = u64_at(&self.bytes, offset) else { return Ok(None) };
-        let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(PeerWireError::TooLarge)?;
+        let length =
+            usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(PeerWireError::TooLarge)?;
         let head_bytes = offset + size_of::<u64>();
         if self.begun.is_some() {
             let Some(frame) = self.begun.take_if(|frame| frame.content.len() == length) else {

@@ -51,7 +51,11 @@ impl PeerCall {
     }
 
     /// Returns the next response in the input once it is complete.
-    pub(super) fn next(&mut self, now: Monotonic, id: ConnectionId) -> Result<Option<CompletedCall>, Http1Error> {
+    pub(super) fn next(
+        &mut self,
+        now: Monotonic,
+        id: ConnectionId,
+    ) -> Result<Option<CompletedCall>, Http1Error> {
         if self.response.is_none() {
             self.response = take_response(&mut self.input)?;
         }

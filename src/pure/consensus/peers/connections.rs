@@ -81,7 +81,9 @@ impl PeerConnection {
             _ if !self.is_open => Some(config.election_timeout + Duration::from_secs(1)),
             // The peer may be slow to receive a snapshot.
             ConnectionRole::Calling(_) => None,
-            ConnectionRole::Serving | ConnectionRole::Sending(_) | ConnectionRole::Receiving(_) => Some(config.timeouts.write),
+            ConnectionRole::Serving | ConnectionRole::Sending(_) | ConnectionRole::Receiving(_) => {
+                Some(config.timeouts.write)
+            }
         };
         let written = self.output.busy_since.zip(limit).map(|(since, limit)| since + limit);
         let heartbeat = Duration::from_millis(LINK_HEARTBEAT_MILLISECONDS);

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use super::calls::{PeerCall, CallPurpose};
+use super::calls::{CallPurpose, PeerCall};
 use super::config::PeerConfig;
-use super::connections::{PeerConnections, ConnectionRole};
+use super::connections::{ConnectionRole, PeerConnections};
 use super::effects::{ConnectionId, PeerEffect};
 use super::http::HttpRequest;
-use super::members::{PeerTable, Peer};
+use super::members::{Peer, PeerTable};
 use crate::peer_wire::ByteSink;
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::time::Monotonic;

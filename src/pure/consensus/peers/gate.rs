@@ -32,7 +32,9 @@ impl PeerRoute {
     pub(super) fn body_bytes_max(&self) -> usize {
         match self {
             PeerRoute::Message => FRAME_BYTES_MAX,
-            PeerRoute::Stream(_) | PeerRoute::Snapshot | PeerRoute::Query(_) | PeerRoute::QueryBody(_) => QUERY_BYTES_MAX,
+            PeerRoute::Stream(_) | PeerRoute::Snapshot | PeerRoute::Query(_) | PeerRoute::QueryBody(_) => {
+                QUERY_BYTES_MAX
+            }
         }
     }
 }
@@ -41,14 +43,18 @@ impl PeerRoute {
 pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let path = request.path.as_str();
     match path {
-        "/raft" => only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message),
+        "/raft" => {
+            only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message)
+        }
         "/raft/snapshot" => {
             only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Snapshot)
         }
         "/raft/probing" => Ok(PeerRoute::Query(PeerQuery::Clock)),
         "/members" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Members)),
         "/version" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Versions)),
-        "/downgrade/enabled" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::IsDowngradeEnabled)),
+        "/downgrade/enabled" => {
+            only("GET", request).map(|()| PeerRoute::Query(PeerQuery::IsDowngradeEnabled))
+        }
         "/members/hashkv" => admit_hash_kv(core, request),
         "/leases" => lease(request, QueryKind::RenewLease),
         "/leases/internal" => lease(request, QueryKind::LeaseTimeToLive),

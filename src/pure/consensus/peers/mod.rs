@@ -71,8 +71,8 @@ use crate::raft::{MemberId, Message};
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use calls::{PeerCall, CallPurpose};
-use connections::{PeerConnection, PeerConnections, AfterInput, ConnectionRole};
+use calls::{CallPurpose, PeerCall};
+use connections::{AfterInput, ConnectionRole, PeerConnection, PeerConnections};
 use core::PeerState;
 use members::PeerTable;
 use pauses::PauseDetector;
@@ -80,16 +80,16 @@ use probes::PeerProber;
 use querying::{PeerQueryClient, PoolId};
 use receiving::StreamReceiver;
 use sending::{MessageSender, keep_last_responses};
-use serving::{ServingPhase, ServedConnection};
+use serving::{ServedConnection, ServingPhase};
 use snapshots::SnapshotSender;
 
 pub use config::{PeerConfig, PeerTimeouts};
 pub use counts::{PeerCounts, TransferCounts};
 pub use effects::{CallFailed, ConnectionId, DialFailed, PeerEffect, PeerRequest, QueryId, SnapshotEvent};
 pub use events::{PeerEvent, ProbeResponse};
-pub use members::{MemberContact, LockRules, PeerCapabilities};
+pub use members::{LockRules, MemberContact, PeerCapabilities};
 pub use queries::PeerQuery;
-pub use responses::{LeaseLeft, PeerResponse, PeerReply};
+pub use responses::{LeaseLeft, PeerReply, PeerResponse};
 
 /// All links of a member to the others.
 #[derive(Debug)]
@@ -280,7 +280,9 @@ impl PeerTransport {
     /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes
     /// that the node was given are written.
     pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
-        if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) = self.served.get_mut(&connection) {
+        if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) =
+            self.served.get_mut(&connection)
+        {
             incoming.handle_kept(&mut self.core, now, bytes);
         }
     }
@@ -335,7 +337,9 @@ impl PeerTransport {
     pub fn handle_written(&mut self, now: Monotonic, connection: ConnectionId) {
         let Some(state) = self.core.connections.try_touch(connection) else { return };
         state.output.handle_written();
-        if let ConnectionRole::Calling(PeerCall { purpose: CallPurpose::Snapshot, until, .. }) = &mut state.role {
+        if let ConnectionRole::Calling(PeerCall { purpose: CallPurpose::Snapshot, until, .. }) =
+            &mut state.role
+        {
             *until = now + snapshots::STALLED;
         }
     }

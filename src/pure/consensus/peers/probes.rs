@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::calls::{CompletedCall, CallPurpose};
+use super::calls::{CallPurpose, CompletedCall};
 use super::connections::AfterInput;
 use super::core::PeerState;
 use super::effects::PeerEffect;
@@ -54,12 +54,22 @@ impl PeerProber {
     pub(super) fn handle_reply(core: &mut PeerState, done: &CompletedCall) -> AfterInput {
         core.members.count(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
         if let Some(clock) = read_clock(&done.reply.body) {
-            core.effects.push_back(PeerEffect::Probed(ProbeResponse { member: done.to, clock, round_trip: done.took }));
+            core.effects.push_back(PeerEffect::Probed(ProbeResponse {
+                member: done.to,
+                clock,
+                round_trip: done.took,
+            }));
         }
         AfterInput::Close
     }
 
-    pub(super) fn compare_clock(&mut self, core: &mut PeerState, now: Monotonic, probe: ProbeResponse, own: Duration) {
+    pub(super) fn compare_clock(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        probe: ProbeResponse,
+        own: Duration,
+    ) {
         let behind = own.saturating_sub(probe.clock);
         // The response may have been in flight for nearly the whole round trip.
         if behind > probe.round_trip + Duration::from_millis(CLOCK_DRIFT_MILLISECONDS_MAX)

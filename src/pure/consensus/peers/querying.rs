@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::calls::{CompletedCall, CallPurpose};
+use super::calls::{CallPurpose, CompletedCall};
 use super::connections::AfterInput;
 use super::core::PeerState;
 use super::effects::{CallFailed, ConnectionId, DialFailed, PeerEffect, QueryId};
-use super::queries::{QueryClass, PeerQuery};
+use super::queries::{PeerQuery, QueryClass};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
     CALL_IDLE_SECONDS, PIPELINED_MAX, QUERY_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
@@ -81,7 +81,13 @@ impl PeerQueryClient {
     }
 
     /// Handles a query connection that has just opened.
-    pub(super) fn begin(&mut self, core: &mut PeerState, now: Monotonic, connection: ConnectionId, key: PoolId) {
+    pub(super) fn begin(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        connection: ConnectionId,
+        key: PoolId,
+    ) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening = None;
         pool.open.insert(connection, VecDeque::new());
@@ -110,7 +116,13 @@ impl PeerQueryClient {
     }
 
     /// Handles the end of a query connection. If it was the pool's last, the waiting queries fail too.
-    pub(super) fn end(&mut self, core: &mut PeerState, connection: ConnectionId, key: PoolId, why: DialFailed) {
+    pub(super) fn end(
+        &mut self,
+        core: &mut PeerState,
+        connection: ConnectionId,
+        key: PoolId,
+        why: DialFailed,
+    ) {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening.take_if(|opening| *opening == connection);
         let mut lost = pool.open.remove(&connection).unwrap_or_default();
@@ -162,7 +174,12 @@ impl QueryPool {
 }
 
 /// Sets a connection's timeout. `awaited` is the kind of its in-flight queries, if it has any.
-fn expect_response(core: &mut PeerState, now: Monotonic, connection: ConnectionId, awaited: Option<QueryClass>) {
+fn expect_response(
+    core: &mut PeerState,
+    now: Monotonic,
+    connection: ConnectionId,
+    awaited: Option<QueryClass>,
+) {
     let timeout = match awaited {
         None => Duration::from_secs(CALL_IDLE_SECONDS),
         // Short enough that a keepalive can still be retried on another connection.

@@ -10,7 +10,7 @@ use super::effects::{ConnectionId, PeerEffect};
 use super::events::PeerEvent;
 use super::http::{HttpRequest, cluster_of};
 use super::members::{LockRules, PeerCapabilities};
-use crate::peer_wire::{StreamKind, StreamDecoder};
+use crate::peer_wire::{StreamDecoder, StreamKind};
 use crate::raft::{MemberId, Message};
 use etchd_protocol::wire::http1::{BodyFraming, ResponseHead, take_response};
 use etchd_stdx::limits::peers::REDIAL_MILLISECONDS;
@@ -70,7 +70,13 @@ impl StreamReceiver {
     }
 
     /// Takes the bytes that have arrived on a stream, and passes its messages on.
-    pub(super) fn receive(&mut self, core: &mut PeerState, now: Monotonic, id: StreamId, bytes: &[u8]) -> AfterInput {
+    pub(super) fn receive(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        id: StreamId,
+        bytes: &[u8],
+    ) -> AfterInput {
         let stream = self.streams.get_mut(&id).expect("it has a connection");
         stream.input.extend_from_slice(bytes);
         if stream.body.is_none() {

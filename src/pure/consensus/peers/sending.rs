@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::calls::{PeerCall, CompletedCall, CallPurpose};
+use super::calls::{CallPurpose, CompletedCall, PeerCall};
 use super::config::RELEASE;
 use super::connections::{AfterInput, ConnectionRole, StreamId};
 use super::core::PeerState;
 use super::effects::{ConnectionId, PeerEffect};
 use super::http::{HttpRequest, PeerHttpResponse};
-use crate::peer_wire::{StreamKind, StreamEncoder, ByteSink, encode_message, message_len};
+use crate::peer_wire::{ByteSink, StreamEncoder, StreamKind, encode_message, message_len};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::limits::peers::{CALL_IDLE_SECONDS, FORWARDING_PARTS, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 use etchd_stdx::time::Monotonic;
@@ -103,7 +103,8 @@ impl MessageSender {
         let state = core.connections.touch(connection);
         head.write_stream_head(state.output.buffer());
         state.role = ConnectionRole::Sending(stream);
-        self.streams.insert(stream, OutboundStream { connection, encoder: StreamEncoder::new(stream.channel) });
+        self.streams
+            .insert(stream, OutboundStream { connection, encoder: StreamEncoder::new(stream.channel) });
         let peer = core.members.known.get_mut(&stream.member).expect("let in as a member");
         peer.was_reached = true;
         peer.streams_to += 1;
@@ -141,7 +142,12 @@ impl MessageSender {
     }
 
     /// Handles the response to a POST. If the message was delivered, the connection is reused for the next one.
-    pub(super) fn handle_reply(&mut self, core: &mut PeerState, now: Monotonic, done: &CompletedCall) -> AfterInput {
+    pub(super) fn handle_reply(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        done: &CompletedCall,
+    ) -> AfterInput {
         let state = core.connections.touch(done.connection);
         // Any other status counts as a failure. That includes 403, which etcd's senders take to mean that they
         // were removed. But a member that has taken over another's URL also returns it, and the streams report a

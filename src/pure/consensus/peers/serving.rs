@@ -88,7 +88,13 @@ type ParseStep = Result<Option<AfterInput>, PeerHttpResponse>;
 
 impl ServedConnection {
     pub(super) fn new(connection: ConnectionId) -> ServedConnection {
-        ServedConnection { connection, input: Vec::new(), phase: ServingPhase::Head, pending: VecDeque::new(), written: 0 }
+        ServedConnection {
+            connection,
+            input: Vec::new(),
+            phase: ServingPhase::Head,
+            pending: VecDeque::new(),
+            written: 0,
+        }
     }
 
     /// Returns true if no request is being read or awaits a response.
@@ -154,14 +160,21 @@ impl ServedConnection {
         let keeps_connection = request.keeps_connection();
         match admit(core, &request) {
             // There is no need to wait for the body of a rejected request.
-            Err(response) => self.send_response(core, now, response, keeps_connection && body == BodyFraming::NONE),
+            Err(response) => {
+                self.send_response(core, now, response, keeps_connection && body == BodyFraming::NONE)
+            }
             // Streams and snapshots need the connection to themselves.
             Ok(PeerRoute::Stream(_) | PeerRoute::Snapshot) if !self.is_idle() => {
                 return Err(rejection(Http1Error(400)));
             }
             Ok(PeerRoute::Stream(stream)) => return Ok(Some(AfterInput::Send(stream))),
-            Ok(PeerRoute::Snapshot) => self.phase = ServingPhase::Snapshot(IncomingSnapshot::new(self.connection, body).into()),
-            Ok(route) => self.phase = ServingPhase::Body(PartialRequest { route, keeps_connection, body, bytes: vec![] }),
+            Ok(PeerRoute::Snapshot) => {
+                self.phase = ServingPhase::Snapshot(IncomingSnapshot::new(self.connection, body).into())
+            }
+            Ok(route) => {
+                self.phase =
+                    ServingPhase::Body(PartialRequest { route, keeps_connection, body, bytes: vec![] })
+            }
         }
         Ok(None)
     }
@@ -214,28 +227,47 @@ impl ServedConnection {
         self.serve(core, now)
     }
 
-    pub(super) fn respond_to_snapshot(&mut self, core: &mut PeerState, now: Monotonic, result: Result<(), &str>) {
+    pub(super) fn respond_to_snapshot(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        result: Result<(), &str>,
+    ) {
         if matches!(self.phase, ServingPhase::Snapshot(_)) {
-            let response = result.map_or_else(|text| PeerHttpResponse::error(500, text), |()| PeerHttpResponse::empty(204));
+            let response = result
+                .map_or_else(|text| PeerHttpResponse::error(500, text), |()| PeerHttpResponse::empty(204));
             self.send_response(core, now, response.named(&core.config), false);
         }
     }
 
     /// Ends the request that is being read with a response.
-    fn send_response(&mut self, core: &mut PeerState, now: Monotonic, response: PeerHttpResponse, keeps_connection: bool) {
+    fn send_response(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        response: PeerHttpResponse,
+        keeps_connection: bool,
+    ) {
         if let ServingPhase::Snapshot(incoming) = &self.phase {
             incoming.end(core, now, response.status == 204);
         }
         self.phase = if keeps_connection { ServingPhase::Head } else { ServingPhase::over(now) };
         let response = Some(response);
-        self.pending.push_back(PendingResponse { response, keeps_connection, is_named: false, is_pipelined: false });
+        self.pending.push_back(PendingResponse {
+            response,
+            keeps_connection,
+            is_named: false,
+            is_pipelined: false,
+        });
         self.write_responses(core, now);
     }
 
     /// Writes the responses that are ready, in request order.
     fn write_responses(&mut self, core: &mut PeerState, now: Monotonic) {
         let out = core.connections.touch(self.connection).output.buffer();
-        while let Some(PendingResponse { response: Some(response), keeps_connection, .. }) = self.pending.front() {
+        while let Some(PendingResponse { response: Some(response), keeps_connection, .. }) =
+            self.pending.front()
+        {
             response.write(*keeps_connection, out);
             if !keeps_connection {
                 self.phase = ServingPhase::over(now);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{CompletedCall, CallPurpose};
-use super::connections::{PeerConnection, AfterInput};
+use super::calls::{CallPurpose, CompletedCall};
+use super::connections::{AfterInput, PeerConnection};
 use super::core::PeerState;
 use super::effects::{ConnectionId, DialFailed, PeerEffect, SnapshotEvent};
 use super::events::PeerEvent;
 use super::http::{HttpRequest, PeerHttpResponse, rejection};
-use crate::peer_wire::{MessageEnvelope, ByteSink, SnapshotHead, encode_snapshot_head};
+use crate::peer_wire::{ByteSink, MessageEnvelope, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::BodyFraming;
 use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
@@ -42,7 +42,13 @@ impl SnapshotSender {
         self.in_flight.values().copied().collect()
     }
 
-    pub(super) fn begin(&mut self, core: &mut PeerState, now: Monotonic, message: &Message, data: &[u8]) -> bool {
+    pub(super) fn begin(
+        &mut self,
+        core: &mut PeerState,
+        now: Monotonic,
+        message: &Message,
+        data: &[u8],
+    ) -> bool {
         assert!(message.snapshot.is_some(), "a snapshot says what it covers");
         if !core.members.known.contains_key(&message.to) || self.in_flight.contains_key(&message.to) {
             return false;
@@ -191,7 +197,8 @@ impl IncomingSnapshot {
     fn take(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
         let connection = self.connection;
         if let ReceiveStage::Head(head) = &mut self.stage {
-            let rejection = |error| PeerHttpResponse::error(400, &format!("failed to decode raft message ({error})"));
+            let rejection =
+                |error| PeerHttpResponse::error(400, &format!("failed to decode raft message ({error})"));
             let Some((envelope, rest)) = head.push(&bytes).map_err(rejection)? else { return Ok(()) };
             let envelope = envelope.filter(|MessageEnvelope { message, .. }| {
                 message.kind == MessageKind::Snapshot && message.snapshot.is_some()

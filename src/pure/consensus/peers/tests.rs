@@ -387,7 +387,9 @@ fn a_snapshot_goes_part_by_part() {
         assert!((expected.len() as u64..expected.len() as u64 + 10_000).contains(&bytes), "{bytes}");
     }
     let begun = &network.reported[1][0].1;
-    let PeerEffect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else { panic!("{begun:?}") };
+    let PeerEffect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else {
+        panic!("{begun:?}")
+    };
     assert_eq!((message, &data[..]), (&snapshot(1), &b"{}"[..]));
 }
 
@@ -411,7 +413,9 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(MOMENT);
-    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(
+        network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false }))
+    );
     assert!(
         network.reported[1]
             .iter()
@@ -437,7 +441,9 @@ fn a_snapshot_that_can_not_be_kept_is_rejected_before_its_end() {
     );
     network.keep(1);
     network.run(Duration::from_secs(10));
-    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(
+        network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false }))
+    );
     let reason = "the peer responded with 500: no space left on device".to_owned();
     assert!(take_events(&mut network, 0).contains(&PeerEvent::SnapshotFailed { member: id(1), reason }));
 }
@@ -495,7 +501,9 @@ fn what_is_for_another_member_is_not_taken() {
     assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b""));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 1)]);
     network.run(Duration::from_secs(1));
-    assert!(network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(
+        network.was_reported(0, &PeerEffect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false }))
+    );
     assert!(network.was_reported(0, &PeerEffect::Unreachable(id(1))));
     assert_eq!(network.members[0].connected_since(id(1)), None);
     assert!(network.reported[2].is_empty(), "{:?}", network.reported[2]);

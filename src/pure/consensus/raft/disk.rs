@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::types::{PersistedPosition, PersistTicket};
+use super::types::{PersistTicket, PersistedPosition};
 use etchd_stdx::types::LogIndex;
 
 /// The slowest assumed disk throughput, in bytes per heartbeat interval. For large entries, a leader waits
@@ -93,7 +93,11 @@ impl PendingWrites {
 
     /// Handles a report at the tick `now`. An entry that a write in flight overwrites does not count: the disk is
     /// about to lose it, and a later write may bring back the same index and term.
-    pub(super) fn report(&mut self, persisted: PersistedPosition, now: u64) -> Result<PersistOutcome, PersistedRejected> {
+    pub(super) fn report(
+        &mut self,
+        persisted: PersistedPosition,
+        now: u64,
+    ) -> Result<PersistOutcome, PersistedRejected> {
         if self.given < persisted.ticket || self.last < persisted.index {
             return Err(PersistedRejected::NotHanded);
         }

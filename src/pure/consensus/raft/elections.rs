@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ::raft::eraftpb::{self, MessageType};
 use ::raft::{ProgressState, ReadOnlyOption};
 
-use super::core::{RaftConfig, Raft, RaftRole};
+use super::core::{Raft, RaftConfig, RaftRole};
 use super::log::RaftLog;
 use super::types::MemberId;
 use etchd_stdx::limits::slice::APPEND_BYTES;

@@ -70,17 +70,17 @@ pub use check::MessageRejected;
 pub use conf::{ConfChange, ConfChangeKind, ConfState};
 #[cfg(any(test, feature = "testing"))]
 pub use core::RaftBugs;
-pub use core::{RaftConfig, NoVoterLeft, Raft, RaftRole, StartState, StartRejected, TransferRejected};
+pub use core::{NoVoterLeft, Raft, RaftConfig, RaftRole, StartRejected, StartState, TransferRejected};
 pub use disk::PersistedRejected;
-pub use effects::{RaftEffect, PersistRequest};
+pub use effects::{PersistRequest, RaftEffect};
 pub use elections::FollowerContact;
 pub use message::{Message, MessageKind, SnapshotMeta};
 pub use proposals::ProposeRejected;
 pub use reads::ReadRejected;
-pub use repair::{VoteFloor, RepairState};
+pub use repair::{RepairState, VoteFloor};
 pub use sole_voter::LOCAL_PEERS_WAIT;
 pub use status::{MemberProgress, RaftStatus};
-pub use types::{Entry, EntryKind, HardState, MemberId, PersistedPosition, PersistTicket};
+pub use types::{Entry, EntryKind, HardState, MemberId, PersistTicket, PersistedPosition};
 
 #[cfg(test)]
 mod tests;

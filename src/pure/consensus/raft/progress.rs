@@ -4,11 +4,11 @@ use ::raft::{Progress, ProgressState};
 
 use super::convert;
 use super::core::Raft;
-use super::disk::{PersistedRejected, PendingWrite};
-use super::effects::{RaftEffect, PersistRequest};
+use super::disk::{PendingWrite, PersistedRejected};
+use super::effects::{PersistRequest, RaftEffect};
 use super::message::{Message, MessageKind};
 use super::reads;
-use super::types::{Entry, PersistedPosition, PersistTicket};
+use super::types::{Entry, PersistTicket, PersistedPosition};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
 

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::format::{
-    BATCH_EARLY, BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, WalFrame, FrameKind, HARD_STATE_FRAME_BYTES,
-    IDENTITY_FRAME_BYTES, WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, decode_frames,
-    frame_bytes,
+    BATCH_EARLY, BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, FrameKind, HARD_STATE_FRAME_BYTES,
+    IDENTITY_FRAME_BYTES, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, WalFrame, WalIdentity, block_aligned,
+    decode_frames, frame_bytes,
 };
-use super::{WalConfig, RecoveryStart, ResumePoint};
+use super::{RecoveryStart, ResumePoint, WalConfig};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::types::{LogIndex, Term};
 

@@ -24,16 +24,17 @@ mod tests;
 
 pub use end_mark::{END_MARK_FILE, EndMark};
 pub use format::{
-    FORMAT_VERSION, WalIdentity, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, contents, repair_header,
+    FORMAT_VERSION, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, WalIdentity, contents, repair_header,
 };
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;
 pub use recovery::{
-    CorruptionSite, WalEnd, NoLog, RecoveryOutcome, RecoveredWal, WalRecovery, RecoveryStart, WalError, SegmentBlock, WalCorruption,
+    CorruptionSite, NoLog, RecoveredWal, RecoveryOutcome, RecoveryStart, SegmentBlock, WalCorruption, WalEnd,
+    WalError, WalRecovery,
 };
 pub use salvage::{SalvagedLog, salvage};
 pub use verify::{IntactWalState, verify};
-pub use writer::{BatchBuffer, NeedSegment, WalPoisoned, WriteBatch, WalWriter};
+pub use writer::{BatchBuffer, NeedSegment, WalPoisoned, WalWriter, WriteBatch};
 
 use crate::raft::HardState;
 use etchd_stdx::limits;

@@ -21,12 +21,12 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::format::{
-    BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, WalFrame, FrameKind, WalIdentity, Lsn,
-    SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, is_corrupt_header, is_corrupt_in_first_sector, is_zero,
-    walk_frames,
+    BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, FrameKind, Lsn, SEGMENT_HEADER_BYTES,
+    SegmentHead, SegmentHeader, WalFrame, WalIdentity, is_corrupt_header, is_corrupt_in_first_sector,
+    is_zero, walk_frames,
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
-use super::{WalConfig, EndMark, NEXT_SEGMENT_DIVISOR, ResumePoint, SegmentSpan};
+use super::{EndMark, NEXT_SEGMENT_DIVISOR, ResumePoint, SegmentSpan, WalConfig};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
@@ -212,7 +212,12 @@ impl NoLog {
 
     /// Creates the WAL of a new member. `salt` is random, which keeps a client's payload from looking like a
     /// batch. Pass the second value to [`Writer::resume`](super::WalWriter::resume) once the first is on disk.
-    pub fn create(&self, config: &WalConfig, salt: u64, identity: WalIdentity) -> (FreshSegment, ResumePoint) {
+    pub fn create(
+        &self,
+        config: &WalConfig,
+        salt: u64,
+        identity: WalIdentity,
+    ) -> (FreshSegment, ResumePoint) {
         self.create_after(config, salt, identity, HardState::default(), Default::default(), &[])
     }
 
@@ -406,7 +411,14 @@ impl WalRecovery {
                 durable_to = durable_to.max(header.durable_to);
             }
             let headless = header.is_none() && !is_zero(&bytes);
-            segments.push(ScannedWalSegment { number, header, end: Lsn(u64::MAX), headless, bytes: 0, used: None });
+            segments.push(ScannedWalSegment {
+                number,
+                header,
+                end: Lsn(u64::MAX),
+                headless,
+                bytes: 0,
+                used: None,
+            });
         }
         let mut end = Lsn(u64::MAX);
         for segment in segments.iter_mut().rev() {
@@ -586,7 +598,8 @@ impl WalRecovery {
         let spare = spare.map(|segment| (segment.number, segment.bytes));
         // A segment that was moved as a whole is not needed any more either.
         let former = |segment: &ScannedWalSegment| segment.used.filter(|start| start.first_lsn < first_lsn);
-        let span = |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
+        let span =
+            |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
         resume.former = self.segments.iter().filter_map(span).collect();
         resume.unused = sizes_of(&self.segments, |segment| former(segment).is_none());
         if let Some((number, bytes)) = spare {
@@ -633,8 +646,9 @@ impl WalRecovery {
 
     /// Returns the value for a writer that continues in the segment where the WAL ended.
     fn in_place(&self, salt: u64, identity: WalIdentity, highest: u64) -> ResumePoint {
-        let is_last =
-            |segment: &&ScannedWalSegment| segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn);
+        let is_last = |segment: &&ScannedWalSegment| {
+            segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn)
+        };
         let last = self.segments.iter().rfind(is_last).expect("the walk was in it");
         // That segment may have no batch yet.
         let here = RecoveryStart {
@@ -644,7 +658,8 @@ impl WalRecovery {
             before: self.state.last,
         };
         let others = || self.segments.iter().filter(|segment| segment.number != last.number);
-        let span = |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: s.used? });
+        let span =
+            |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: s.used? });
         ResumePoint {
             salt,
             identity,

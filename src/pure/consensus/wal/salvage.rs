@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, btree_map};
 use bytes::Bytes;
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, FRAME_HEADER_BYTES, WalFrame, FrameKind, WalIdentity, Lsn,
-    SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, block_aligned, frame_bytes, frame_crc, frame_seed,
-    is_zero, read_frame,
+    BATCH_HEADER_BYTES, BatchHeader, FRAME_HEADER_BYTES, FrameKind, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
+    SegmentHeader, WalFrame, WalIdentity, block_aligned, frame_bytes, frame_crc, frame_seed, is_zero,
+    read_frame,
 };
 use super::{EndMark, RecoveryStart, SegmentBlock};
 use crate::raft::{Entry, HardState};
@@ -46,7 +46,11 @@ struct SalvagedWalSegment {
 pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<EndMark>) -> SalvagedLog {
     let mut segments: Vec<SalvagedWalSegment> = segments
         .into_iter()
-        .map(|SegmentBlock { number, bytes }| SalvagedWalSegment { number, image: bytes.into(), first_lsn: None })
+        .map(|SegmentBlock { number, bytes }| SalvagedWalSegment {
+            number,
+            image: bytes.into(),
+            first_lsn: None,
+        })
         .collect();
     segments.sort_unstable_by_key(|segment| segment.number);
     let mut log = SalvagedLog::default();
@@ -90,7 +94,8 @@ pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<E
             if end <= lsn {
                 break;
             }
-            let place = BatchPosition { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
+            let place =
+                BatchPosition { salt, segment: segment.number, lsn, image: segment.image.slice(offset..) };
             let was_cut = log.is_cut;
             log.is_cut |= read_to < lsn;
             let (bytes, is_read) = match place.header(&mut log.repaired) {
@@ -272,7 +277,7 @@ impl SalvagedLog {
 mod tests {
     use super::*;
     use crate::raft::{EntryKind, MemberId, PersistTicket};
-    use crate::wal::{WalConfig, NoLog, WalWriter};
+    use crate::wal::{NoLog, WalConfig, WalWriter};
     use etchd_stdx::types::Term;
 
     const ENTRIES: u64 = 9;

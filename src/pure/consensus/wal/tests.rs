@@ -10,11 +10,14 @@ use bytes::Bytes;
 use super::format::*;
 use super::*;
 use crate::raft::{
-    self, ConfState, RaftEffect, Entry, EntryKind, MemberId, PersistRequest, PersistedPosition, Raft, StartState, PersistTicket,
+    self, ConfState, Entry, EntryKind, MemberId, PersistRequest, PersistTicket, PersistedPosition, Raft,
+    RaftEffect, StartState,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::simulated_disk::{DiskError, DiskFaults, SECTOR_BYTES, SimDisk, SectorSurvival, VolatileSector};
+use etchd_stdx::simulated_disk::{
+    DiskError, DiskFaults, SECTOR_BYTES, SectorSurvival, SimDisk, VolatileSector,
+};
 
 const SALT: u64 = 0x5A17_5A17_5A17_5A17;
 const IDENTITY: WalIdentity = WalIdentity { cluster_id: 0xC1, member_id: 0x3E };
@@ -60,7 +63,11 @@ fn first_blocks(images: &Images) -> Vec<SegmentBlock> {
 }
 
 /// Recovers a directory as `edge` does.
-fn recover(config: WalConfig, images: &Images, drain: bool) -> Result<(RecoveryOutcome, Vec<Entry>), WalError> {
+fn recover(
+    config: WalConfig,
+    images: &Images,
+    drain: bool,
+) -> Result<(RecoveryOutcome, Vec<Entry>), WalError> {
     recover_from(config, RecoveryStart::WHOLE, images, drain)
 }
 
@@ -736,7 +743,9 @@ fn nothing_is_acknowledged_after_an_error() {
 fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     let config = small();
     let mut disk = SimDisk::default();
-    let RecoveryOutcome::NoLog(none) = recover(config, &images(&disk), false).unwrap().0 else { panic!("no files") };
+    let RecoveryOutcome::NoLog(none) = recover(config, &images(&disk), false).unwrap().0 else {
+        panic!("no files")
+    };
     let (fresh, resume) = none.create(&config, SALT, IDENTITY);
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
     let mut writer = WalWriter::resume(config, resume);
@@ -785,7 +794,9 @@ fn what_a_header_claims_that_was_never_synced_is_not_missed() {
     let (config, mut disk) = (small(), SimDisk::default());
     let (fresh, _) = NoLog::EMPTY.create(&config, SALT, IDENTITY);
     carry_out_but_last_sync(&fresh, &mut disk, |_| Ok(())).unwrap();
-    let RecoveryOutcome::Log(found) = recover(config, &images(&disk), false).unwrap().0 else { panic!("is there") };
+    let RecoveryOutcome::Log(found) = recover(config, &images(&disk), false).unwrap().0 else {
+        panic!("is there")
+    };
     carry_out_but_last_sync(&found.fresh, &mut disk, |_| Ok(())).unwrap();
     disk.power_cut(0, |_| SectorSurvival::Old);
     assert!(matches!(recover(config, &images(&disk), false).unwrap().0, RecoveryOutcome::NoLog(_)));
@@ -950,7 +961,9 @@ fn a_checkpoint_never_lets_the_log_begin_in_a_segment_that_has_only_its_header()
 }
 
 fn new_writer(config: WalConfig) -> WalWriter {
-    let RecoveryOutcome::NoLog(none) = recover(config, &Images::new(), false).unwrap().0 else { panic!("no files") };
+    let RecoveryOutcome::NoLog(none) = recover(config, &Images::new(), false).unwrap().0 else {
+        panic!("no files")
+    };
     WalWriter::resume(config, none.create(&config, SALT, IDENTITY).1)
 }
 
@@ -1018,8 +1031,12 @@ fn without_space_the_writer_says_what_it_can_take_and_goes_on_later() {
 
 #[test]
 fn batches_are_bounded_and_large_entries_go_alone() {
-    let config =
-        WalConfig { segment_bytes_first: 1 << 20, segment_bytes: 1 << 20, batch_bytes_max: 10_000, ..small() };
+    let config = WalConfig {
+        segment_bytes_first: 1 << 20,
+        segment_bytes: 1 << 20,
+        batch_bytes_max: 10_000,
+        ..small()
+    };
     let mut writer = new_writer(config);
     let sizes = [4_000, 4_000, 4_000, 50_000, 10, 9_990, 1];
     for (nth, size) in sizes.into_iter().enumerate() {

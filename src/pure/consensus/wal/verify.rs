@@ -3,11 +3,11 @@
 use std::io::{self, Read};
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, FrameKind, WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHead,
-    SegmentHeader, decode_frames, is_corrupt_header,
+    BATCH_HEADER_BYTES, BatchHeader, FrameKind, Lsn, SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader,
+    WalIdentity, decode_frames, is_corrupt_header,
 };
 use super::recovery::{WalCorruption, is_clean_end};
-use super::{WalConfig, EndMark};
+use super::{EndMark, WalConfig};
 use crate::raft::{ConfChange, EntryKind, VoteFloor};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::Term;
@@ -117,7 +117,10 @@ impl IntactWalState {
                     && !is_corrupt_header(rest, &next)
                     && is_clean_end(number, rest);
                 let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
-                is_end.then_some((previous?, last.map_or(VoteFloor::above(term), |last| VoteFloor { term, last })))
+                is_end.then_some((
+                    previous?,
+                    last.map_or(VoteFloor::above(term), |last| VoteFloor { term, last }),
+                ))
             });
         }
     }
@@ -149,7 +152,11 @@ mod tests {
         for number in 1..=5 {
             let entry = Entry { term: Term(number), index: LogIndex(number), ..Entry::default() };
             let state = HardState { term: Term(number), ..HardState::default() };
-            writer.append(PersistTicket(number), Some(state), (number < 5).then_some(entry).into_iter().collect());
+            writer.append(
+                PersistTicket(number),
+                Some(state),
+                (number < 5).then_some(entry).into_iter().collect(),
+            );
             let write = writer.poll_write(&mut batch).expect("something is pending");
             image.extend(&batch);
             writer.handle_written(write.token, write.bytes).expect("it is written");

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, WalFrame, HARD_STATE_FRAME_BYTES, IDENTITY_FRAME_BYTES,
-    WalIdentity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
+    BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, HARD_STATE_FRAME_BYTES, IDENTITY_FRAME_BYTES, Lsn,
+    SEGMENT_HEADER_BYTES, SegmentHeader, WalFrame, WalIdentity, block_aligned, frame_bytes,
 };
 use super::fresh::{push_hard_state, push_identity};
-use super::{WalConfig, EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, ResumePoint, SegmentSpan};
-use crate::raft::{Entry, HardState, PersistedPosition, PersistTicket};
+use super::{EndMark, NEXT_SEGMENT_DIVISOR, RecoveryStart, ResumePoint, SegmentSpan, WalConfig};
+use crate::raft::{Entry, HardState, PersistTicket, PersistedPosition};
 use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, SPACE_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -223,7 +223,11 @@ impl WalWriter {
             claimed: resume.claimed,
             needs_proof_to: resume.lsn,
             batch_number: resume.batch_number,
-            entries: PendingEntries { last: resume.last, last_formed: resume.last, ..PendingEntries::default() },
+            entries: PendingEntries {
+                last: resume.last,
+                last_formed: resume.last,
+                ..PendingEntries::default()
+            },
             hard_state: resume.hard_state,
             hard_state_formed: resume.hard_state,
             flight: None,
@@ -361,9 +365,11 @@ impl WalWriter {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
                 NextSegment::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
-                NextSegment::Ready(_) | NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) => {
-                    None
-                }
+                NextSegment::Ready(_)
+                | NextSegment::NotNeeded
+                | NextSegment::Wanted(_)
+                | NextSegment::Requested(_)
+                | NextSegment::Failed(_) => None,
             },
         };
         // The next segment's header proves the end of a full segment.
@@ -497,7 +503,11 @@ impl WalWriter {
             NextSegment::Requested(need) | NextSegment::Failed(need) if need.number == number => {
                 self.next = NextSegment::Ready(need)
             }
-            NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) | NextSegment::Ready(_) => {
+            NextSegment::NotNeeded
+            | NextSegment::Wanted(_)
+            | NextSegment::Requested(_)
+            | NextSegment::Failed(_)
+            | NextSegment::Ready(_) => {
                 panic!("segment {number} was not asked for")
             }
         }
@@ -546,7 +556,10 @@ impl WalWriter {
     pub fn spare_capacity(&self) -> u64 {
         match self.next {
             NextSegment::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
-            NextSegment::NotNeeded | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Ready(_) => u64::MAX,
+            NextSegment::NotNeeded
+            | NextSegment::Wanted(_)
+            | NextSegment::Requested(_)
+            | NextSegment::Ready(_) => u64::MAX,
         }
     }
 
@@ -753,8 +766,13 @@ impl WalWriter {
                     self.next = NextSegment::Wanted(self.need(self.segment.number.max(self.highest) + 1));
                 }
             }
-            NextSegment::Ready(next) if !self.fits(next) => self.next = NextSegment::Wanted(self.need(next.number + 1)),
-            NextSegment::Ready(_) | NextSegment::Wanted(_) | NextSegment::Requested(_) | NextSegment::Failed(_) => {}
+            NextSegment::Ready(next) if !self.fits(next) => {
+                self.next = NextSegment::Wanted(self.need(next.number + 1))
+            }
+            NextSegment::Ready(_)
+            | NextSegment::Wanted(_)
+            | NextSegment::Requested(_)
+            | NextSegment::Failed(_) => {}
         }
     }
 

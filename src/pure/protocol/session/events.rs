@@ -53,7 +53,10 @@ impl PendingEvent {
     pub(super) fn window_bytes(&self) -> usize {
         match self.what {
             EventKind::Call | EventKind::Http | EventKind::Message => PREFIX_BYTES + self.message.len(),
-            EventKind::Request | EventKind::HalfClosed | EventKind::Cancelled | EventKind::DeadlineExceeded => 0,
+            EventKind::Request
+            | EventKind::HalfClosed
+            | EventKind::Cancelled
+            | EventKind::DeadlineExceeded => 0,
         }
     }
 

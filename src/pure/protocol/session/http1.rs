@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::json::{JsonExchange, HttpWriter};
+use super::json::{HttpWriter, JsonExchange};
 use super::socket::WebSocket;
 use super::{SessionEvent, StreamId};
 use crate::wire::h2::account::{MemoryAccount, MemoryPressure};
@@ -19,7 +19,7 @@ use etchd_stdx::limits::http2::{
 use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
 use etchd_stdx::time::Monotonic;
 
-pub use crate::wire::http1::{Request as HttpRequest, HttpVersion};
+pub use crate::wire::http1::{HttpVersion, Request as HttpRequest};
 
 /// ```text
 /// Head --complete--> Body --complete--> Responding --done--> Responded --> Head, or Closed without keep-alive

@@ -532,7 +532,7 @@ impl Http1Session {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::session::{SessionConfig, Session, Transmit};
+    use crate::session::{Session, SessionConfig, Transmit};
 
     const NOW: Monotonic = Monotonic(1);
     const DEADLINE: Monotonic = Monotonic(9);

@@ -25,27 +25,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::wire::grpc::head::{ResolvedPath, PathResolver};
+use crate::wire::grpc::head::{PathResolver, ResolvedPath};
 use crate::wire::h2;
 use crate::wire::h2::frame::{PREFACE, looks_like_tls};
 use etchd_stdx::limits::http2::{DRAIN_IDLE_MILLISECONDS, HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX};
 use etchd_stdx::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX_DEFAULT};
 use etchd_stdx::time::Monotonic;
 
-pub use crate::wire::grpc::head::{RequestMetadata, RpcKind, MetadataValues};
+pub use crate::wire::grpc::head::{MetadataValues, RequestMetadata, RpcKind};
 pub use crate::wire::grpc::status::{Code, Status};
-pub use crate::wire::h2::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
+pub use crate::wire::h2::account::{MemoryAccount, MemoryPressure, MemoryPurpose};
 pub use crate::wire::h2::connection::H2Counters;
-pub use crate::wire::h2::error::{ClientLimit, LimitCounts, H2ErrorCode as ResetCode};
+pub use crate::wire::h2::error::{ClientLimit, H2ErrorCode as ResetCode, LimitCounts};
 pub use crate::wire::h2::guard::PingPolicy;
 pub use crate::wire::h2::streams::StreamId;
-pub use crate::wire::h2::transmit::{TransmitPart, ResponsePiece, SharedBytes, SharedMemory, Transmit};
+pub use crate::wire::h2::transmit::{ResponsePiece, SharedBytes, SharedMemory, Transmit, TransmitPart};
 pub use events::UpcomingEvent;
 pub use http1::{HttpRequest, HttpVersion, RejectionHook, reject_in_text};
 use json::HttpWriter;
 
 pub use json::{JsonCall, JsonMessage, JsonWriter};
-pub use socket::{TextReader, SocketTextError, SocketUpgrade};
+pub use socket::{SocketTextError, SocketUpgrade, TextReader};
 
 /// The settings that the operator and the application choose.
 #[derive(Clone, Copy, Debug)]
@@ -277,7 +277,9 @@ impl Session {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.handle_disconnect(),
             SessionProtocol::Http1(http1) => http1.handle_disconnect(),
-            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => self.protocol = SessionProtocol::Closed,
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {
+                self.protocol = SessionProtocol::Closed
+            }
         }
     }
 
@@ -367,8 +369,12 @@ impl Session {
     pub fn upcoming(&self) -> UpcomingEvent {
         match &self.protocol {
             SessionProtocol::Http2(rpc) => rpc.upcoming(),
-            SessionProtocol::Http1(http1) if http1.json.is_some() || http1.socket.is_some() => UpcomingEvent::Unknown,
-            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => UpcomingEvent::NoRpc,
+            SessionProtocol::Http1(http1) if http1.json.is_some() || http1.socket.is_some() => {
+                UpcomingEvent::Unknown
+            }
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {
+                UpcomingEvent::NoRpc
+            }
         }
     }
 
@@ -473,7 +479,9 @@ impl Session {
     pub fn send_message(&mut self, stream: StreamId, message: &[u8]) {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.send_message(stream, message),
-            SessionProtocol::Http1(http1) => http1.send_pieces(stream, vec![ResponsePiece::from(message.to_vec())]),
+            SessionProtocol::Http1(http1) => {
+                http1.send_pieces(stream, vec![ResponsePiece::from(message.to_vec())])
+            }
             SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }
@@ -579,7 +587,9 @@ impl Session {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.stream_unsent(stream) == 0,
             // An HTTP/1 exchange ends as soon as its response is queued.
-            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => self.unsent_bytes() == 0,
+            SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {
+                self.unsent_bytes() == 0
+            }
         }
     }
 
@@ -609,7 +619,10 @@ impl Session {
             SessionProtocol::Http1(http1) if http1.last_stream == stream => {
                 http1.begin_socket(stream, call, upgrade)
             }
-            SessionProtocol::Http1(_) | SessionProtocol::Http2(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
+            SessionProtocol::Http1(_)
+            | SessionProtocol::Http2(_)
+            | SessionProtocol::Sniffing { .. }
+            | SessionProtocol::Closed => {}
         }
     }
 
@@ -736,7 +749,9 @@ impl Session {
     pub fn counters(&self) -> H2Counters {
         match &self.protocol {
             SessionProtocol::Http2(rpc) => rpc.counters(),
-            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => H2Counters::default(),
+            SessionProtocol::Sniffing { .. } | SessionProtocol::Http1(_) | SessionProtocol::Closed => {
+                H2Counters::default()
+            }
         }
     }
 
@@ -747,8 +762,11 @@ impl Session {
             if matched == 0 && looks_like_tls(bytes) {
                 self.bounds.note(ClientLimit::Tls);
             }
-            let mut http1 =
-                Box::new(http1::Http1Session::new(self.config.http_body_bytes_max, self.config.rejection, now));
+            let mut http1 = Box::new(http1::Http1Session::new(
+                self.config.http_body_bytes_max,
+                self.config.rejection,
+                now,
+            ));
             http1.handle_bytes(now, &PREFACE[..matched]);
             http1.handle_bytes(now, bytes);
             self.protocol = SessionProtocol::Http1(http1);
@@ -757,7 +775,9 @@ impl Session {
             self.protocol = SessionProtocol::Sniffing { matched: matched + count, deadline, drain: None };
         } else {
             let config = match self.config.protocols {
-                AcceptedProtocols::Http => SessionConfig { resolver: |_| ResolvedPath::UnknownService, ..self.config },
+                AcceptedProtocols::Http => {
+                    SessionConfig { resolver: |_| ResolvedPath::UnknownService, ..self.config }
+                }
                 AcceptedProtocols::Both | AcceptedProtocols::Grpc => self.config,
             };
             let mut rpc = Box::new(rpc::RpcSession::new(config, now));

@@ -9,15 +9,15 @@ use self::backlog::WindowBacklog;
 use self::http::HttpCall;
 use self::long::{LongMessage, LongMessages};
 use super::deadlines::DeadlineHeap;
-use super::events::{PendingEvent, UpcomingEvent, EventKind, pop};
-use super::{SessionConfig, AcceptedProtocols, RejectionHook, SessionEvent};
+use super::events::{EventKind, PendingEvent, UpcomingEvent, pop};
+use super::{AcceptedProtocols, RejectionHook, SessionConfig, SessionEvent};
 use crate::wire::grpc::gzip;
-use crate::wire::grpc::head::{MessageEncoding, HeadReader, RequestMetadata, RpcKind};
-use crate::wire::grpc::message::{MessageAssembler, FramedMessage, PREFIX_BYTES, only_message};
+use crate::wire::grpc::head::{HeadReader, MessageEncoding, RequestMetadata, RpcKind};
+use crate::wire::grpc::message::{FramedMessage, MessageAssembler, PREFIX_BYTES, only_message};
 use crate::wire::grpc::status::{self, Code, Status};
-use crate::wire::h2::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
+use crate::wire::h2::account::{MemoryAccount, MemoryPressure, MemoryPurpose};
 use crate::wire::h2::connection::{H2Connection, H2Event};
-use crate::wire::h2::error::{ClientLimit, LimitCounts, H2ErrorCode as ResetCode};
+use crate::wire::h2::error::{ClientLimit, H2ErrorCode as ResetCode, LimitCounts};
 use crate::wire::h2::streams::StreamId;
 use crate::wire::h2::transmit::Transmit;
 use etchd_stdx::limits::account::STREAM_BYTES_FREE;
@@ -371,16 +371,20 @@ impl RpcSession {
         };
         match next {
             Some(PendingEvent { is_compressed: true, .. }) => UpcomingEvent::Unknown,
-            Some(PendingEvent { what: EventKind::Call | EventKind::Request | EventKind::Message, route, message, .. }) => {
-                UpcomingEvent::Rpc { route: *route, bytes: message.len() }
-            }
+            Some(PendingEvent {
+                what: EventKind::Call | EventKind::Request | EventKind::Message,
+                route,
+                message,
+                ..
+            }) => UpcomingEvent::Rpc { route: *route, bytes: message.len() },
             Some(_) | None => UpcomingEvent::NoRpc,
         }
     }
 
     pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
-        let is_wanted =
-            move |event: &&PendingEvent| event.what == EventKind::Call && event.route == route && !event.is_compressed;
+        let is_wanted = move |event: &&PendingEvent| {
+            event.what == EventKind::Call && event.route == route && !event.is_compressed
+        };
         self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| (event.stream, &event.message[..]))
     }
 
@@ -407,7 +411,11 @@ impl RpcSession {
         match what {
             EventKind::Cancelled => return Some(SessionEvent::Cancelled { stream }),
             EventKind::DeadlineExceeded => return Some(SessionEvent::DeadlineExceeded { stream }),
-            EventKind::Call | EventKind::Http | EventKind::Request | EventKind::Message | EventKind::HalfClosed => {}
+            EventKind::Call
+            | EventKind::Http
+            | EventKind::Request
+            | EventKind::Message
+            | EventKind::HalfClosed => {}
         }
         let key = self.connection.find(stream)?;
         if what == EventKind::Http {
@@ -692,7 +700,8 @@ impl RpcSession {
         while !input.is_empty() {
             let Some(call) = self.connection.app_mut(key) else { break };
             // Like in grpc-go, a unary request is not read after its only message.
-            if call.phase == CallPhase::Responded || call.kind == RpcKind::Unary && call.phase == CallPhase::Reported
+            if call.phase == CallPhase::Responded
+                || call.kind == RpcKind::Unary && call.phase == CallPhase::Reported
             {
                 owed_stream += input.len();
                 break;
@@ -701,8 +710,11 @@ impl RpcSession {
             let fed = call.assembler.feed(&mut input, self.message_bytes_max);
             let after = call.assembler.kept_bytes();
             let is_whole = matches!(fed, Ok(Some(_)));
-            let long =
-                call.cold.as_mut().filter(|_| is_whole).map_or(LongMessage::None, |cold| mem::take(&mut cold.long));
+            let long = call
+                .cold
+                .as_mut()
+                .filter(|_| is_whole)
+                .map_or(LongMessage::None, |cold| mem::take(&mut cold.long));
             self.connection.account.change(MemoryPurpose::Messages, before, after);
             match fed {
                 Ok(None) => {}
@@ -756,7 +768,9 @@ impl RpcSession {
             // Keepalives have no limit, and the application rejects the other streams when it takes them.
             Some(ClientLimit::ClientBytes)
                 if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
-            Some(ClientLimit::ClientBytes) if call.http().is_some() => self.reject_http(key, ClientLimit::ClientBytes),
+            Some(ClientLimit::ClientBytes) if call.http().is_some() => {
+                self.reject_http(key, ClientLimit::ClientBytes)
+            }
             Some(ClientLimit::ClientBytes) => {
                 self.connection.bounds.note(ClientLimit::ClientBytes);
                 self.fail(key, &Status::new(Code::ResourceExhausted, MemoryPressure::CLIENT_TEXT));
@@ -921,7 +935,13 @@ impl RpcSession {
     fn push_message(&mut self, stream: StreamId, what: EventKind, framed: FramedMessage) {
         let call = self.connection.find(stream).and_then(|key| self.connection.app(key));
         let route = call.map_or(0, |call| call.route);
-        self.queue(PendingEvent { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 });
+        self.queue(PendingEvent {
+            message: framed.bytes,
+            stream,
+            what,
+            route,
+            is_compressed: framed.flag != 0,
+        });
     }
 
     #[inline]

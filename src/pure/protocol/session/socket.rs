@@ -7,10 +7,12 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::http1::Http1Session;
-use super::json::{JsonExchange, JsonCall};
-use super::{Code, RequestMetadata, MemoryPressure, RpcKind, SessionEvent, StreamId};
+use super::json::{JsonCall, JsonExchange};
+use super::{Code, MemoryPressure, RequestMetadata, RpcKind, SessionEvent, StreamId};
 use crate::wire::h2::error::ClientLimit;
-use crate::wire::websocket::{self, CloseReason, SocketFrame, kind, read_frame, respond_to_close, write_frame};
+use crate::wire::websocket::{
+    self, CloseReason, SocketFrame, kind, read_frame, respond_to_close, write_frame,
+};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part
@@ -171,8 +173,11 @@ impl Http1Session {
         let is_arriving = socket.is_starved && is_inside;
         self.socket = Some(socket);
         if is_arriving && let Some(bound) = self.lack_of_memory() {
-            let text =
-                if bound == ClientLimit::ClientBytes { MemoryPressure::CLIENT_TEXT } else { "no memory for the message" };
+            let text = if bound == ClientLimit::ClientBytes {
+                MemoryPressure::CLIENT_TEXT
+            } else {
+                "no memory for the message"
+            };
             self.reject_socket(bound, CloseReason(websocket::TRY_AGAIN_LATER, text));
             closes = true;
         }
@@ -245,7 +250,7 @@ impl Http1Session {
 mod tests {
     use super::*;
     use crate::session::json::tests::WRITER;
-    use crate::session::{SessionConfig, Session, Transmit};
+    use crate::session::{Session, SessionConfig, Transmit};
     use crate::wire::websocket::masked;
     use etchd_stdx::time::Monotonic;
 
@@ -291,7 +296,10 @@ mod tests {
         session.begin_socket(
             stream,
             call,
-            SocketUpgrade { fields: vec![("Upgrade", "websocket".to_owned())], reader: Box::<Words>::default() },
+            SocketUpgrade {
+                fields: vec![("Upgrade", "websocket".to_owned())],
+                reader: Box::<Words>::default(),
+            },
         );
         assert_eq!(sent(&mut session), b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n");
         (session, stream)

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::http1::{Http1Session, reject_in_text};
 use super::json::HttpWriter;
 use super::{
-    ClientLimit, Code, SessionConfig, ResponsePiece, MemoryPressure, SessionProtocol, AcceptedProtocols, ResetCode, RpcKind, Session, SessionEvent,
-    StreamId, Transmit,
+    AcceptedProtocols, ClientLimit, Code, MemoryPressure, ResetCode, ResponsePiece, RpcKind, Session,
+    SessionConfig, SessionEvent, SessionProtocol, StreamId, Transmit,
 };
 use crate::wire::grpc::gzip;
 use crate::wire::grpc::head::ResolvedPath;
@@ -158,9 +158,10 @@ fn a_unary_call_the_short_and_the_long_way() {
     assert_eq!(short, ["1 [:status: 200]".to_owned(), "1 11".into(), format!("1 {OK}")]);
     client.send(&[head(3, "Unary", &[]), body(3, true, b"hello")].concat());
     client.events();
-    client
-        .session
-        .send_unary_pieces(StreamId(3), vec![ResponsePiece::from(b"wor".to_vec()), ResponsePiece::from(b"ld!".to_vec())]);
+    client.session.send_unary_pieces(
+        StreamId(3),
+        vec![ResponsePiece::from(b"wor".to_vec()), ResponsePiece::from(b"ld!".to_vec())],
+    );
     let long = client.words();
     assert_eq!(long.iter().map(|w| w.replacen('3', "1", 1)).collect::<Vec<_>>(), short);
     assert_eq!(client.session.requests_live(), 0);

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use super::bolt::{BucketPairs, TransactionId};
 use super::membership::EtcdMembership;
-use super::schema::{self, ChangeKind, KeyRecord, RevisionKey, EtcdTables};
-use super::source::{MemberIdentity, EtcdSource};
+use super::schema::{self, ChangeKind, EtcdTables, KeyRecord, RevisionKey};
+use super::source::{EtcdSource, MemberIdentity};
 use etchd_consensus::cluster::joining::is_too_old;
 use etchd_consensus::cluster::{self, ETCD_VERSION, Member, RemovedMembers, major_minor};
 use etchd_consensus::raft::{Entry, HardState, MemberId};
@@ -22,7 +22,7 @@ use etchd_state::checkpoint::{Manifest, ReplicatedState, SegmentEntry};
 use etchd_state::lease::LeaseTable;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Revision, Term};
-use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, StoreMetadata, SealedSegment};
+use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, SealedSegment, StoreMetadata};
 use etchd_store::revfile;
 
 /// What the member will be after the import.
@@ -193,7 +193,10 @@ impl<'a> EtcdImport<'a> {
                 }
                 let vote = ids.first().map_or(*own, |id| MemberId(*id));
                 let hard_state = HardState { term, vote, commit: last };
-                (MemberIdentity { member: *own, cluster: cluster::cluster_id(&ids), hard_state }, (term, last))
+                (
+                    MemberIdentity { member: *own, cluster: cluster::cluster_id(&ids), hard_state },
+                    (term, last),
+                )
             }
             (ImportAs::Restored(identity), _) => (*identity, applied),
             (_, None) => return Err(ImportError::NoMember),
@@ -345,7 +348,10 @@ impl<'a> EtcdImport<'a> {
     /// of [`EtcdImport::finish`].
     pub fn manifest(&self) -> Manifest {
         Manifest {
-            identity: wal::WalIdentity { cluster_id: self.identity.cluster, member_id: self.identity.member.0 },
+            identity: wal::WalIdentity {
+                cluster_id: self.identity.cluster,
+                member_id: self.identity.member.0,
+            },
             applied: self.applied,
             marks: StoreMetadata {
                 revision: self.log.revision().max(self.compact_revision).max(1),
@@ -380,7 +386,9 @@ fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), Impor
     match membership.cluster_version.clone() {
         _ if membership.removed.contains(&own.0) => Err(ImportError::Removed),
         Some(version) if is_too_old(&version) => Err(ImportError::OldCluster(version)),
-        Some(version) if major_minor(&version) > major_minor(ETCD_VERSION) => Err(ImportError::NewCluster(version)),
+        Some(version) if major_minor(&version) > major_minor(ETCD_VERSION) => {
+            Err(ImportError::NewCluster(version))
+        }
         _ => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::import::{self, EtcdImport, ImportAs};
 use super::snap::{RaftSnapshot, decode_store, encode_store};
-use super::source::{MemberIdentity, EtcdSource};
+use super::source::{EtcdSource, MemberIdentity};
 use super::wal::SnapshotMetadata;
 use etchd_consensus::raft::{ConfState, HardState, MemberId};
 use etchd_consensus::wal;
@@ -249,7 +249,11 @@ impl InstallMark {
     ///
     /// # Errors
     /// The reason why the state cannot be imported.
-    pub fn import(self, mut source: EtcdSource<'_>, pages: PageSource) -> Result<EtcdImport<'_>, import::ImportError> {
+    pub fn import(
+        self,
+        mut source: EtcdSource<'_>,
+        pages: PageSource,
+    ) -> Result<EtcdImport<'_>, import::ImportError> {
         if let Some(message) = &self.message {
             source.tables.membership = message.members_or(source.tables.membership);
             // Raft has accepted this position. The database of an etcd before 3.5.3 can name an earlier one.
@@ -259,7 +263,8 @@ impl InstallMark {
         }
         let wal::WalIdentity { cluster_id: cluster, member_id } = self.identity;
         let hard_state = self.hard_state(source.applied);
-        let import_as = ImportAs::Restored(MemberIdentity { member: MemberId(member_id), cluster, hard_state });
+        let import_as =
+            ImportAs::Restored(MemberIdentity { member: MemberId(member_id), cluster, hard_state });
         EtcdImport::new(source, import::ImportOptions { import_as, revision_bump: 0, pages })
     }
 }
@@ -279,7 +284,11 @@ pub trait StateReplacer {
     fn sync_mark(&self) -> Result<(), Self::Error>;
 
     /// Replaces the WAL with an empty one that follows `position`, with the marker's term and vote.
-    fn reset_wal(&self, mark: &InstallMark, position: (Term, LogIndex)) -> Result<wal::WalWriter, Self::Error>;
+    fn reset_wal(
+        &self,
+        mark: &InstallMark,
+        position: (Term, LogIndex),
+    ) -> Result<wal::WalWriter, Self::Error>;
 
     /// Converts the database to a checkpoint next to the member's own, then removes the database. Does nothing if
     /// it is already gone. Deletes the old records first if their disk space is needed.

@@ -100,7 +100,13 @@ impl RollbackData {
         }
         tail.retain(|entry| entry.index > applied.1);
         hard_state.commit = hard_state.commit.max(applied.1);
-        Ok(RollbackData { identity, view: View::at_rest(state, applied), tail, hard_state, has_second_learner })
+        Ok(RollbackData {
+            identity,
+            view: View::at_rest(state, applied),
+            tail,
+            hard_state,
+            has_second_learner,
+        })
     }
 
     /// Checks that etcd `target` can start with this data and apply the tail.
@@ -134,7 +140,11 @@ impl RollbackData {
         }
         if newest > target {
             let is_downgrading = last <= target || (downgrade == Some(target) && last == MinorVersion::own());
-            return Err(if is_downgrading { RollbackError::Unsettled } else { RollbackError::ClusterNewer(last) });
+            return Err(if is_downgrading {
+                RollbackError::Unsettled
+            } else {
+                RollbackError::ClusterNewer(last)
+            });
         }
         // A new etcd cluster has version 3.0 until all members have reported theirs.
         if last >= MinorVersion::OLDEST && target.1 > last.1 + 1 {

@@ -1,7 +1,7 @@
 //! Synthetic etcd databases for tests.
 
-use super::bolt::{LayoutPlan, BoltWriter};
-use super::schema::{TablePair, RevisionKey};
+use super::bolt::{BoltWriter, LayoutPlan};
+use super::schema::{RevisionKey, TablePair};
 use etchd_protocol::wire::protobuf as pb;
 
 /// A database with these pairs in its buckets.

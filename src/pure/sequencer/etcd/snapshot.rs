@@ -12,9 +12,9 @@
 
 use std::sync::Arc;
 
-use super::bolt::{DefragEstimate, LayoutPlan, BoltWriter};
+use super::bolt::{BoltWriter, DefragEstimate, LayoutPlan};
 use super::membership::EtcdMembership;
-use super::schema::{AuthTables, BUCKETS, StoredDowngrade, StoredLease, TablePair, RevisionKey, EtcdTables};
+use super::schema::{AuthTables, BUCKETS, EtcdTables, RevisionKey, StoredDowngrade, StoredLease, TablePair};
 use crate::node::View;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, conf_state, major_minor};
 use etchd_state::apply::alarms::kind;
@@ -40,7 +40,10 @@ impl SnapshotGenerator {
     /// A snapshot of what `view` shows, which an etcd of the cluster's version can start with.
     pub fn new(view: &View) -> SnapshotGenerator {
         let pairs = SnapshotPairs::new(view);
-        SnapshotGenerator { stage: SnapshotStage::Measure { pairs: pairs.clone(), plan: LayoutPlan::default() }, pairs }
+        SnapshotGenerator {
+            stage: SnapshotStage::Measure { pairs: pairs.clone(), plan: LayoutPlan::default() },
+            pairs,
+        }
     }
 
     /// The snapshot needs the whole history from this revision on.
@@ -53,7 +56,9 @@ impl SnapshotGenerator {
     /// # Panics
     /// When the snapshot has been measured before.
     pub fn measure(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<u64> {
-        let SnapshotStage::Measure { pairs, plan } = &mut self.stage else { panic!("a snapshot is measured once") };
+        let SnapshotStage::Measure { pairs, plan } = &mut self.stage else {
+            panic!("a snapshot is measured once")
+        };
         loop {
             let measure =
                 |record: &RecordRef| plan.pair(key_of(record).as_bytes().len(), record.stored_value().len());
@@ -65,13 +70,16 @@ impl SnapshotGenerator {
             };
             match next {
                 SliceStep::More => return SliceStep::More,
-                SliceStep::Done(NextPair::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
+                SliceStep::Done(NextPair::Pair(key, value)) => {
+                    plan.pair(key.as_ref().len(), value.as_ref().len())
+                }
                 SliceStep::Done(NextPair::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
                 SliceStep::Done(NextPair::End) => break,
             }
         }
         let layout = std::mem::take(plan).finish();
-        self.stage = SnapshotStage::Write { pairs: self.pairs.clone(), writer: Box::new(BoltWriter::new(layout)) };
+        self.stage =
+            SnapshotStage::Write { pairs: self.pairs.clone(), writer: Box::new(BoltWriter::new(layout)) };
         SliceStep::Done(layout.file_bytes())
     }
 
@@ -80,8 +88,16 @@ impl SnapshotGenerator {
     ///
     /// # Panics
     /// When the snapshot has not been measured.
-    pub fn read(&mut self, view: &KvView, target: &mut Vec<u8>, bytes_max: usize, work: &mut WorkBudget) -> usize {
-        let SnapshotStage::Write { pairs, writer } = &mut self.stage else { panic!("a snapshot is measured first") };
+    pub fn read(
+        &mut self,
+        view: &KvView,
+        target: &mut Vec<u8>,
+        bytes_max: usize,
+        work: &mut WorkBudget,
+    ) -> usize {
+        let SnapshotStage::Write { pairs, writer } = &mut self.stage else {
+            panic!("a snapshot is measured first")
+        };
         let mut taken = 0;
         while taken < bytes_max && !work.is_spent() {
             if !writer.is_empty() {
@@ -109,7 +125,9 @@ pub fn defragmented_bytes(view: &View) -> u64 {
     let (mut pairs, mut size) = (SnapshotPairs::new(view), DefragEstimate::default());
     loop {
         match pairs.next(&view.kv, &mut WorkBudget::new(u32::MAX)) {
-            SliceStep::Done(NextPair::Pair(key, value)) => size.pair(key.as_ref().len(), value.as_ref().len()),
+            SliceStep::Done(NextPair::Pair(key, value)) => {
+                size.pair(key.as_ref().len(), value.as_ref().len())
+            }
             SliceStep::Done(NextPair::End) => return size.file_bytes(),
             SliceStep::More | SliceStep::Done(NextPair::EndOfBucket(_)) => {}
         }

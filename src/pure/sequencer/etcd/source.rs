@@ -19,7 +19,7 @@ use super::wal::{self, EtcdWal, EtcdWalSegment, SegmentName};
 use etchd_consensus::cluster::change::publish;
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::raft::{ConfChange, ConfState, Entry, EntryKind, HardState, MemberId};
-use etchd_state::api::requests::{MemberAttributes, LogOperation};
+use etchd_state::api::requests::{LogOperation, MemberAttributes};
 use etchd_state::apply::entries::{self, EntryContent};
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -218,7 +218,11 @@ impl<'a> EtcdSource<'a> {
     }
 
     /// Reads the WAL entries that follow the database, and derives the members from both.
-    pub(super) fn resume(&mut self, log: &EtcdWal, snapshot: Option<RaftSnapshot>) -> Result<(), SourceError> {
+    pub(super) fn resume(
+        &mut self,
+        log: &EtcdWal,
+        snapshot: Option<RaftSnapshot>,
+    ) -> Result<(), SourceError> {
         // Up to 3.5, the database's member list misses some changes, so the authoritative list is the snapshot's
         // plus the changes in the WAL. The storage version alone does not identify the release: etcd 3.5 keeps
         // that of a later release if it was restored from such a database.
@@ -273,7 +277,12 @@ impl<'a> EtcdSource<'a> {
         Some(conf_state).filter(|conf_state| !conf_state.voters.is_empty())
     }
 
-    fn take(&mut self, entry: Entry, is_new: bool, membership: &mut EtcdMembership) -> Result<(), SourceError> {
+    fn take(
+        &mut self,
+        entry: Entry,
+        is_new: bool,
+        membership: &mut EtcdMembership,
+    ) -> Result<(), SourceError> {
         let content = match entries::decode(&entry) {
             // The effects of this entry are in the database already.
             Err(_) if !is_new => EntryContent::Nothing,
@@ -282,7 +291,10 @@ impl<'a> EtcdSource<'a> {
         let mut changes_more = false;
         match content {
             EntryContent::Members(change) => {
-                let undecodable = entries::EntryError { index: entry.index, reason: entries::EntryErrorReason::Undecodable };
+                let undecodable = entries::EntryError {
+                    index: entry.index,
+                    reason: entries::EntryErrorReason::Undecodable,
+                };
                 membership.apply(&change).ok_or(undecodable)?;
             }
             EntryContent::Operation(LogOperation::ClusterMemberAttrSet(attributes)) => {

@@ -10,10 +10,10 @@ use super::membership::EtcdMembership;
 use super::received::InstallMark;
 use super::samples::{database, long_database};
 use super::schema::tests::bytes;
-use super::schema::{AuthTables, StoredLease, KeyRecord, RevisionKey};
+use super::schema::{AuthTables, KeyRecord, RevisionKey, StoredLease};
 use super::snap::RaftSnapshot;
-use super::source::{SourceError, SourceFiles, EtcdSource, check_snapshot};
-use super::wal::{self, EtcdWal, RecordError, EtcdWalSegment, SegmentName};
+use super::source::{EtcdSource, SourceError, SourceFiles, check_snapshot};
+use super::wal::{self, EtcdWal, EtcdWalSegment, RecordError, SegmentName};
 use super::wal_writer::{EtcdWalWriter, message_of};
 use etchd_consensus::cluster::{Member, cluster_id};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, MemberId};
@@ -21,7 +21,7 @@ use etchd_consensus::wal::WalIdentity;
 use etchd_protocol::wire::protobuf as pb;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{
-    AuthOperation, InternalRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAttributes, LogOperation,
+    AuthOperation, InternalRequest, LeaseGrantRequest, LeaseRevokeRequest, LogOperation, MemberAttributes,
     PutRequest,
 };
 use etchd_state::api::responses::AlarmMember;
@@ -356,7 +356,11 @@ fn check(segment: &SealedSegment) -> CheckedImage {
     check_segment(name, bytes, Arc::clone(&segment.image)).unwrap()
 }
 
-fn start(source: EtcdSource<'_>, import_as: ImportAs, revision_bump: i64) -> Result<Started, import::ImportError> {
+fn start(
+    source: EtcdSource<'_>,
+    import_as: ImportAs,
+    revision_bump: i64,
+) -> Result<Started, import::ImportError> {
     let mut import = EtcdImport::new(source, options(import_as, revision_bump))?;
     let segments = segments(&mut import)?;
     let ImportedState { manifest, replicated, hard_state, entries } = import.finish();
@@ -650,7 +654,10 @@ fn what_a_leader_has_replaced_is_gone() {
         [(strange, RecordError::Checksum), (log_file(sum, &[head, (9, vec![])]).0, RecordError::Kind(9))]
     {
         let error = EtcdWal::read(&[segment(0, &first), segment(1, &second)]).unwrap_err();
-        assert!(matches!(error, wal::EtcdWalError::Record { error: found, .. } if found == expected), "{error}");
+        assert!(
+            matches!(error, wal::EtcdWalError::Record { error: found, .. } if found == expected),
+            "{error}"
+        );
     }
 }
 

@@ -108,7 +108,12 @@ impl ApplyProgress {
 
     /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
     /// entry is left, or there is not enough memory for the next one.
-    pub(super) fn next(&mut self, core: &mut NodeState, memory: &mut MemoryPolicy, work: &mut WorkBudget) -> Option<ApplyStep> {
+    pub(super) fn next(
+        &mut self,
+        core: &mut NodeState,
+        memory: &mut MemoryPolicy,
+        work: &mut WorkBudget,
+    ) -> Option<ApplyStep> {
         let before = work.used();
         let next = self.resume(core, memory, work);
         self.units = self.units.saturating_add(work.used() - before);
@@ -116,7 +121,12 @@ impl ApplyProgress {
     }
 
     #[inline]
-    fn resume(&mut self, core: &mut NodeState, memory: &mut MemoryPolicy, work: &mut WorkBudget) -> Option<ApplyStep> {
+    fn resume(
+        &mut self,
+        core: &mut NodeState,
+        memory: &mut MemoryPolicy,
+        work: &mut WorkBudget,
+    ) -> Option<ApplyStep> {
         if let Some((index, request)) = self.next.take()
             && let Some(applied) = self.begin(core, index, request)
         {
@@ -191,7 +201,12 @@ impl ApplyProgress {
     }
 
     /// Continues the entry that is half applied.
-    fn step(&mut self, core: &mut NodeState, running: RunningEntry, work: &mut WorkBudget) -> Option<ApplyStep> {
+    fn step(
+        &mut self,
+        core: &mut NodeState,
+        running: RunningEntry,
+        work: &mut WorkBudget,
+    ) -> Option<ApplyStep> {
         let RunningEntry { index, id, operation, since } = running;
         let SliceStep::Done(outcome) = core.applier.step(work) else { return None };
         self.running = None;
@@ -246,7 +261,12 @@ impl ApplyProgress {
     }
 
     /// Begins an operation that may take several slices. Returns its outcome if it has already ended.
-    fn begin(&mut self, core: &mut NodeState, index: LogIndex, request: InternalRequest) -> Option<ApplyStep> {
+    fn begin(
+        &mut self,
+        core: &mut NodeState,
+        index: LogIndex,
+        request: InternalRequest,
+    ) -> Option<ApplyStep> {
         let (id, operation) = (Some(request.id), request.operation.name());
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         let Some(outcome) = core.applier.begin(caller, request.operation) else {
@@ -284,7 +304,12 @@ fn apply_legacy(core: &mut NodeState, entry: &Entry, work: &mut WorkBudget) -> A
 }
 
 /// Applies an operation in one piece. Its work is bounded by its size.
-fn apply_at_once(core: &mut NodeState, caller: Caller<'_>, operation: LogOperation, work: &mut WorkBudget) -> ApplyOutcome {
+fn apply_at_once(
+    core: &mut NodeState,
+    caller: Caller<'_>,
+    operation: LogOperation,
+    work: &mut WorkBudget,
+) -> ApplyOutcome {
     if let Some(outcome) = core.applier.begin(caller, operation) {
         return outcome;
     }

@@ -127,7 +127,13 @@ impl AutoCompactor {
 
     /// Handles the end of a compaction to `revision` that began at `since`. If a client has already compacted
     /// as far, this counts as a success.
-    pub(super) fn ended(&mut self, core: &mut NodeState, revision: Revision, since: Monotonic, outcome: &ApplyOutcome) {
+    pub(super) fn ended(
+        &mut self,
+        core: &mut NodeState,
+        revision: Revision,
+        since: Monotonic,
+        outcome: &ApplyOutcome,
+    ) {
         let error = match outcome {
             ApplyOutcome::Failed(error) if *error != ApplyError::Compacted => Some(*error),
             _ => None,

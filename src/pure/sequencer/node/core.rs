@@ -22,7 +22,7 @@ use super::settings::{Operator, SettingsChange, SettingsChanged};
 use super::startup::StartupSequence;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::{LockRules, PeerQuery};
-use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, RepairState, RaftRole};
+use etchd_consensus::raft::{Entry, MemberId, Raft, RaftRole, RaftStatus, RepairState};
 use etchd_consensus::repair::RepairMarker;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{InternalRequest, LogOperation};
@@ -195,7 +195,11 @@ impl NodeState {
         if settings != before {
             self.config.settings = settings;
             self.is_view_outdated = true;
-            self.report(NodeReport::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
+            self.report(NodeReport::SettingsChanged(Box::new(SettingsChanged {
+                before,
+                after: settings,
+                by,
+            })));
         }
         settings.auto_compaction != before.auto_compaction
     }
@@ -407,6 +411,10 @@ impl NodeState {
     /// Why a proposal was not applied in time.
     pub(super) fn timeout_rejection(&self) -> RequestRejection {
         let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout(), self.now);
-        if lost_leader && self.stop == StopState::No { RequestRejection::LeaderFailed } else { self.late_rejection() }
+        if lost_leader && self.stop == StopState::No {
+            RequestRejection::LeaderFailed
+        } else {
+            self.late_rejection()
+        }
     }
 }

@@ -152,7 +152,8 @@ impl CorruptionChecker {
         let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
         let (own, awaited, responses) = (None, 0, Vec::new());
-        self.running = Some(RunningComparison { what, own, earlier, count: 0, awaited, responses, is_vague: false });
+        self.running =
+            Some(RunningComparison { what, own, earlier, count: 0, awaited, responses, is_vague: false });
         match (what, &self.alarm_search) {
             (ComparedData::Compactions, _) => self.compare_next(core),
             (ComparedData::Alarm, Some(search)) => {
@@ -224,7 +225,8 @@ impl CorruptionChecker {
             ComparedData::Start | ComparedData::Alarm if is_outvoted(core, running) => {
                 core.found_corruption = Some(FatalError::HashMismatch { revision: own.revision });
                 // Nothing may follow this comparison.
-                core.startup = if what == ComparedData::Start { StartupSequence::Outvoted } else { core.startup };
+                core.startup =
+                    if what == ComparedData::Start { StartupSequence::Outvoted } else { core.startup };
                 self.end(core);
             }
             ComparedData::Alarm => {
@@ -299,7 +301,8 @@ impl CorruptionChecker {
     }
 
     fn end(&mut self, core: &mut NodeState) {
-        let RunningComparison { what, count, responses, .. } = self.running.take().expect("it has not ended before");
+        let RunningComparison { what, count, responses, .. } =
+            self.running.take().expect("it has not ended before");
         let members = responses.iter().filter(|(_, theirs)| theirs.is_some()).count();
         core.report(NodeReport::DataCompared { what, members, compactions: count });
     }

@@ -76,7 +76,9 @@ impl HashCache {
     pub(super) fn begin_install(&mut self, core: &mut NodeState) {
         for (requester, revision) in std::mem::take(self).requested {
             match requester {
-                HashRequester::Member(request) => core.effects.push_back(NodeEffect::Response(request, outdated())),
+                HashRequester::Member(request) => {
+                    core.effects.push_back(NodeEffect::Response(request, outdated()))
+                }
                 HashRequester::Comparison | HashRequester::Shadow => self.send_request(requester, revision),
             }
         }
@@ -95,7 +97,11 @@ impl HashCache {
     }
 
     /// Continues for a slice. Returns a requested hash when it is complete.
-    pub(super) fn step(&mut self, store: &mut Store, work: &mut WorkBudget) -> Option<(HashRequester, HashResult)> {
+    pub(super) fn step(
+        &mut self,
+        store: &mut Store,
+        work: &mut WorkBudget,
+    ) -> Option<(HashRequester, HashResult)> {
         if let Some(walk) = &mut self.taking {
             if let SliceStep::Done(hash) = walk.step(store, work) {
                 self.had_keys = walk.has_keys();

@@ -84,7 +84,12 @@ impl InstallProgress {
         !self.replaced.is_empty() || self.freeing.is_some()
     }
 
-    pub(super) fn wal_replaced(&mut self, core: &mut NodeState, storage: &mut StorageManager, writer: WalWriter) {
+    pub(super) fn wal_replaced(
+        &mut self,
+        core: &mut NodeState,
+        storage: &mut StorageManager,
+        writer: WalWriter,
+    ) {
         storage.wal_replaced(core, writer);
         self.load(core);
     }
@@ -95,7 +100,12 @@ impl InstallProgress {
     }
 
     /// Takes the new state, or drops the old one if the new one did not fit next to it.
-    pub(super) fn loaded(&mut self, core: &mut NodeState, storage: &mut StorageManager, state: Option<Box<RestoredState>>) {
+    pub(super) fn loaded(
+        &mut self,
+        core: &mut NodeState,
+        storage: &mut StorageManager,
+        state: Option<Box<RestoredState>>,
+    ) {
         if let Some(state) = state {
             self.stage = Some(InstallStage::Loaded(state));
             return;
@@ -123,7 +133,11 @@ impl InstallProgress {
 
     /// Advances the install. Returns the new state once it has to replace the current one.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut NodeState, storage: &StorageManager) -> Option<Box<RestoredState>> {
+    pub(super) fn turn(
+        &mut self,
+        core: &mut NodeState,
+        storage: &StorageManager,
+    ) -> Option<Box<RestoredState>> {
         if self.is_freeing() {
             self.free_replaced(core);
         }
@@ -151,7 +165,10 @@ impl InstallProgress {
                 self.has_no_data = false;
                 return Some(state);
             }
-            InstallStage::ReplacingWal | InstallStage::Loading | InstallStage::Releasing(_) | InstallStage::Loaded(_) => {}
+            InstallStage::ReplacingWal
+            | InstallStage::Loading
+            | InstallStage::Releasing(_)
+            | InstallStage::Loaded(_) => {}
         }
         None
     }

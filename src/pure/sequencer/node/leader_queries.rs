@@ -93,7 +93,8 @@ impl LeaderQueries {
     /// Marks the queries whose clients have gone.
     pub(super) fn abandon(&mut self, is_gone: impl Fn(Ticket) -> bool) {
         for waiting in self.waiting.iter_mut().chain(self.requested.values_mut()) {
-            waiting.is_abandoned |= matches!(waiting.recipient, ReplyRecipient::Client(ticket) if is_gone(ticket));
+            waiting.is_abandoned |=
+                matches!(waiting.recipient, ReplyRecipient::Client(ticket) if is_gone(ticket));
         }
     }
 
@@ -111,13 +112,26 @@ impl LeaderQueries {
             reads.note_keepalive(core.now);
         }
         // Keys are listed only in turns, where earlier queries go first.
-        let mut leader =
-            LeaderServices { leases, reads, membership, revokes: &mut self.revokes, listing: WorkBudget::new(0) };
+        let mut leader = LeaderServices {
+            leases,
+            reads,
+            membership,
+            revokes: &mut self.revokes,
+            listing: WorkBudget::new(0),
+        };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         self.count += 1;
         let (number, send_at) = (self.count, came);
-        let waiting =
-            PendingLeaderQuery { number, recipient, query, came, committed, until, send_at, is_abandoned: false };
+        let waiting = PendingLeaderQuery {
+            number,
+            recipient,
+            query,
+            came,
+            committed,
+            until,
+            send_at,
+            is_abandoned: false,
+        };
         if !leader.respond(core, &waiting) {
             self.waiting.push_back(waiting);
         }
@@ -185,7 +199,9 @@ impl LeaderQueries {
             if requested.is_abandoned {
                 return give_up(core, &requested);
             }
-            return self.waiting.push_back(PendingLeaderQuery { send_at: core.now + RETRY_INTERVAL, ..requested });
+            return self
+                .waiting
+                .push_back(PendingLeaderQuery { send_at: core.now + RETRY_INTERVAL, ..requested });
         };
         if matches!(reply, SequencerReply::Renewed(0)) {
             // The responses to earlier renewals may still be in flight. They must not report the lease as
@@ -244,7 +260,9 @@ impl LeaderServices<'_> {
                     return true;
                 }
                 // The other member retries until the lease is revoked.
-                (RenewalResult::Expiring, ReplyRecipient::Member(_)) => SequencerReply::Rejected(RequestRejection::NotLeader),
+                (RenewalResult::Expiring, ReplyRecipient::Member(_)) => {
+                    SequencerReply::Rejected(RequestRejection::NotLeader)
+                }
             },
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             PeerQuery::LeaseTimeToLive { lease, with_keys } => {
@@ -259,7 +277,9 @@ impl LeaderServices<'_> {
                 }))
             }
             PeerQuery::Promote { member, .. } => {
-                let ReplyRecipient::Client(ticket) = recipient else { unreachable!("a member has its own way") };
+                let ReplyRecipient::Client(ticket) = recipient else {
+                    unreachable!("a member has its own way")
+                };
                 self.membership.promote(core, *member, RequestWaiter::Client(*ticket));
                 return true;
             }
@@ -277,7 +297,12 @@ fn give_up(core: &mut NodeState, waiting: &PendingLeaderQuery) {
 }
 
 /// Sends a reply to a client or to another member.
-pub(super) fn notify(core: &mut NodeState, recipient: ReplyRecipient, query: &PeerQuery, reply: SequencerReply) {
+pub(super) fn notify(
+    core: &mut NodeState,
+    recipient: ReplyRecipient,
+    query: &PeerQuery,
+    reply: SequencerReply,
+) {
     match recipient {
         ReplyRecipient::Client(ticket) => core.reply(ticket, reply),
         ReplyRecipient::Member(request) => {

@@ -133,7 +133,11 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
-    pub(super) fn take_over(&mut self, core: &mut NodeState, message: Message) -> Result<(), MessageRejected> {
+    pub(super) fn take_over(
+        &mut self,
+        core: &mut NodeState,
+        message: Message,
+    ) -> Result<(), MessageRejected> {
         let taken = core.raft.handle_message(message.from, message.clone());
         let until = core.now + core.config.election_timeout / 2;
         self.take_over = (taken == Err(MessageRejected::NotReady)).then_some((message, until));

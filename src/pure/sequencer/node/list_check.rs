@@ -85,8 +85,11 @@ impl ListCheck {
         let others =
             core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id());
         let others: Vec<MemberId> = others.filter(|member| self.awaited.insert(*member)).collect();
-        let request =
-            |member| NodeEffect::Query { member, requester: QueryOrigin::ListCheck, query: PeerQuery::Members };
+        let request = |member| NodeEffect::Query {
+            member,
+            requester: QueryOrigin::ListCheck,
+            query: PeerQuery::Members,
+        };
         core.effects.extend(others.into_iter().map(request));
     }
 

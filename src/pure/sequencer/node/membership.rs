@@ -301,8 +301,8 @@ impl MembershipChanges {
         if result.is_ok() {
             report(core, entry.index, &change, former);
         }
-        let outcome =
-            result.map_or_else(|void| ApplyOutcome::Failed(ApplyError::Members(void)), |()| ApplyOutcome::Members);
+        let outcome = result
+            .map_or_else(|void| ApplyOutcome::Failed(ApplyError::Members(void)), |()| ApplyOutcome::Members);
         (Some(change.id).filter(|id| *id != 0), outcome)
     }
 

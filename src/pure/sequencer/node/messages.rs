@@ -212,7 +212,10 @@ pub enum RequestRejection {
 impl RequestRejection {
     /// True if the request timed out.
     pub fn is_loss(self) -> bool {
-        matches!(self, RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed)
+        matches!(
+            self,
+            RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed
+        )
     }
 
     /// The status that etcd gives to the client.

@@ -62,7 +62,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 pub use apply_times::ApplyStats;
-pub use config::{ClusterPolicy, NodeConfig, CorruptionChecks, ShadowConfig, VersionPolicy};
+pub use config::{ClusterPolicy, CorruptionChecks, NodeConfig, ShadowConfig, VersionPolicy};
 pub use core::NodeState;
 pub use counters::NodeCounters;
 pub use effects::{NodeEffect, NodeEvent, ReplacedState};
@@ -71,9 +71,10 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{
-    FromSequencer, Proposal, QueryOrigin, RequestRejection, SequencerReply, SequencerRequest, Ticket, ToSequencer,
+    FromSequencer, Proposal, QueryOrigin, RequestRejection, SequencerReply, SequencerRequest, Ticket,
+    ToSequencer,
 };
-pub use reports::{ComparedData, FullDisk, ShadowFinding, NodeReport, TransferReason};
+pub use reports::{ComparedData, FullDisk, NodeReport, ShadowFinding, TransferReason};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, RuntimeSettings, SettingsChange, SettingsChanged,
 };
@@ -111,12 +112,12 @@ use versions::PeerVersions;
 
 use etchd_consensus::peers::{LockRules, PeerQuery, PeerRequest, PeerResponse};
 use etchd_consensus::raft::{
-    RaftEffect, HardState, MemberId, Message, MessageKind, MessageRejected, Raft, SnapshotMeta,
+    HardState, MemberId, Message, MessageKind, MessageRejected, Raft, RaftEffect, SnapshotMeta,
 };
 use etchd_consensus::repair::RepairMarker;
-use etchd_consensus::wal::{BatchBuffer, WalIdentity, WalPoisoned, WriteBatch, WalWriter};
+use etchd_consensus::wal::{BatchBuffer, WalIdentity, WalPoisoned, WalWriter, WriteBatch};
 use etchd_state::api::log_payload::RequestIds;
-use etchd_state::api::requests::{MemberAttributes, LogOperation};
+use etchd_state::api::requests::{LogOperation, MemberAttributes};
 use etchd_state::api::status;
 use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Applier, ApplyOutcome};
@@ -169,7 +170,13 @@ pub struct SequencerNode {
 impl SequencerNode {
     /// Creates a member from its last checkpoint, which is empty if there is none, and the WAL after it. `raft`
     /// was built from what `log` recovered, or is new, and campaigns by itself.
-    pub fn new(config: NodeConfig, raft: Raft, log: WalWriter, ids: RequestIds, restored: RestoredState) -> SequencerNode {
+    pub fn new(
+        config: NodeConfig,
+        raft: Raft,
+        log: WalWriter,
+        ids: RequestIds,
+        restored: RestoredState,
+    ) -> SequencerNode {
         let RestoredState { store, replicated, applied, log: log_start, checkpointer, .. } = restored;
         let sizes = (store.cleaned_to(), store.bytes().total);
         let applier = Applier::new(store, replicated, config.ttl_seconds_min);
@@ -317,7 +324,10 @@ impl SequencerNode {
                 core.reply(ticket, SequencerReply::Done);
             }
             SequencerRequest::Promote { learner, token } => {
-                self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::Promote { member: learner, token });
+                self.query_leader(
+                    ReplyRecipient::Client(ticket),
+                    PeerQuery::Promote { member: learner, token },
+                );
             }
             SequencerRequest::MoveLeader(to) => self.transfer.move_leader(core, ticket, to),
             SequencerRequest::Defragment => {
@@ -428,7 +438,9 @@ impl SequencerNode {
                 });
             }
             PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
-            PeerQuery::HashKv { revision } => self.hashes.send_request(HashRequester::Member(request), *revision),
+            PeerQuery::HashKv { revision } => {
+                self.hashes.send_request(HashRequester::Member(request), *revision)
+            }
             // Its list may be from the cluster's past, and a corrupt peer would mistake it for an intact member.
             PeerQuery::Members if core.raft.repair().is_some() => {
                 return Some(PeerResponse::Failed {
@@ -1196,8 +1208,11 @@ impl SequencerNode {
             }
             RequestWaiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
             RequestWaiter::Published => {
-                let StartupSequence::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
-                core.startup = if left > 1 { StartupSequence::Publishing(left - 1) } else { StartupSequence::Ready };
+                let StartupSequence::Publishing(left) = core.startup else {
+                    unreachable!("own entries are counted")
+                };
+                core.startup =
+                    if left > 1 { StartupSequence::Publishing(left - 1) } else { StartupSequence::Ready };
                 // During replay this queue held all entries of the WAL at once.
                 core.committed.shrink_to_fit();
                 versions::check_own(core);
@@ -1206,11 +1221,17 @@ impl SequencerNode {
     }
 
     /// Times out the requests with a deadline up to `until`. `reject` gets those that were never proposed.
-    fn give_up_requests(&mut self, until: Monotonic, mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection)) {
+    fn give_up_requests(
+        &mut self,
+        until: Monotonic,
+        mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection),
+    ) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
             match waiter {
-                RequestWaiter::Client(ticket) if is_withdrawn => reject(core, ticket, RequestRejection::NotProposed),
+                RequestWaiter::Client(ticket) if is_withdrawn => {
+                    reject(core, ticket, RequestRejection::NotProposed)
+                }
                 RequestWaiter::Client(ticket) | RequestWaiter::ClientAfterCleaning(ticket) => {
                     let rejection =
                         if is_withdrawn { RequestRejection::NotProposed } else { core.timeout_rejection() };
@@ -1228,7 +1249,9 @@ impl SequencerNode {
                 }
                 RequestWaiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
                 RequestWaiter::ForwardedChange => {}
-                RequestWaiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
+                RequestWaiter::FormerMemberRemoved => {
+                    unreachable!("a member that goes on alone waits for no other")
+                }
                 RequestWaiter::Member(request) => {
                     let text = status::TIMEOUT.message.into_owned();
                     let response = PeerResponse::Failed { status: 408, text };
@@ -1259,7 +1282,11 @@ impl SequencerNode {
         }
     }
 
-    fn give_up_reads(&mut self, readers: Vec<ReadIndexRequester>, mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection)) {
+    fn give_up_reads(
+        &mut self,
+        readers: Vec<ReadIndexRequester>,
+        mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection),
+    ) {
         let core = &mut self.core;
         for reader in readers {
             match reader {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::core::NodeState;
 use super::effects::NodeEffect;
-use etchd_consensus::raft::{Message, MessageKind, PersistedPosition, PersistTicket};
+use etchd_consensus::raft::{Message, MessageKind, PersistTicket, PersistedPosition};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// The messages that wait for the disk.

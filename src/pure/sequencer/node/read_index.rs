@@ -112,7 +112,11 @@ impl ReadIndex {
 
     /// Begins a round if one is due. Returns the readers that have timed out. `writing_since` is the start of the
     /// WAL write in flight.
-    pub(super) fn turn(&mut self, core: &mut NodeState, writing_since: Option<Monotonic>) -> Vec<ReadIndexRequester> {
+    pub(super) fn turn(
+        &mut self,
+        core: &mut NodeState,
+        writing_since: Option<Monotonic>,
+    ) -> Vec<ReadIndexRequester> {
         while core.bugs().forgets_rounds
             && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
         {
@@ -197,7 +201,10 @@ impl ReadIndex {
     }
 
     /// The next readers whose index is applied.
-    pub(super) fn take_applied(&mut self, applied: LogIndex) -> Option<impl Iterator<Item = ReadIndexRequester> + use<>> {
+    pub(super) fn take_applied(
+        &mut self,
+        applied: LogIndex,
+    ) -> Option<impl Iterator<Item = ReadIndexRequester> + use<>> {
         self.known.front().filter(|(index, _)| *index <= applied)?;
         let (_, readers) = self.known.pop_front()?;
         Some(readers.into_iter().map(|(_, reader)| reader))
@@ -221,7 +228,8 @@ impl ReadIndex {
     /// it requests a round, unless the newest one began after `time` and is still recent.
     pub(super) fn has_led_since(&mut self, core: &NodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
-        let is_useless = |newest: &ReadIndexRound| newest.began < time || newest.began + ROUND_RETRY <= core.now;
+        let is_useless =
+            |newest: &ReadIndexRound| newest.began < time || newest.began + ROUND_RETRY <= core.now;
         self.is_wanted |= !has_led && self.rounds.back().is_none_or(is_useless);
         has_led
     }

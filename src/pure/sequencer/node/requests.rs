@@ -100,7 +100,13 @@ impl PendingRequests {
     ///
     /// # Panics
     /// Panics if another request with this id has a waiter.
-    pub(super) fn wait(&mut self, id: u64, waiter: RequestWaiter, reserved_bytes: u64, deadline: Option<Monotonic>) {
+    pub(super) fn wait(
+        &mut self,
+        id: u64,
+        waiter: RequestWaiter,
+        reserved_bytes: u64,
+        deadline: Option<Monotonic>,
+    ) {
         self.reserved_bytes += reserved_bytes;
         let earlier = self.waiters.insert(id, (waiter, reserved_bytes));
         assert!(earlier.is_none(), "the id {id:x} of a request was given twice");
@@ -217,7 +223,9 @@ impl PendingRequests {
     /// The numbers of requests that wait for entries: this member's own, and keepalives of other members.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn waiting(&self) -> (usize, usize) {
-        let is_of_other = |waiter: &&RequestWaiter| matches!(waiter, RequestWaiter::KeepAlive(ReplyRecipient::Member(_), ..));
+        let is_of_other = |waiter: &&RequestWaiter| {
+            matches!(waiter, RequestWaiter::KeepAlive(ReplyRecipient::Member(_), ..))
+        };
         let of_others = self.waiters.values().map(|(waiter, _)| waiter).filter(is_of_other).count();
         (self.waiters.len() - of_others, of_others)
     }

@@ -275,8 +275,8 @@ mod tests {
             let settings = RuntimeSettings { auto_compaction, ..settings };
             let change = SettingsChange::read(&SettingsMessage::from(&settings)).expect("it makes sense");
             assert_eq!(RuntimeSettings::STANDARD.changed(change), settings);
-            let back =
-                SettingsChange::read(&SettingsMessage::from(&RuntimeSettings::STANDARD)).expect("it makes sense");
+            let back = SettingsChange::read(&SettingsMessage::from(&RuntimeSettings::STANDARD))
+                .expect("it makes sense");
             assert_eq!(settings.changed(back), RuntimeSettings::STANDARD);
         }
     }

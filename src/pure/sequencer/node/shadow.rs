@@ -15,7 +15,7 @@ use super::core::NodeState;
 use super::effects::NodeEffect;
 use super::hashes::{HashCache, HashRequester};
 use super::messages::QueryOrigin;
-use super::reports::{ShadowFinding, NodeReport};
+use super::reports::{NodeReport, ShadowFinding};
 use etchd_consensus::cluster::{Member, are_same_members};
 use etchd_consensus::peers::{PeerQuery, PeerReply};
 use etchd_consensus::raft::{EntryKind, MemberId, Message, MessageKind};
@@ -97,7 +97,9 @@ impl PendingComparison {
             (ShadowFinding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
                 ShadowFinding::Behind { revision: self.present }
             }
-            (ShadowFinding::Equal { .. }, Some((member, _))) => ShadowFinding::OtherMembers { member: *member },
+            (ShadowFinding::Equal { .. }, Some((member, _))) => {
+                ShadowFinding::OtherMembers { member: *member }
+            }
             (ShadowFinding::Equal { .. }, None) if self.lists.is_empty() => ShadowFinding::Unknown,
             (finding, _) => finding,
         }
@@ -215,7 +217,8 @@ impl ShadowVerifier {
     /// Takes the hash of the current data. The query is delayed, because a follower may learn the commit index
     /// only with the next heartbeat.
     pub(super) fn present_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
-        self.present = LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
+        self.present =
+            LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
 
     /// Takes the hash of a compaction.
@@ -282,7 +285,12 @@ impl ShadowVerifier {
     }
 
     /// Handles a voter's response; `None` if the query failed.
-    pub(super) fn handle_hash(&mut self, core: &mut NodeState, member: MemberId, response: Option<&PeerReply>) {
+    pub(super) fn handle_hash(
+        &mut self,
+        core: &mut NodeState,
+        member: MemberId,
+        response: Option<&PeerReply>,
+    ) {
         let running = self.running.as_mut().expect("a comparison has asked");
         let own = running.own.hash;
         let theirs =
@@ -313,10 +321,13 @@ impl ShadowVerifier {
     }
 
     fn end(&mut self, core: &mut NodeState, finding: ShadowFinding) {
-        let PendingComparison { own, is_of_present, .. } = self.running.take().expect("it has not ended before");
+        let PendingComparison { own, is_of_present, .. } =
+            self.running.take().expect("it has not ended before");
         self.record(core, own.hash, finding);
-        let is_decided =
-            matches!(finding, ShadowFinding::Equal { .. } | ShadowFinding::Different { .. } | ShadowFinding::Disputed { .. });
+        let is_decided = matches!(
+            finding,
+            ShadowFinding::Equal { .. } | ShadowFinding::Different { .. } | ShadowFinding::Disputed { .. }
+        );
         self.plan_present(core.now, is_of_present, is_decided);
         core.report(NodeReport::ShadowCompared { own: own.hash, finding });
         core.is_view_outdated = true;
@@ -373,8 +384,12 @@ impl ShadowVerifier {
                 self.pause = (2 * self.pause).min(present_interval);
                 LiveComparison::Paused(now, now + self.pause)
             }
-            (LiveComparison::Paused(ended, _), false, true) => LiveComparison::Paused(ended, now + present_interval),
-            (LiveComparison::Paused(ended, at), false, false) => LiveComparison::Paused(ended, at.min(ended + self.pause)),
+            (LiveComparison::Paused(ended, _), false, true) => {
+                LiveComparison::Paused(ended, now + present_interval)
+            }
+            (LiveComparison::Paused(ended, at), false, false) => {
+                LiveComparison::Paused(ended, at.min(ended + self.pause))
+            }
             (in_flight, false, _) => in_flight,
         };
     }

@@ -8,7 +8,7 @@ use super::*;
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::peers::{self, LeaseLeft};
 use etchd_consensus::raft::{self, ConfChange, ConfChangeKind, Entry, EntryKind, MessageKind};
-use etchd_consensus::wal::{self, WalIdentity, RecoveryOutcome as WalOutcome, WalRecovery, RecoveryStart};
+use etchd_consensus::wal::{self, RecoveryOutcome as WalOutcome, RecoveryStart, WalIdentity, WalRecovery};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{AlarmRequest, Secret};
 use etchd_state::api::requests::{
@@ -99,7 +99,11 @@ fn fixture_as(config: wal::WalConfig, configure: impl FnOnce(&mut NodeConfig)) -
 }
 
 /// The node of the first of these members.
-fn fixture_among(members: &[u64], config: wal::WalConfig, configure: impl FnOnce(&mut NodeConfig)) -> NodeFixture {
+fn fixture_among(
+    members: &[u64],
+    config: wal::WalConfig,
+    configure: impl FnOnce(&mut NodeConfig),
+) -> NodeFixture {
     fixture_with_raft(members, config, false, configure)
 }
 
@@ -149,7 +153,8 @@ fn fixture_with_raft(
     configure(&mut node_config);
     let ids = RequestIds::new(MEMBER, 1);
     let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
-    let node = SequencerNode::new(node_config, raft, WalWriter::resume(config, resume), ids.share(0, 2), restored);
+    let node =
+        SequencerNode::new(node_config, raft, WalWriter::resume(config, resume), ids.share(0, 2), restored);
     NodeFixture {
         node,
         now: Monotonic(1),
@@ -277,7 +282,14 @@ impl NodeFixture {
         let id = self.ids.next();
         let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
         let payload = log_payload::encode(&request).into();
-        Proposal { id, payload, priority: RequestPriority::Normal, cost: 0, is_plain: false, until_clean: false }
+        Proposal {
+            id,
+            payload,
+            priority: RequestPriority::Normal,
+            cost: 0,
+            is_plain: false,
+            until_clean: false,
+        }
     }
 
     fn propose(&mut self, request: u64, operation: LogOperation) {
@@ -487,7 +499,10 @@ fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
         fixture.node.clean(None);
     }
     fixture.settle();
-    assert!(matches!(fixture.reply(300), SequencerReply::Applied(ApplyOutcome::Compaction { revision: 201, .. })));
+    assert!(matches!(
+        fixture.reply(300),
+        SequencerReply::Applied(ApplyOutcome::Compaction { revision: 201, .. })
+    ));
     assert!(matches!(fixture.reply(301), SequencerReply::Done));
     assert!(fixture.view().db_bytes_in_use < before / 50, "one version of two hundred is left");
 }
@@ -526,14 +541,20 @@ fn a_physical_compaction_does_not_wait_for_readers() {
         assert!(fixture.node.clean(Some(20)), "no pause follows a slice that a client waits for");
     }
     fixture.settle();
-    assert!(matches!(fixture.reply(300), SequencerReply::Applied(ApplyOutcome::Compaction { revision: 51, .. })));
+    assert!(matches!(
+        fixture.reply(300),
+        SequencerReply::Applied(ApplyOutcome::Compaction { revision: 51, .. })
+    ));
     assert!(fixture.node.wants_cleaning(None), "what is read stays until then");
 }
 
 #[test]
 fn without_space_proposals_are_rejected_until_there_is() {
-    let config =
-        wal::WalConfig { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::WalConfig::standard() };
+    let config = wal::WalConfig {
+        segment_bytes_first: 64 * 1024,
+        segment_bytes: 64 * 1024,
+        ..wal::WalConfig::standard()
+    };
     let mut fixture = fixture_with(config);
     let mut rejected = 0;
     for n in 0..100 {
@@ -552,7 +573,9 @@ fn without_space_proposals_are_rejected_until_there_is() {
                 break;
             }
         }
-        if let Some(Seen::Reply(ticket, SequencerReply::Rejected(RequestRejection::NoSpace))) = fixture.seen.last() {
+        if let Some(Seen::Reply(ticket, SequencerReply::Rejected(RequestRejection::NoSpace))) =
+            fixture.seen.last()
+        {
             assert_eq!(*ticket, n);
             rejected += 1;
         }
@@ -564,7 +587,10 @@ fn without_space_proposals_are_rejected_until_there_is() {
     fixture.settle();
     fixture.put(200, "again");
     fixture.settle();
-    assert!(matches!(fixture.reply(200), SequencerReply::Applied(ApplyOutcome::Put { .. })), "it goes on by itself");
+    assert!(
+        matches!(fixture.reply(200), SequencerReply::Applied(ApplyOutcome::Put { .. })),
+        "it goes on by itself"
+    );
 }
 
 #[test]
@@ -661,7 +687,10 @@ fn who_leads_no_more_sends_other_members_away() {
     fixture.node.turn(fixture.now);
     let mut effects = std::iter::from_fn(|| fixture.node.poll_effect());
     assert!(
-        effects.any(|effect| matches!(effect, NodeEffect::Response(_, PeerResponse::Failed { status: 400, .. })))
+        effects.any(|effect| matches!(
+            effect,
+            NodeEffect::Response(_, PeerResponse::Failed { status: 400, .. })
+        ))
     );
 }
 
@@ -1163,8 +1192,10 @@ fn a_compaction_makes_space_on_a_full_disk() {
     fixture.node.testing().set_record_segment_bytes(64 * 1024);
     for request in 0..20 {
         let value = vec![b'x'; 10_000].into();
-        fixture
-            .propose(request, LogOperation::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }));
+        fixture.propose(
+            request,
+            LogOperation::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }),
+        );
     }
     fixture.settle();
     fixture.node.storage.checkpoints.want();
@@ -1191,8 +1222,11 @@ fn a_compaction_makes_space_on_a_full_disk() {
 /// A dedicated WAL disk regains space when a checkpoint makes segments obsolete.
 #[test]
 fn a_full_disk_of_the_log_gets_space_by_a_checkpoint() {
-    let config =
-        wal::WalConfig { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::WalConfig::standard() };
+    let config = wal::WalConfig {
+        segment_bytes_first: 64 * 1024,
+        segment_bytes: 64 * 1024,
+        ..wal::WalConfig::standard()
+    };
     let mut fixture = fixture_with(config);
     fixture.settle();
     // There are two segments, and no space for a third.

@@ -10,7 +10,9 @@
 //! this check: all fields are known and complete, each occurs once and in ascending order, varints are minimal,
 //! and zero values are omitted, except in a `oneof`.
 
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
+use etchd_protocol::wire::protobuf::{
+    self as pb, DecodeError, FieldReader, FieldValue, NestingDepth, ProtoField,
+};
 use etchd_stdx::limits::request::PROTOBUF_LEVELS_MAX;
 
 /// The type of a field in the schema.
@@ -165,7 +167,11 @@ pub fn is_canonical(shape: &MessageShape, message: &[u8]) -> bool {
 
 /// Checks that a message can be decoded, without building it. `levels` is its nesting depth. The check is
 /// iterative, so deep nesting uses no stack.
-pub fn check_decodable(shape: &'static MessageShape, message: &[u8], levels: usize) -> Result<(), DecodeError> {
+pub fn check_decodable(
+    shape: &'static MessageShape,
+    message: &[u8],
+    levels: usize,
+) -> Result<(), DecodeError> {
     let mut open = vec![(shape, FieldReader::new(message))];
     while let Some((shape, reader)) = open.last_mut() {
         let Some(ProtoField { number, value }) = reader.next()? else {
@@ -174,10 +180,14 @@ pub fn check_decodable(shape: &'static MessageShape, message: &[u8], levels: usi
         };
         let field = shape.fields.iter().find(|field| field.number == number);
         match (field.map(|field| field.kind), value) {
-            (Some(FieldType::Message(_)), FieldValue::Bytes(_)) if levels + open.len() >= PROTOBUF_LEVELS_MAX => {
+            (Some(FieldType::Message(_)), FieldValue::Bytes(_))
+                if levels + open.len() >= PROTOBUF_LEVELS_MAX =>
+            {
                 return Err(DecodeError::TooDeep);
             }
-            (Some(FieldType::Message(nested)), FieldValue::Bytes(message)) => open.push((nested, FieldReader::new(message))),
+            (Some(FieldType::Message(nested)), FieldValue::Bytes(message)) => {
+                open.push((nested, FieldReader::new(message)))
+            }
             (Some(FieldType::Text), FieldValue::Bytes(text)) => drop(pb::text(text)?),
             _ => {}
         }

@@ -13,7 +13,9 @@ use super::canonical;
 use super::requests::*;
 use super::status::Status;
 use super::validate;
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
+use etchd_protocol::wire::protobuf::{
+    self as pb, DecodeError, FieldReader, FieldValue, NestingDepth, ProtoField,
+};
 
 /// A message that can be decoded.
 pub trait Decode: Default {
@@ -80,7 +82,10 @@ pub fn decode<M: Decode>(message: &Bytes) -> Result<M, DecodeError> {
 /// counted. So a message with a million empty operations uses no memory, and one with transactions nested
 /// thousands of levels deep uses no stack.
 pub fn decode_txn(message: &Bytes, ops_max: usize) -> Result<TxnRequest, Status> {
-    let source = DecodeSource { ops_left: ops_max.min(UNBOUNDED - 1), ..DecodeSource::whole(message, NestingDepth::REQUEST) };
+    let source = DecodeSource {
+        ops_left: ops_max.min(UNBOUNDED - 1),
+        ..DecodeSource::whole(message, NestingDepth::REQUEST)
+    };
     decode_from(source).map_err(Status::undecodable_request)
 }
 
@@ -506,7 +511,9 @@ impl Decode for Compare {
                 (7, FieldValue::Bytes(operand)) => {
                     self.operand = CompareOperand::Value(from.buffer.slice_ref(operand));
                 }
-                (8, FieldValue::Varint(operand)) => self.operand = CompareOperand::Lease(operand.cast_signed()),
+                (8, FieldValue::Varint(operand)) => {
+                    self.operand = CompareOperand::Lease(operand.cast_signed())
+                }
                 (64, value) => self.range_end.read(value, from)?,
                 _ => {}
             }

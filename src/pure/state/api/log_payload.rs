@@ -12,12 +12,14 @@ use bytes::Bytes;
 
 use super::canonical::{self, MessageShape};
 use super::codec::{
-    ClusterVersionSet, Decode, Encode, LeaseCheckpoints, LeaseCheckpointsRef, DecodeSource, decode_from,
+    ClusterVersionSet, Decode, DecodeSource, Encode, LeaseCheckpoints, LeaseCheckpointsRef, decode_from,
     put_message,
 };
 use super::requests::*;
 use super::status::{self, Status};
-use etchd_protocol::wire::protobuf::{self as pb, DecodeError, NestingDepth, ProtoField, FieldReader, FieldValue};
+use etchd_protocol::wire::protobuf::{
+    self as pb, DecodeError, FieldReader, FieldValue, NestingDepth, ProtoField,
+};
 use etchd_stdx::types::LeaseId;
 
 /// The header of an entry: who proposed it.
@@ -265,7 +267,12 @@ fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
 
 /// Writes the request's field and the header in ascending order of their numbers.
 #[inline]
-fn around(header: &EntryHeader<'_>, number: u32, length: usize, request: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn around(
+    header: &EntryHeader<'_>,
+    number: u32,
+    length: usize,
+    request: impl FnOnce(&mut Vec<u8>),
+) -> Vec<u8> {
     let total =
         pb::message_field_len(number, length) + pb::message_field_len(field::HEADER, header.encoded_len());
     let mut out = Vec::with_capacity(total);
@@ -421,7 +428,8 @@ fn merge_operation(
         }
         field::CLUSTER_VERSION_SET => {
             let mut request: ClusterVersionSet = decode_from(from)?;
-            if let (true, Some(LogOperation::ClusterVersionSet(earlier))) = (request.ver.is_empty(), earlier) {
+            if let (true, Some(LogOperation::ClusterVersionSet(earlier))) = (request.ver.is_empty(), earlier)
+            {
                 request.ver = earlier;
             }
             LogOperation::ClusterVersionSet(request.ver)
@@ -480,7 +488,9 @@ fn merge_auth(
 #[inline]
 pub fn decode_put(payload: &[u8]) -> Option<(EntryHeader<'_>, PutView<'_>)> {
     let mut reader = FieldReader::new(payload);
-    let ProtoField { number: field::PUT, value: FieldValue::Bytes(put) } = reader.next().ok()?? else { return None };
+    let ProtoField { number: field::PUT, value: FieldValue::Bytes(put) } = reader.next().ok()?? else {
+        return None;
+    };
     let ProtoField { number: field::HEADER, value: FieldValue::Bytes(message) } = reader.next().ok()?? else {
         return None;
     };

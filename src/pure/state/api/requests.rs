@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::codec::{Decode, Encode, ReadField, DecodeSource, WriteField, flat_messages};
+use super::codec::{Decode, DecodeSource, Encode, ReadField, WriteField, flat_messages};
 use etchd_protocol::wire::protobuf::{DecodeError, ProtoField};
 use etchd_stdx::types::{LeaseId, Revision};
 

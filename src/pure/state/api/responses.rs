@@ -36,7 +36,8 @@ pub use long_txn::{LongList, LongTxn};
 pub use pieces::{BodyBuilder, BodyPiece};
 pub use snapshot::SnapshotResponse;
 pub use txn::{
-    DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, ValueInclusion, range_stream_chunk,
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, ValueInclusion,
+    range_stream_chunk,
 };
 pub use unsent::{RequiredRecords, UnsentPieces};
 

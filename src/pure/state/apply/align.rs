@@ -80,7 +80,10 @@ fn agree(
 }
 
 fn always_writes(operation: &LogOperation) -> bool {
-    matches!(operation, LogOperation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. }))
+    matches!(
+        operation,
+        LogOperation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. })
+    )
 }
 
 /// True if the operation could have written these records.

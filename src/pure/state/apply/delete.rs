@@ -81,7 +81,8 @@ impl DeleteRun {
         use etchd_store::mvcc::{RangeQuery, RangeWalk, RecordAccess};
         let query = RangeQuery::plain(self.keys.clone(), applier.store.working_revision());
         let mut walk = RangeWalk::new(RangeQuery { reads: RecordAccess::Keys, ..query });
-        let SliceStep::Done(mut found) = walk.step(&applier.store.view(), &mut WorkBudget::new(u32::MAX)) else {
+        let SliceStep::Done(mut found) = walk.step(&applier.store.view(), &mut WorkBudget::new(u32::MAX))
+        else {
             return;
         };
         let hasher = foldhash::fast::FixedState::with_seed(seed);

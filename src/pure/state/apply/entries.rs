@@ -8,7 +8,7 @@
 use std::fmt;
 
 use crate::api::log_payload::{self, PayloadError};
-use crate::api::requests::{AuthOperation, MemberAttributes, LogOperation};
+use crate::api::requests::{AuthOperation, LogOperation, MemberAttributes};
 use etchd_consensus::raft::{ConfChange, Entry, EntryKind};
 use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::LogIndex;

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use alarms::Alarms;
-pub use delete::{DeleteRun, DeleteResult};
+pub use delete::{DeleteResult, DeleteRun};
 pub use marks::LockMarks;
 pub use outcome::{ApplyError, ApplyOutcome};
 pub use statuses::status_of;
@@ -33,9 +33,9 @@ pub use txn::{ReadState, TxnRun, TxnState};
 use self::delete::DELETE_UNITS;
 use crate::api::cost;
 use crate::api::requests::{
-    CompactionRequest, LeaseGrantRequest, MemberAttributes, LogOperation, PutView, RangeEnd, RangeRequest,
+    CompactionRequest, LeaseGrantRequest, LogOperation, MemberAttributes, PutView, RangeEnd, RangeRequest,
 };
-use crate::auth::{AccessKind, AuthState, AuthError, Caller, rules};
+use crate::auth::{AccessKind, AuthError, AuthState, Caller, rules};
 use crate::checkpoint::ReplicatedState;
 use crate::lease::{Lease, LeaseTable};
 use etchd_consensus::cluster::change::{MembershipError, apply_change, publish};
@@ -45,7 +45,7 @@ use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{
-    KeyRange, LOOK_AHEAD, RangeQuery, RecordAccess, RecordRef, SortOrder, SortTarget, Store, KeyVersion,
+    KeyRange, KeyVersion, LOOK_AHEAD, RangeQuery, RecordAccess, RecordRef, SortOrder, SortTarget, Store,
 };
 
 /// A revoked lease with more keys than this is freed outside the event loop.
@@ -82,8 +82,15 @@ impl Applier {
     /// Resumes from a state. As in etcd, a grant's TTL is raised to `ttl_seconds_min`, unless its proposer has
     /// marked it as final.
     pub fn new(store: Store, replicated: ReplicatedState, ttl_seconds_min: i64) -> Applier {
-        let ReplicatedState { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
-            replicated;
+        let ReplicatedState {
+            leases,
+            members,
+            cluster_version,
+            downgrade_target,
+            alarms,
+            auth,
+            removed_members,
+        } = replicated;
         Applier {
             store,
             leases,
@@ -276,7 +283,9 @@ impl Applier {
         }
         match operation {
             LogOperation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
-            LogOperation::DeleteRange(request) => self.run(RunningOperation::Delete(DeleteRun::new(&request))),
+            LogOperation::DeleteRange(request) => {
+                self.run(RunningOperation::Delete(DeleteRun::new(&request)))
+            }
             LogOperation::Txn(request) => self.run(RunningOperation::Txn(Box::new(TxnRun::new(request)))),
             LogOperation::LeaseRevoke(request) => self.begin_revoke(request.id),
             LogOperation::LeaseGrant(request) => Some(self.grant(request)),

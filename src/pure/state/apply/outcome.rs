@@ -80,7 +80,9 @@ impl ApplyOutcome {
     /// The revision after a put, a delete or a transaction, and `None` for any other outcome.
     pub fn revision_of_write(&self) -> Option<Revision> {
         match self {
-            ApplyOutcome::Put { revision, .. } | ApplyOutcome::DeleteRange { revision, .. } => Some(*revision),
+            ApplyOutcome::Put { revision, .. } | ApplyOutcome::DeleteRange { revision, .. } => {
+                Some(*revision)
+            }
             ApplyOutcome::Txn(response) => Some(response.header.revision),
             _ => None,
         }

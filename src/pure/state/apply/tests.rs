@@ -22,7 +22,12 @@ fn apply_sliced(applier: &mut Applier, operation: LogOperation, units: u32) -> (
     apply_as(applier, Caller::default(), operation, units)
 }
 
-fn apply_as(applier: &mut Applier, caller: Caller<'_>, operation: LogOperation, units: u32) -> (ApplyOutcome, u32) {
+fn apply_as(
+    applier: &mut Applier,
+    caller: Caller<'_>,
+    operation: LogOperation,
+    units: u32,
+) -> (ApplyOutcome, u32) {
     if let Some(outcome) = applier.begin(caller, operation) {
         return (outcome, 0);
     }
@@ -80,7 +85,8 @@ fn a_large_delete_is_one_revision_in_many_slices() {
     for n in 0..1_000 {
         put(&mut applier, &format!("k{n:04}"), "v", 0);
     }
-    let (outcome, slices) = apply_sliced(&mut applier, LogOperation::DeleteRange(delete_request("k", "l")), 100);
+    let (outcome, slices) =
+        apply_sliced(&mut applier, LogOperation::DeleteRange(delete_request("k", "l")), 100);
     let ApplyOutcome::DeleteRange { revision, deleted, previous } = outcome else { panic!("deleted") };
     assert_eq!((revision, deleted, previous.len()), (1_002, 1_000, 1_000));
     assert_eq!((previous[0].key(), previous[999].key()), (&b"k0000"[..], &b"k0999"[..]));
@@ -109,7 +115,10 @@ fn a_final_ttl_is_the_same_whatever_the_members_minimum() {
 fn a_revoke_deletes_in_key_order_in_one_revision() {
     let mut applier = Applier::new(Store::new(1), ReplicatedState::default(), 2);
     let grant = LeaseGrantRequest::new(0, 7);
-    assert!(matches!(apply(&mut applier, LogOperation::LeaseGrant(grant)), ApplyOutcome::LeaseGrant { ttl: 2, .. }));
+    assert!(matches!(
+        apply(&mut applier, LogOperation::LeaseGrant(grant)),
+        ApplyOutcome::LeaseGrant { ttl: 2, .. }
+    ));
     for key in ["c", "a", "b"] {
         put(&mut applier, key, "v", 7);
     }
@@ -153,7 +162,10 @@ fn what_can_fail_is_rejected_before_anything_changes() {
     put(&mut applier, "a", "1", 0);
     assert_eq!(failure(&put(&mut applier, "a", "2", 99)), Some(ApplyError::LeaseNotFound));
     let ignore = PutRequest { ignore_value: true, ..put_request("none", "", 0) };
-    assert_eq!(failure(&apply(&mut applier, LogOperation::Put(ignore.clone()))), Some(ApplyError::KeyNotFound));
+    assert_eq!(
+        failure(&apply(&mut applier, LogOperation::Put(ignore.clone()))),
+        Some(ApplyError::KeyNotFound)
+    );
     let ops = vec![RequestOp::Put(put_request("b", "1", 0)), RequestOp::Put(ignore)];
     assert_eq!(failure(&txn(&mut applier, vec![], ops, vec![])), Some(ApplyError::KeyNotFound));
     let future = RequestOp::Range(RangeRequest { key: "a".into(), revision: 3, ..RangeRequest::default() });
@@ -217,7 +229,8 @@ fn ignore_value_and_ignore_lease_keep_what_was() {
     put(&mut applier, "a", "1", 5);
     let touch =
         PutRequest { ignore_value: true, ignore_lease: true, prev_kv: true, ..put_request("a", "", 0) };
-    let ApplyOutcome::Put { revision: 3, previous: Some(previous) } = apply(&mut applier, LogOperation::Put(touch))
+    let ApplyOutcome::Put { revision: 3, previous: Some(previous) } =
+        apply(&mut applier, LogOperation::Put(touch))
     else {
         panic!("touched")
     };

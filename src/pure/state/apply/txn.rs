@@ -8,7 +8,7 @@
 //! A read-only transaction runs the same code on a view, on the shard that received it.
 
 use super::outcome::ApplyError;
-use super::{Applier, DeleteRun, DeleteResult, key_range, range_query};
+use super::{Applier, DeleteResult, DeleteRun, key_range, range_query};
 use crate::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, PutView, RangeRequest, RequestOp, TxnRequest,
 };
@@ -17,7 +17,7 @@ use crate::api::responses::{
 };
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
-use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordAccess, RecordRef, KeyVersion};
+use etchd_store::mvcc::{KeyVersion, KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordAccess, RecordRef};
 
 /// The target of a compare of values.
 const VALUE: i32 = 3;
@@ -391,7 +391,11 @@ impl CompareRun {
             return SliceStep::More;
         }
         self.walk = None;
-        SliceStep::Done(if std::mem::take(&mut self.has_found) { all_hold } else { holds_for_missing(compare) })
+        SliceStep::Done(if std::mem::take(&mut self.has_found) {
+            all_hold
+        } else {
+            holds_for_missing(compare)
+        })
     }
 }
 
@@ -462,7 +466,11 @@ fn decide(result: i32, ordering: std::cmp::Ordering) -> bool {
 }
 
 /// Checks one operation of the path against the state before the transaction.
-fn check_one(path: &[PathStep], next: &mut usize, state: &impl TxnState) -> Result<SliceStep<()>, ApplyError> {
+fn check_one(
+    path: &[PathStep],
+    next: &mut usize,
+    state: &impl TxnState,
+) -> Result<SliceStep<()>, ApplyError> {
     let Some(step) = path.get(*next) else { return Ok(SliceStep::Done(())) };
     *next += 1;
     match step {

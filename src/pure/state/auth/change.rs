@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-use super::{AuthState, AuthError, Caller, PasswordHash, ROOT, Role, User, order, rules};
+use super::{AuthError, AuthState, Caller, PasswordHash, ROOT, Role, User, order, rules};
 use crate::api::requests::{AuthOperation, Permission, RangeEnd, Secret};
 use crate::api::responses::AuthOutcome;
 

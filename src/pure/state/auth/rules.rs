@@ -3,7 +3,7 @@
 //!
 //! While authentication is off, they allow everything. The errors are etcd's, in etcd's order.
 
-use super::{AccessKind, UserAccount, AuthState, AuthError, Caller, ROOT};
+use super::{AccessKind, AuthError, AuthState, Caller, ROOT, UserAccount};
 use crate::api::requests::{DeleteRangeRequest, PutView, RequestOp, TxnRequest};
 use crate::lease::LeaseTable;
 use etchd_stdx::types::LeaseId;
@@ -29,7 +29,13 @@ fn account<'a>(auth: &'a AuthState, caller: Caller<'_>) -> Result<&'a UserAccoun
 }
 
 #[inline]
-fn check_keys(auth: &AuthState, caller: Caller<'_>, access: AccessKind, key: &[u8], range_end: &[u8]) -> AccessResult {
+fn check_keys(
+    auth: &AuthState,
+    caller: Caller<'_>,
+    access: AccessKind,
+    key: &[u8],
+    range_end: &[u8],
+) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -66,7 +72,12 @@ pub fn check_current(auth: &AuthState, caller: Caller<'_>) -> AccessResult {
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
 #[inline]
-pub fn check_put(auth: &AuthState, leases: &LeaseTable, caller: Caller<'_>, put: &PutView<'_>) -> AccessResult {
+pub fn check_put(
+    auth: &AuthState,
+    leases: &LeaseTable,
+    caller: Caller<'_>,
+    put: &PutView<'_>,
+) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }
@@ -95,7 +106,12 @@ pub fn check_delete_range(auth: &AuthState, caller: Caller<'_>, delete: &DeleteR
 ///
 /// # Errors
 /// UserEmpty, AuthOldRevision, PermissionDenied.
-pub fn check_txn(auth: &AuthState, leases: &LeaseTable, caller: Caller<'_>, txn: &TxnRequest) -> AccessResult {
+pub fn check_txn(
+    auth: &AuthState,
+    leases: &LeaseTable,
+    caller: Caller<'_>,
+    txn: &TxnRequest,
+) -> AccessResult {
     if !auth.is_enabled() {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use crate::api::responses::AlarmMember;
 use crate::auth::{AuthState, NamedMessage, Role, User};
 use crate::lease::LeaseTable;
 use etchd_consensus::cluster::{Member, RemovedMembers};
-use etchd_consensus::wal::{WalIdentity, Lsn, RecoveryStart};
+use etchd_consensus::wal::{Lsn, RecoveryStart, WalIdentity};
 use etchd_stdx::flipped;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::FileName;

@@ -28,6 +28,8 @@ mod tests;
 mod writer;
 
 pub use format::{FormatError, Manifest, ReplicatedState, SegmentEntry, repair};
-pub use restore::{CorruptFile, CorruptionKind, CheckpointReader, RestoredState, SegmentRead, check_file, check_segment};
+pub use restore::{
+    CheckpointReader, CorruptFile, CorruptionKind, RestoredState, SegmentRead, check_file, check_segment,
+};
 pub use salvage::{LEASE_TTL_UNKNOWN, in_order, rebuild};
-pub use writer::{Checkpointer, CheckpointJobResult, StateSnapshot};
+pub use writer::{CheckpointJobResult, Checkpointer, StateSnapshot};

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use super::format::{FormatError, Manifest, ReplicatedState, SegmentEntry};
 use super::writer::Checkpointer;
-use etchd_consensus::wal::{WalIdentity, RecoveryStart};
+use etchd_consensus::wal::{RecoveryStart, WalIdentity};
 use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
-use etchd_store::mvcc::{CheckedImage, StoreLoader, ScannedSegment, SegmentCorruption, SegmentScan, Store};
+use etchd_store::mvcc::{CheckedImage, ScannedSegment, SegmentCorruption, SegmentScan, Store, StoreLoader};
 use etchd_store::revfile::HeaderError;
 
 /// Why a checkpoint can't be used. The member must not start without it, because the WAL before it no longer
@@ -160,7 +160,9 @@ pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -
             let bytes = bytes.unwrap_or(content.len() as u64);
             check_segment(name, bytes, content).map(drop)
         }
-        FileName::State(_) => ReplicatedState::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format),
+        FileName::State(_) => {
+            ReplicatedState::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format)
+        }
         FileName::Manifest(_) | FileName::Unfinished(_) => {
             Manifest::decode(content.bytes()).map(drop).map_err(CorruptionKind::Format)
         }

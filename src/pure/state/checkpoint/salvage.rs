@@ -4,7 +4,7 @@ use super::ReplicatedState;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::request::LEASE_TTL_SECONDS_MAX;
 use etchd_stdx::workers::Workers;
-use etchd_store::mvcc::{CheckedImage, StoreLoader, StoreMetadata, Store};
+use etchd_store::mvcc::{CheckedImage, Store, StoreLoader, StoreMetadata};
 use etchd_store::revfile::DeadRecords;
 
 /// The TTL in seconds of a lease that is known only from its keys. It is the maximum, so that no key expires.

@@ -7,7 +7,7 @@ use super::*;
 use crate::api::requests::Permission;
 use crate::auth::{AuthState, PasswordHash, Role, User};
 use etchd_consensus::cluster::{Member, RemovedMembers};
-use etchd_consensus::wal::{WalIdentity, RecoveryStart};
+use etchd_consensus::wal::{RecoveryStart, WalIdentity};
 use etchd_stdx::append::{BufAppender, PageSource};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::{LogIndex, Revision, Term};
@@ -126,7 +126,8 @@ fn seen(view: &KvView) -> Vec<String> {
             panic!("there is work enough")
         };
         seen.push(format!("{} at {revision}: {:?}", found.count, found.records));
-        let SliceStep::Done(hash) = HashWalk::new(view, revision).step(view, &mut WorkBudget::new(u32::MAX)) else {
+        let SliceStep::Done(hash) = HashWalk::new(view, revision).step(view, &mut WorkBudget::new(u32::MAX))
+        else {
             panic!("there is work enough")
         };
         seen.push(format!("hash {hash}"));
@@ -338,7 +339,8 @@ fn a_manifest_with_many_marks_has_them_as_lists() {
         (4_096..8 << 20).step_by(step).for_each(|offset| dead.mark(offset));
         SegmentEntry { file, bytes: 8 << 20, dead: Some(Arc::new(dead)) }
     };
-    let StateSnapshot { identity, applied, kv, log, .. } = snapshot(&mut Store::new(1), ReplicatedState::default(), 1);
+    let StateSnapshot { identity, applied, kv, log, .. } =
+        snapshot(&mut Store::new(1), ReplicatedState::default(), 1);
     for (count, version, bytes) in [(100, 1, 4_000_000..4_500_000), (200, 3, 80_000..100_000)] {
         let segments = (0..count).map(|file| segment(file, if file == 0 { 48 } else { 100_000 })).collect();
         let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };

@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::format::{Manifest, ReplicatedState, SegmentEntry};
-use etchd_consensus::wal::{WalIdentity, RecoveryStart};
+use etchd_consensus::wal::{RecoveryStart, WalIdentity};
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{FileContent, FileJob, FileName, NoSpace, next_batch};
-use etchd_store::mvcc::{StoreSnapshot, OriginalSegment, SealedSegment};
+use etchd_store::mvcc::{OriginalSegment, SealedSegment, StoreSnapshot};
 use etchd_store::revfile::{self, HEADER_BYTES};
 
 /// The whole replicated state at a moment between two entries.
@@ -185,7 +185,8 @@ impl Checkpointer {
         write(unfinished, FileContent::Encoded(Box::new(move || manifest.encode())));
         let rename = FileJob::Rename { source: unfinished, target: FileName::Manifest(self.number) };
         let steps = VecDeque::from([FileJob::SyncNames, rename, FileJob::SyncNames]);
-        self.running = Some(RunningCheckpoint { queued, steps, files, written, complete: 0, step, put_off, log });
+        self.running =
+            Some(RunningCheckpoint { queued, steps, files, written, complete: 0, step, put_off, log });
     }
 
     /// True from [`Checkpointer::begin`] until the checkpoint is durable or has failed.

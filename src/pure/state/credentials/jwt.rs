@@ -24,7 +24,7 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Map, Value};
 use webpki::EndEntityCert;
 
-use super::pem::{PemMismatch, ExpectedPem};
+use super::pem::{ExpectedPem, PemMismatch};
 use crate::api::status::{Code, Status};
 
 /// Base64 without padding. As in Go, the unused bits of the last character may have any value.
@@ -159,15 +159,24 @@ const METHODS: [(&str, SigningMethod); 13] = [
     ("RS512", SigningMethod::Rsa(&RSA_PKCS1_SHA512, &[&RSA_PKCS1_2048_8192_SHA512])),
     (
         "PS256",
-        SigningMethod::Rsa(&RSA_PSS_SHA256, &[&RSA_PSS_2048_8192_SHA256, &long_salt(RSA_PSS_2048_8192_SHA256)]),
+        SigningMethod::Rsa(
+            &RSA_PSS_SHA256,
+            &[&RSA_PSS_2048_8192_SHA256, &long_salt(RSA_PSS_2048_8192_SHA256)],
+        ),
     ),
     (
         "PS384",
-        SigningMethod::Rsa(&RSA_PSS_SHA384, &[&RSA_PSS_2048_8192_SHA384, &long_salt(RSA_PSS_2048_8192_SHA384)]),
+        SigningMethod::Rsa(
+            &RSA_PSS_SHA384,
+            &[&RSA_PSS_2048_8192_SHA384, &long_salt(RSA_PSS_2048_8192_SHA384)],
+        ),
     ),
     (
         "PS512",
-        SigningMethod::Rsa(&RSA_PSS_SHA512, &[&RSA_PSS_2048_8192_SHA512, &long_salt(RSA_PSS_2048_8192_SHA512)]),
+        SigningMethod::Rsa(
+            &RSA_PSS_SHA512,
+            &[&RSA_PSS_2048_8192_SHA512, &long_salt(RSA_PSS_2048_8192_SHA512)],
+        ),
     ),
     ("ES256", SigningMethod::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, P256)),
     ("ES384", SigningMethod::Ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING, P384)),

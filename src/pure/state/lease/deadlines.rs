@@ -152,8 +152,10 @@ impl LeaseDeadlines {
 
     fn set(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
         self.forget(id);
-        self.by_id
-            .insert(id, LeaseDeadline { due: at, ttl, paused: self.pauses.clock(), look_at: at, revoke_units: 0 });
+        self.by_id.insert(
+            id,
+            LeaseDeadline { due: at, ttl, paused: self.pauses.clock(), look_at: at, revoke_units: 0 },
+        );
         self.by_time.insert((at, id));
     }
 

@@ -185,7 +185,8 @@ mod tests {
         let (client, now) = (client(), Monotonic(0));
         let limits = ClientLimits { watches: Some(3), bytes: Some(100), ..ClientLimits::NONE };
         let [mut first, mut second, mut bytes] =
-            [HeldResource::Watches, HeldResource::Watches, HeldResource::Bytes].map(|what| ResourceHolding::new(Arc::clone(&client), what));
+            [HeldResource::Watches, HeldResource::Watches, HeldResource::Bytes]
+                .map(|what| ResourceHolding::new(Arc::clone(&client), what));
         first.set(2);
         bytes.set(100);
         assert_eq!(client.admit_watch(&limits, now), Ok(()));

@@ -23,7 +23,7 @@ pub use crowding::{CrowdingState, LOOK_INTERVAL, RunQueueWaits, WaitChecker};
 pub use latency::LatencyBuckets;
 pub use size::SizeWalk;
 pub use sketch::TopKSketch;
-pub use usage_stats::{Contention, LogLoad, PeriodCounters, UsageStats, ReportWindow};
+pub use usage_stats::{Contention, LogLoad, PeriodCounters, ReportWindow, UsageStats};
 
 /// A metric by which clients and prefixes are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +42,13 @@ pub enum UsageMetric {
 
 impl UsageMetric {
     /// All measures, in the order of a [`UsageCounts`].
-    pub const ALL: [UsageMetric; 5] =
-        [UsageMetric::Requests, UsageMetric::Bytes, UsageMetric::Time, UsageMetric::Watches, UsageMetric::Events];
+    pub const ALL: [UsageMetric; 5] = [
+        UsageMetric::Requests,
+        UsageMetric::Bytes,
+        UsageMetric::Time,
+        UsageMetric::Watches,
+        UsageMetric::Events,
+    ];
 }
 
 /// A number for each [`UsageMetric`].

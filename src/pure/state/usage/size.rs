@@ -133,7 +133,8 @@ mod tests {
             change(&mut store, key, value);
         }
         store.compact(store.revision());
-        let found = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
+        let found =
+            SizeWalk::for_largest(store.revision()).step(&store.view(), &mut WorkBudget::new(u32::MAX));
         let SliceStep::Done(found) = found else { panic!("the work suffices") };
         let rows: Vec<_> = found.prefixes.iter().map(|row| (&row.prefix[..], row.versions)).collect();
         assert_eq!(rows, [(&b"b/"[..], 1)]);

@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::messages::{LatencySummary, TopResponse, UsageRow};
-use super::{ClientTotals, CrowdingState, HeldResource, LatencyBuckets, UsageMetric, TopKSketch, UsageCounts, add};
+use super::{
+    ClientTotals, CrowdingState, HeldResource, LatencyBuckets, TopKSketch, UsageCounts, UsageMetric, add,
+};
 use etchd_stdx::limits::usage::{COMPETITION_SECONDS, NAMES_KEPT, UNIT_NANOSECONDS_MAX};
 use etchd_stdx::time::Monotonic;
 
@@ -256,8 +258,10 @@ impl UsageStats {
             |(name, usage)| UsageRow { open_watches: open_watches(name), ..UsageRow::new(name, usage) };
         let mut clients = sum.clients.heaviest(rows);
         // A client that only keeps its watches open has done nothing in the window.
-        let holders =
-            figures.clients.iter().map(|(name, client)| (Reverse(client.held(HeldResource::Watches)), &name[..]));
+        let holders = figures
+            .clients
+            .iter()
+            .map(|(name, client)| (Reverse(client.held(HeldResource::Watches)), &name[..]));
         let mut holders: Vec<_> = holders.filter(|(watches, _)| watches.0 > 0).collect();
         holders.sort_unstable();
         for (_, name) in holders.into_iter().take(rows) {
@@ -325,7 +329,8 @@ mod tests {
     fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
         let usage_stats = UsageStats::default();
         let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
-            let mut holding = ResourceHolding::new(usage_stats.client(name.as_bytes(), at(1)), HeldResource::Watches);
+            let mut holding =
+                ResourceHolding::new(usage_stats.client(name.as_bytes(), at(1)), HeldResource::Watches);
             holding.set(watches);
             holding
         });

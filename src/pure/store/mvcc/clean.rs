@@ -33,7 +33,7 @@ use super::records::RecordRef;
 use super::segments::{HistoryPosition, Segment};
 use super::store::Store;
 use super::versions::{ChunkChain, EntryRef, UnlinkedMemory};
-use super::{RecordAddress, KeyVersion};
+use super::{KeyVersion, RecordAddress};
 
 /// The most segments merged in one rewrite. The last step replaces all of them within a turn.
 const SEGMENTS_JOINED_MAX: usize = 64;
@@ -102,8 +102,8 @@ impl Cleaner {
         self.cleaned = cleaned;
         // A checkpoint does not record whether the scan after the pass had finished, so it is repeated. A pass
         // that is still due starts its own scan.
-        self.scan =
-            (cleaned == compact_revision).then_some(CleaningScan { from: HistoryPosition::default(), forced: false });
+        self.scan = (cleaned == compact_revision)
+            .then_some(CleaningScan { from: HistoryPosition::default(), forced: false });
     }
 
     /// The revision up to which the last complete pass has cleaned.
@@ -169,8 +169,13 @@ impl Store {
                 self.scan_one(scan, work);
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
-                self.cleaner.pass =
-                    Some(CleaningPass { up_to: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
+                self.cleaner.pass = Some(CleaningPass {
+                    up_to: target,
+                    cursor,
+                    ahead: 0,
+                    long: HashSet::default(),
+                    freed_bytes: 0,
+                });
             } else if !std::mem::take(&mut self.cleaner.has_skipped)
                 && forced
                 && self.log.bytes().retained < self.log.bytes().total
@@ -191,7 +196,9 @@ impl Store {
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
         let up_to = pass.up_to;
-        let SliceStep::Done(next) = pass.cursor.next(&self.log.table, self.log.end, up_to, work) else { return };
+        let SliceStep::Done(next) = pass.cursor.next(&self.log.table, self.log.end, up_to, work) else {
+            return;
+        };
         let Some((addr, record)) = next else {
             self.cleaner.pass = None;
             self.cleaner.cleaned = up_to;
@@ -206,7 +213,13 @@ impl Store {
 
     /// Returns true if the record is dead. Cuts the list of its key first, unless this pass has already done
     /// so.
-    fn is_dead(&mut self, record: &RecordRef, addr: RecordAddress, up_to: Revision, work: &mut WorkBudget) -> bool {
+    fn is_dead(
+        &mut self,
+        record: &RecordRef,
+        addr: RecordAddress,
+        up_to: Revision,
+        work: &mut WorkBudget,
+    ) -> bool {
         let below = record.main() < up_to;
         let Some(entry) = self.keys.find(record.key()) else { return below };
         let pass = self.cleaner.pass.as_mut().expect("records are looked at in a pass");
@@ -264,7 +277,11 @@ impl Store {
     }
 
     /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes.
-    fn neighbours(&self, scan: CleaningScan, work: &mut WorkBudget) -> (Vec<(HistoryPosition, Segment)>, Option<HistoryPosition>) {
+    fn neighbours(
+        &self,
+        scan: CleaningScan,
+        work: &mut WorkBudget,
+    ) -> (Vec<(HistoryPosition, Segment)>, Option<HistoryPosition>) {
         let (mut run, mut retained) = (Vec::new(), 0);
         let segment_size = self.log.segment_size() as u64;
         let mut segments = self.log.table.iter_from(|first| *first < scan.from).peekable();
@@ -309,7 +326,8 @@ impl Store {
             rewrite.required = RequiredOffset::default();
             return;
         }
-        let SliceStep::Done(record) = rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)
+        let SliceStep::Done(record) =
+            rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)
         else {
             return;
         };

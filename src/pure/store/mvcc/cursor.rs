@@ -78,7 +78,9 @@ impl LogCursor {
                     continue;
                 }
             }
-            let SliceStep::Done(record) = hint.required.read(buffer, hint.offset, work) else { return SliceStep::More };
+            let SliceStep::Done(record) = hint.required.read(buffer, hint.offset, work) else {
+                return SliceStep::More;
+            };
             let (position, length) = (record.position(), record.stored_bytes());
             if position.main > revision && position > self.after {
                 return SliceStep::Done(None);
@@ -162,8 +164,13 @@ impl LogCursor {
 
     fn set_hint(&mut self, segment: &Segment) -> Arc<AppendBuf> {
         let (buffer, required) = (Arc::downgrade(&segment.buffer), RequiredOffset::default());
-        self.hint =
-            Some(OffsetHint { buffer, number: segment.number, offset: HEADER_BYTES, has_jumped: false, required });
+        self.hint = Some(OffsetHint {
+            buffer,
+            number: segment.number,
+            offset: HEADER_BYTES,
+            has_jumped: false,
+            required,
+        });
         Arc::clone(&segment.buffer)
     }
 }
@@ -191,7 +198,12 @@ pub(super) struct RequiredOffset(usize);
 impl RequiredOffset {
     /// Reads the record at `offset`, unless it has to be fetched first.
     #[inline]
-    pub(crate) fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> SliceStep<RecordRef> {
+    pub(crate) fn read(
+        &mut self,
+        buffer: Arc<AppendBuf>,
+        offset: usize,
+        work: &mut WorkBudget,
+    ) -> SliceStep<RecordRef> {
         if buffer.is_in_file() && !self.covers(&buffer, offset, work) {
             return SliceStep::More;
         }

@@ -96,7 +96,10 @@ impl Store {
             KeyRange::Between(start, end) if start >= end => 0,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
                 let from = From { key, is_after: false };
-                self.index.look().count(from, range::end(keys), Revision::MAX, &mut WorkBudget::new(u32::MAX)).0
+                self.index
+                    .look()
+                    .count(from, range::end(keys), Revision::MAX, &mut WorkBudget::new(u32::MAX))
+                    .0
             }
         }
     }

@@ -103,7 +103,9 @@ impl HashWalk {
     pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<u32> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         if let HashStage::Search { visited } = &mut self.stage {
-            let Some(keep_is_empty) = search(view, self.revision, visited, work) else { return SliceStep::More };
+            let Some(keep_is_empty) = search(view, self.revision, visited, work) else {
+                return SliceStep::More;
+            };
             self.stage = HashStage::Hash {
                 cursor: LogCursor::default(),
                 visibility: VisibilityLookahead::default(),
@@ -119,7 +121,9 @@ impl HashWalk {
         let (compacted, mut slot) = (self.compact_revision, None);
         let kept_at = if *keep_is_empty { compacted } else { self.revision };
         while !work.is_spent() {
-            let SliceStep::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else { break };
+            let SliceStep::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else {
+                break;
+            };
             let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
             work.charge(units_of(record));
             if record.main() > compacted
@@ -194,7 +198,12 @@ impl KvView {
 }
 
 /// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known.
-fn search(view: &KvView, revision: Revision, visited: &mut Option<Vec<u8>>, work: &mut WorkBudget) -> Option<bool> {
+fn search(
+    view: &KvView,
+    revision: Revision,
+    visited: &mut Option<Vec<u8>>,
+    work: &mut WorkBudget,
+) -> Option<bool> {
     if revision == view.revision() {
         return Some(view.live_keys() == 0);
     }

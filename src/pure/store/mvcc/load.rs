@@ -151,10 +151,11 @@ impl StoreLoader {
         workers.map(store.keys.tables().0, |mut table| table.shrink());
         let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
         let parts;
-        (store.index, parts) = KeyIndex::from_sorted(&sorted, workers, |part: &mut IndexPart, entry, newest| {
-            part.footprint.add_entry(entry.entry());
-            part.leased.extend((newest.is_live() && newest.lease != 0).then_some((newest.lease, entry)));
-        });
+        (store.index, parts) =
+            KeyIndex::from_sorted(&sorted, workers, |part: &mut IndexPart, entry, newest| {
+                part.footprint.add_entry(entry.entry());
+                part.leased.extend((newest.is_live() && newest.lease != 0).then_some((newest.lease, entry)));
+            });
         drop(sorted);
         parts.iter().for_each(|part| store.footprint.merge(part.footprint));
         let mut leased: Vec<_> = parts.into_iter().flat_map(|part| part.leased).collect();

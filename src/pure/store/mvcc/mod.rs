@@ -37,8 +37,8 @@ pub use cursor::LogCursor;
 pub use footprint::tombstone_bytes;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
-    CheckedImage, StoreSnapshot, ForeignLog, ForeignRecord, InvalidRecord, StoreLoader, LostRecords, StoreMetadata, SalvagedSegment,
-    ScannedSegment, SegmentCorruption, SegmentScan, salvage_segment,
+    CheckedImage, ForeignLog, ForeignRecord, InvalidRecord, LostRecords, SalvagedSegment, ScannedSegment,
+    SegmentCorruption, SegmentScan, StoreLoader, StoreMetadata, StoreSnapshot, salvage_segment,
 };
 pub use origin::OriginalSegment;
 pub use range::RangeWalk;

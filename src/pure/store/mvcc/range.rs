@@ -23,7 +23,7 @@ use super::index::From;
 use super::records::{RecordArena, RecordRef, require_some};
 use super::versions::KeyEntry;
 use super::view::KvView;
-use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, RecordAccess, SortOrder, SortTarget, KeyVersion};
+use super::{KeyRange, KeyVersion, LOOK_AHEAD, RangeQuery, RangeResult, RecordAccess, SortOrder, SortTarget};
 
 /// A walk over a range, a slice at a time. It keeps its revision, and may continue on a newer view of the
 /// same store, but never on an older one.
@@ -200,7 +200,8 @@ impl RangeWalk {
                 return SliceStep::Done(());
             }
             let is_spent = work.is_spent() && last.is_some();
-            if is_spent || self.query.reads == RecordAccess::Values && !self.require_values(view, entry, work) {
+            if is_spent || self.query.reads == RecordAccess::Values && !self.require_values(view, entry, work)
+            {
                 self.visited = last.map(Bytes::copy_from_slice).or(from.clone());
                 return SliceStep::More;
             }

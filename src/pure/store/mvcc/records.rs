@@ -21,7 +21,7 @@ use etchd_stdx::work::WorkBudget;
 use etchd_stdx::{crc, prefetch, varint};
 
 use super::segments::HistoryPosition;
-use super::{RecordAddress, KeyVersion};
+use super::{KeyVersion, RecordAddress};
 
 /// Bytes of a record before its message.
 pub(super) const HEADER_BYTES: usize = 20;
@@ -216,8 +216,9 @@ impl RecordRef {
             file.touched(record);
         }
         // The checksum doesn't cover the file or offset, so a misdirected block of another file passes it.
-        let belongs =
-            |HistoryPosition { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
+        let belongs = |HistoryPosition { main, sub }| {
+            self.segment.span().is_none_or(|span| span.contains(&(main, sub)))
+        };
         if check(record).is_none_or(|checked| checked.length != record.len() || !belongs(checked.position)) {
             file.abort_on_corruption(segment, offset);
         }

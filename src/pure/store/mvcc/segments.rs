@@ -10,12 +10,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::revfile::{self, DeadRecords, HEADER_BYTES};
-use etchd_stdx::append::{AppendBuf, BufAppender, SlotDirectory, PageSource};
+use etchd_stdx::append::{AppendBuf, BufAppender, PageSource, SlotDirectory};
 use etchd_stdx::cow::{CowMap, Weighted};
 use etchd_stdx::orphans::OrphanRegistry;
 use etchd_stdx::types::Revision;
 
-use super::origin::{SegmentOrigin, OriginalSegment};
+use super::origin::{OriginalSegment, SegmentOrigin};
 use super::records::{RecordParts, RecordRef};
 use super::versions::UnlinkedMemory;
 use super::{RecordAddress, RecordSizes};
@@ -315,7 +315,8 @@ impl SegmentLog {
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;
-        self.dead[number as usize] = DeadRecordSet { bytes: dead_bytes, records: dead, ..DeadRecordSet::default() };
+        self.dead[number as usize] =
+            DeadRecordSet { bytes: dead_bytes, records: dead, ..DeadRecordSet::default() };
         assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
     }
 
@@ -332,8 +333,11 @@ impl SegmentLog {
     /// its previous end.
     pub(crate) fn transfer(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
-        let next =
-            SegmentLog::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);
+        let next = SegmentLog::new(self.segment_bytes, self.pages).behind(
+            self.end,
+            self.next_file,
+            self.bytes_total,
+        );
         *self = next;
         segments
     }
@@ -344,7 +348,13 @@ impl SegmentLog {
     }
 
     /// Records in `origin` that the record at `offset` of a segment was copied to `in_copy`.
-    pub(crate) fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut SegmentOrigin) {
+    pub(crate) fn note_copy(
+        &self,
+        segment: &Segment,
+        offset: usize,
+        in_copy: usize,
+        origin: &mut SegmentOrigin,
+    ) {
         let dead = &self.dead[segment.number as usize];
         match dead.origin.find(offset) {
             Some((original, offset)) => origin.add(in_copy, original, offset),
@@ -357,8 +367,9 @@ impl SegmentLog {
 
     /// Forgets a segment's originals if the file of any of them is unusable.
     pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
-        let is_lost =
-            |dead: &&mut DeadRecordSet| !dead.origin.originals.iter().all(|original| is_usable(original.file));
+        let is_lost = |dead: &&mut DeadRecordSet| {
+            !dead.origin.originals.iter().all(|original| is_usable(original.file))
+        };
         self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = SegmentOrigin::default());
     }
 

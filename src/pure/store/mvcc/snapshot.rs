@@ -52,7 +52,12 @@ impl SnapshotWalk {
     }
 
     /// Passes records to `visit` for one slice. This is faster than calling `next` for each.
-    pub fn visit(&mut self, view: &KvView, work: &mut WorkBudget, mut visit: impl FnMut(&RecordRef)) -> SliceStep<()> {
+    pub fn visit(
+        &mut self,
+        view: &KvView,
+        work: &mut WorkBudget,
+        mut visit: impl FnMut(&RecordRef),
+    ) -> SliceStep<()> {
         let mut slot = None;
         loop {
             match self.advance(&mut slot, view, work) {
@@ -64,12 +69,19 @@ impl SnapshotWalk {
 
     /// Leaves the next record in `slot`. Returns false after the last one.
     #[inline]
-    fn advance(&mut self, slot: &mut Option<RecordRef>, view: &KvView, work: &mut WorkBudget) -> SliceStep<bool> {
+    fn advance(
+        &mut self,
+        slot: &mut Option<RecordRef>,
+        view: &KvView,
+        work: &mut WorkBudget,
+    ) -> SliceStep<bool> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         let compacted = self.compact_revision;
         while !work.is_spent() {
             work.charge(1);
-            let SliceStep::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else { break };
+            let SliceStep::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else {
+                break;
+            };
             let Some((addr, record)) = next else { return SliceStep::Done(false) };
             // etcd's compaction keeps the records that are visible at the compact revision. It also keeps a
             // tombstone of exactly that revision, because a watcher that starts there receives its event.

@@ -20,13 +20,13 @@ use super::footprint::MemoryFootprint;
 use super::holds::GarbageGenerations;
 use super::index::{From, KeyIndex};
 use super::keys::{KeyHash, KeyMap};
-use super::load::{StoreSnapshot, StoreMetadata};
+use super::load::{StoreMetadata, StoreSnapshot};
 use super::page_counts::PageCountCache;
 use super::records::{RecordParts, RecordRef, records_up_to};
 use super::segments::SegmentLog;
 use super::versions::{EntryRef, UnlinkedMemory, disown_if_shared};
 use super::view::KvView;
-use super::{RecordAddress, RecordSizes, KeyRange, KeyVersion, range};
+use super::{KeyRange, KeyVersion, RecordAddress, RecordSizes, range};
 
 /// The writer of the key space, owned by the sequencer.
 pub struct Store {
@@ -179,7 +179,8 @@ impl Store {
         let newest = found.map(|entry| entry.entry().newest());
         let replaced = newest.filter(KeyVersion::is_live);
         let (create, version) = replaced.map_or((main, 1), |r| (r.create, r.version + 1));
-        let version = self.write(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
+        let version =
+            self.write(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
         match (found, newest) {
             (Some(entry), Some(newest)) => {
                 self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
@@ -434,7 +435,12 @@ impl Store {
 
 /// Adds a version to an entry. If the open transaction has already changed the key, the version replaces that
 /// change. Returns the bytes that were allocated.
-pub(super) fn add_version(entry: EntryRef, newest: KeyVersion, version: KeyVersion, pool: &impl Allocate) -> u64 {
+pub(super) fn add_version(
+    entry: EntryRef,
+    newest: KeyVersion,
+    version: KeyVersion,
+    pool: &impl Allocate,
+) -> u64 {
     if newest.main != version.main {
         return entry.entry().append(version, pool);
     }

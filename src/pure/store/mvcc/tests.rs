@@ -66,7 +66,8 @@ fn the_hash_of_a_compaction_does_not_depend_on_how_far_cleaning_has_come() {
         ["a", "b", "c", "a", "d", "b"].iter().for_each(|key| put(&mut store, key, "value"));
         store.compact(7);
         put(&mut store, "e", "value");
-        let is_done = (0..slices).any(|_| store.clean(7, true, &mut WorkBudget::new(1)) == SliceStep::Done(()));
+        let is_done =
+            (0..slices).any(|_| store.clean(7, true, &mut WorkBudget::new(1)) == SliceStep::Done(()));
         store.compact(8);
         let hash = CompactionHashWalk::new(7, 8).step(&store, &mut WorkBudget::new(u32::MAX));
         (hash, is_done)

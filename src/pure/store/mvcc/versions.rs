@@ -22,12 +22,12 @@ use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::Arc;
 
-use super::{RecordAddress, KeyVersion};
+use super::{KeyVersion, RecordAddress};
 use etchd_stdx::append::{AppendBuf, SlotDirectory};
 use etchd_stdx::orphans::OrphanRegistry;
 use etchd_stdx::pool::{Allocate, MemoryPool, SlotOffset};
 use etchd_stdx::prefetch;
-use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, AccessTracker, Ordering, owned};
+use etchd_stdx::sync::{AccessTracker, AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Ordering, owned};
 use etchd_stdx::types::Revision;
 
 /// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few size classes.
@@ -427,7 +427,13 @@ impl<'a> KeyEntry<'a> {
     /// Cuts off everything that no read at or above `up_to` needs: the versions older than the newest one at that
     /// revision, and that one, too, if it is a tombstone (its record may stay). A second cut at the same revision
     /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer.
-    pub(crate) fn cut(self, up_to: Revision, former: Revision, garbage: &mut Vec<ChunkChain>, pool: &MemoryPool) -> CutResult {
+    pub(crate) fn cut(
+        self,
+        up_to: Revision,
+        former: Revision,
+        garbage: &mut Vec<ChunkChain>,
+        pool: &MemoryPool,
+    ) -> CutResult {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
             let Some(here) = next else {

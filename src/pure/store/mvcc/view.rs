@@ -20,7 +20,7 @@ use super::records::RecordRef;
 use super::segments::{self, HistoryPosition, SegmentTable};
 use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
 use super::versions::KeyEntry;
-use super::{RecordAddress, KeyVersion};
+use super::{KeyVersion, RecordAddress};
 
 /// Bytes of a record that are prefetched for a get. Its length is unknown until it has been loaded.
 const RECORD_BYTES_USUAL: usize = 384;

@@ -10,7 +10,7 @@ use etchd_stdx::types::Revision;
 use super::records::RecordRef;
 use super::segments::HistoryPosition;
 use super::view::KvView;
-use super::{RecordAddress, LOOK_AHEAD, KeyVersion};
+use super::{KeyVersion, LOOK_AHEAD, RecordAddress};
 
 /// What a read of a record's key finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,9 @@ impl VisibilityLookahead {
                 None => view.get(key, revision),
             };
             let visible = match version {
-                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => VisibleVersion::ThisRecord,
+                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => {
+                    VisibleVersion::ThisRecord
+                }
                 Some(_) => VisibleVersion::AnotherVersion,
                 None => VisibleVersion::Nothing,
             };

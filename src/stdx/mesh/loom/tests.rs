@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ::loom::thread;
 
 use super::super::*;
-use crate::sync::{AtomicBool, AtomicUsize, AccessTracker, Ordering, check, fence};
+use crate::sync::{AccessTracker, AtomicBool, AtomicUsize, Ordering, check, fence};
 
 /// A value whose memory accesses the model checker watches.
 struct Watched {

@@ -36,7 +36,12 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a wrong value",
         "was answered",
         |h, _| {
-            later(h, RecordedRequest::Range(every(0)), 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]))
+            later(
+                h,
+                RecordedRequest::Range(every(0)),
+                4,
+                list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]),
+            )
         },
         |h, _| respond(h, 9, 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
     ),
@@ -51,7 +56,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a read of nothing",
         "was answered",
-        |h, _| later(h, RecordedRequest::Range(one("c", 0)), 4, ResponseBody::Range(RecordedRange::default())),
+        |h, _| {
+            later(h, RecordedRequest::Range(one("c", 0)), 4, ResponseBody::Range(RecordedRange::default()))
+        },
         |h, _| last(h).request = RecordedRequest::Range(one("b", 0)),
     ),
     pair(
@@ -60,7 +67,12 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(0) };
-            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(RecordedRange { count: 2, ..RecordedRange::default() }));
+            later(
+                h,
+                RecordedRequest::Range(request),
+                4,
+                ResponseBody::Range(RecordedRange { count: 2, ..RecordedRange::default() }),
+            );
         },
         |h, _| respond(h, 9, 4, ResponseBody::Range(RecordedRange { count: 3, ..RecordedRange::default() })),
     ),

@@ -16,7 +16,12 @@ fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
 fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
     two_unwatched(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
-    later(history, RecordedRequest::Delete(request), 6, ResponseBody::Delete { deleted: 2, previous: Vec::new() });
+    later(
+        history,
+        RecordedRequest::Delete(request),
+        6,
+        ResponseBody::Delete { deleted: 2, previous: Vec::new() },
+    );
     publish(history, truth, vec![removed("zx", 6), removed("zy", 6)]);
 }
 
@@ -165,7 +170,10 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a restart goes back",
         "came before",
         |_, t| {
-            t.lives = vec![LeadershipPeriod { ready: 1, ended: 105 }, LeadershipPeriod { ready: 110, ended: u64::MAX }];
+            t.lives = vec![
+                LeadershipPeriod { ready: 1, ended: 105 },
+                LeadershipPeriod { ready: 110, ended: u64::MAX },
+            ];
             t.seen.push(SeenRevisions { at: 110, revision: 4, compact_revision: 2 });
         },
         |_, t| t.seen[5].compact_revision = -1,
@@ -237,7 +245,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C10",
         "a read below the compaction",
         "answered below the compaction at 2",
-        |h, _| h.calls.push(call(100, 102, range(1, false), 4, ResponseBody::Range(RecordedRange::default()))),
+        |h, _| {
+            h.calls.push(call(100, 102, range(1, false), 4, ResponseBody::Range(RecordedRange::default())))
+        },
         |h, _| last(h).invoked = 101,
     ),
     pair(

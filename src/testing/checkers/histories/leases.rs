@@ -87,8 +87,10 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a lease ends late without a restart",
         "is there until 5900000000",
         |_, t| {
-            t.lives =
-                vec![LeadershipPeriod { ready: 1, ended: 2 * SECOND }, LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX }];
+            t.lives = vec![
+                LeadershipPeriod { ready: 1, ended: 2 * SECOND },
+                LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX },
+            ];
             t.leases[0].gone = Some(SECOND / 10 * 59);
         },
         |_, t| t.lives = vec![LeadershipPeriod { ready: 1, ended: u64::MAX }],
@@ -98,8 +100,10 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a lease has its whole time again with another leader, although it was noted what was left",
         "is there until 6500000000",
         |_, t| {
-            t.lives =
-                vec![LeadershipPeriod { ready: 1, ended: 2 * SECOND }, LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX }];
+            t.lives = vec![
+                LeadershipPeriod { ready: 1, ended: 2 * SECOND },
+                LeadershipPeriod { ready: SECOND / 2 * 5, ended: u64::MAX },
+            ];
             (t.lease_times, t.leases[0].gone) =
                 (vec![(SECOND, 9, 1), (2 * SECOND, 9, 0)], Some(SECOND / 2 * 13));
         },

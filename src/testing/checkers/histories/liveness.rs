@@ -3,7 +3,8 @@
 use super::{PairResult, SECOND, check_pair};
 use crate::checkers::liveness::check;
 use crate::history::{
-    RecordedCall, MemberDeparture, GroundTruth, History, LateLead, CallOutcome, DefiniteError, RecordedRequest, ResponseBody,
+    CallOutcome, DefiniteError, GroundTruth, History, LateLead, MemberDeparture, RecordedCall,
+    RecordedRequest, ResponseBody,
 };
 use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 
@@ -173,6 +174,7 @@ fn check_calls(
     let check = |(calls, truth): &(Vec<RecordedCall>, GroundTruth)| {
         check(&History { calls: calls.clone(), ..History::default() }, truth)
     };
-    let edit = |edit: LivenessEdit| move |(calls, truth): &mut (Vec<RecordedCall>, GroundTruth)| edit(calls, truth);
+    let edit =
+        |edit: LivenessEdit| move |(calls, truth): &mut (Vec<RecordedCall>, GroundTruth)| edit(calls, truth);
     check_pair(["C12", name, says], checked, edit(*legal), edit(*illegal), check)
 }

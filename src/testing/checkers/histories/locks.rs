@@ -109,8 +109,13 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, t| {
             two_holders(h, t);
             h.lock_calls.pop();
-            let revoke =
-                call(500, 505, RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 }), 0, ResponseBody::Revoke);
+            let revoke = call(
+                500,
+                505,
+                RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 }),
+                0,
+                ResponseBody::Revoke,
+            );
             h.calls.push(RecordedCall { outcome: CallOutcome::Unknown, ..revoke });
         },
         |h, _| last(h).request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 8 }),

@@ -3,7 +3,8 @@
 use super::{HistoryEdit, PairResult, SECOND, check_pair, put};
 use crate::checkers::majority::check;
 use crate::history::{
-    RecordedCall, GroundTruth, History, LeaseLife, MajorityPeriod, CallOutcome, DefiniteError, RecordedRenewal, RecordedRequest, ResponseBody,
+    CallOutcome, DefiniteError, GroundTruth, History, LeaseLife, MajorityPeriod, RecordedCall,
+    RecordedRenewal, RecordedRequest, ResponseBody,
 };
 use etchd_state::api::requests::LeaseRevokeRequest;
 
@@ -75,8 +76,14 @@ const PAIRS: &[(&str, &str, HistoryEdit, HistoryEdit)] = &[
 fn base() -> (History, GroundTruth) {
     let (invoked, outcome) =
         (30 * SECOND, CallOutcome::Responded { revision: 2, response: ResponseBody::Put(None) });
-    let call =
-        RecordedCall { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
+    let call = RecordedCall {
+        client: 0,
+        life: 1,
+        invoked,
+        returned: invoked + SECOND,
+        request: put("a", "1"),
+        outcome,
+    };
     let renewal = RecordedRenewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };
     let truth = GroundTruth {
         majorities: vec![MajorityPeriod { from: 10 * SECOND, until: 60 * SECOND, was_parted: false }],

@@ -23,9 +23,10 @@ use bytes::Bytes;
 
 use super::all;
 use crate::history::{
-    RecordedCall, StoredChange, RecordedEvent, RecordedRange, GroundTruth, History, KeyValue, LeaseLife, LeadershipPeriod, MajorityPeriod, CallOutcome,
-    PublishedRevision, DefiniteError, RecordedRenewal, RecordedRequest, ResponseBody, ResponseKind, WatchResumption, SeenRevisions, Violation, RecordedWatch,
-    WatchResponse,
+    CallOutcome, DefiniteError, GroundTruth, History, KeyValue, LeadershipPeriod, LeaseLife, MajorityPeriod,
+    PublishedRevision, RecordedCall, RecordedEvent, RecordedRange, RecordedRenewal, RecordedRequest,
+    RecordedWatch, ResponseBody, ResponseKind, SeenRevisions, StoredChange, Violation, WatchResponse,
+    WatchResumption,
 };
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -151,7 +152,13 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
     }
 }
 
-fn call(invoked: u64, returned: u64, request: RecordedRequest, revision: Revision, response: ResponseBody) -> RecordedCall {
+fn call(
+    invoked: u64,
+    returned: u64,
+    request: RecordedRequest,
+    revision: Revision,
+    response: ResponseBody,
+) -> RecordedCall {
     RecordedCall {
         client: 0,
         life: 0,
@@ -270,7 +277,13 @@ fn base() -> (History, GroundTruth) {
         call(61, 62, range(0, true), 3, found(a3.clone())),
         call(63, 64, range(2, false), 3, found(a2.clone())),
         call(65, 66, delete("b"), 3, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
-        call(67, 68, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), 3, ResponseBody::Grant { id: 9, ttl: 2 }),
+        call(
+            67,
+            68,
+            RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)),
+            3,
+            ResponseBody::Grant { id: 9, ttl: 2 },
+        ),
         call(70, 80, put("b", "3"), 4, ResponseBody::Put(None)),
         call(90, 100, compact(2), 4, ResponseBody::Compact),
     ];
@@ -287,7 +300,8 @@ fn base() -> (History, GroundTruth) {
             ],
         )
     };
-    let renewals = vec![RecordedRenewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
+    let renewals =
+        vec![RecordedRenewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
     let changes = [(15, a2), (35, a3), (75, b4)];
     let revisions = changes.map(|(at, kv)| PublishedRevision { at, changes: vec![wrote(kv)] });
     let seen = [(5, 1, -1), (15, 2, -1), (35, 3, -1), (75, 4, -1), (95, 4, 2)];
@@ -295,7 +309,9 @@ fn base() -> (History, GroundTruth) {
         revisions: revisions.to_vec(),
         leases: vec![LeaseLife { id: 9, ttl: 2, from: 67, gone: Some(3 * SECOND + SECOND / 2) }],
         lives: vec![LeadershipPeriod { ready: 1, ended: u64::MAX }],
-        seen: seen.map(|(at, revision, compact_revision)| SeenRevisions { at, revision, compact_revision }).to_vec(),
+        seen: seen
+            .map(|(at, revision, compact_revision)| SeenRevisions { at, revision, compact_revision })
+            .to_vec(),
         ended: 10 * SECOND,
         ..GroundTruth::default()
     };
@@ -338,7 +354,8 @@ fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<StoredCh
     let watch = &mut history.watches[0];
     let mut bookmark = watch.responses.pop().expect("the base ends with a bookmark");
     let revision = truth.revision() + 1;
-    let of = |change: &StoredChange| RecordedEvent { is_delete: change.is_delete, ..event(change.kv.clone()) };
+    let of =
+        |change: &StoredChange| RecordedEvent { is_delete: change.is_delete, ..event(change.kv.clone()) };
     let updates: Vec<RecordedEvent> =
         changes.iter().filter(|change| change.kv.key < Bytes::from_static(b"z")).map(of).collect();
     if !updates.is_empty() {

@@ -4,7 +4,8 @@
 use super::{PairResult, SECOND, problem};
 use crate::checkers::permissions::{check, check_text};
 use crate::history::{
-    RecordedCall, GroundTruth, RestrictedClient, History, CallOutcome, DefiniteError, RecordedRequest, ResponseBody, Violation,
+    CallOutcome, DefiniteError, GroundTruth, History, RecordedCall, RecordedRequest, ResponseBody,
+    RestrictedClient, Violation,
 };
 use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -41,11 +42,23 @@ fn pairs() -> Vec<(&'static str, RecordedRequest, RecordedRequest)> {
     let compared = |key| RecordedRequest::Txn(txn(key, vec![RequestOp::Put(put("c", false))], vec![]));
     vec![
         ("a key was read", RecordedRequest::Range(read("b", "")), RecordedRequest::Range(read("a", ""))),
-        ("one key too many was read", RecordedRequest::Range(read("b", "f")), RecordedRequest::Range(read("b", "f0"))),
+        (
+            "one key too many was read",
+            RecordedRequest::Range(read("b", "f")),
+            RecordedRequest::Range(read("b", "f0")),
+        ),
         ("a gap was read", RecordedRequest::Range(read("g", "")), RecordedRequest::Range(read("e", "h"))),
-        ("all from a key on was read", RecordedRequest::Range(read("x", "\0")), RecordedRequest::Range(read("w", "\0"))),
+        (
+            "all from a key on was read",
+            RecordedRequest::Range(read("x", "\0")),
+            RecordedRequest::Range(read("w", "\0")),
+        ),
         ("a key was written", RecordedRequest::Put(put("c", false)), RecordedRequest::Put(put("b", false))),
-        ("a key was read by writing it", RecordedRequest::Put(put("g", true)), RecordedRequest::Put(put("f0", true))),
+        (
+            "a key was read by writing it",
+            RecordedRequest::Put(put("g", true)),
+            RecordedRequest::Put(put("f0", true)),
+        ),
         ("keys were deleted", delete("c", "e", true), delete("b", "e", false)),
         ("keys were read by deleting them", delete("e", "f1", false), delete("e", "f1", true)),
         ("a key was compared", compared("b"), compared("a")),
@@ -82,7 +95,12 @@ const TEXTS: &[(&str, &str, &str)] = &[
 
 pub(super) fn check_histories() -> Vec<PairResult> {
     let truth = |since| GroundTruth {
-        guest: Some(RestrictedClient { client: 1, grants: grants(), since: Some(since), ..RestrictedClient::default() }),
+        guest: Some(RestrictedClient {
+            client: 1,
+            grants: grants(),
+            since: Some(since),
+            ..RestrictedClient::default()
+        }),
         ..GroundTruth::default()
     };
     let verify = |request: &RecordedRequest, outcome: CallOutcome, client, since| {

@@ -88,7 +88,12 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { count_only: true, ..every(3) };
-            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(RecordedRange { count: 1, ..RecordedRange::default() }));
+            later(
+                h,
+                RecordedRequest::Range(request),
+                4,
+                ResponseBody::Range(RecordedRange { count: 1, ..RecordedRange::default() }),
+            );
         },
         |h, _| last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..every(4) }),
     ),

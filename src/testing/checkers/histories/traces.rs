@@ -2,7 +2,7 @@
 
 use super::{PairResult, problem};
 use crate::checkers::traces::compare;
-use crate::history::{TraceHash, TraceEvent};
+use crate::history::{TraceEvent, TraceHash};
 
 type TraceEdit = fn(&mut Vec<TraceEvent>);
 

@@ -60,7 +60,8 @@ fn bookmarked(history: &mut History, start: Revision, revision: Revision) {
 
 /// The client of the last watch consumes `responses` responses, and resumes at `revision`.
 fn resume(history: &mut History, responses: usize, revision: Revision) {
-    history.watches.last_mut().expect("there is a watch").resumed = Some(WatchResumption { responses, revision });
+    history.watches.last_mut().expect("there is a watch").resumed =
+        Some(WatchResumption { responses, revision });
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[

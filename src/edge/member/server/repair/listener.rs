@@ -21,7 +21,7 @@ use etchd_platform::tls;
 use etchd_protocol::wire::http1::{Request, take_request};
 use etchd_stdx::limits::shard::UNREADY_CLIENTS_MAX;
 use etchd_stdx::limits::tls::MEMBER_THREADS;
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 
 /// The time between two polls of the sockets.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -39,7 +39,10 @@ pub(super) struct PeerListener {
 }
 
 impl PeerListener {
-    pub(super) fn bind(config: &ServerConfig, members: Option<&tls::PeerTls>) -> Result<PeerListener, StartError> {
+    pub(super) fn bind(
+        config: &ServerConfig,
+        members: Option<&tls::PeerTls>,
+    ) -> Result<PeerListener, StartError> {
         let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
         let listeners = bind_peers(config)?;
         let socket = |listener: &Listener| {

@@ -17,7 +17,7 @@ use super::join::request_members;
 use crate::config::ServerConfig;
 use crate::listeners::{ClientListeners, UnreadyReason};
 use crate::peer_client::SHORT_TIMEOUT;
-use crate::recovery::{self, RepairDecision, RepairDiagnosis, RecoveredData, RepairStore, data_error};
+use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore, data_error};
 use crate::start::{CORRUPTION_ADVICE, StartError};
 use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
@@ -121,7 +121,8 @@ fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker
 
 /// The Unix times of the repairs within the last day.
 fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
-    let text = NoteKind::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
+    let text =
+        NoteKind::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
     let now = Clock.unix_time().as_secs();
     text.lines()
         .filter_map(|line| line.parse().ok())
@@ -167,7 +168,10 @@ struct RepairWaiter<'a> {
 }
 
 impl RepairWaiter<'_> {
-    fn decide(&mut self, RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis) -> Result<RepairDecision, StartError> {
+    fn decide(
+        &mut self,
+        RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis,
+    ) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
         if is_new && self.recheck == RECHECK_MIN {
             tracing::error!(error = marker.reason, "found corrupt data");
@@ -203,12 +207,16 @@ impl RepairWaiter<'_> {
             listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
         };
         let what_to_do = match blocked {
-            RepairBlocker::NotListed => "if this member was removed, stop it and move its data aside".to_owned(),
+            RepairBlocker::NotListed => {
+                "if this member was removed, stop it and move its data aside".to_owned()
+            }
             _ => format!("start those members. If they are lost or corrupt too: {CORRUPTION_ADVICE}"),
         };
         let waits_for = match blocked {
             RepairBlocker::NotListed => "a peer that lists this member".to_owned(),
-            RepairBlocker::NoPeer if has_peers || !self.heard.is_empty() => "any peer with intact data".to_owned(),
+            RepairBlocker::NoPeer if has_peers || !self.heard.is_empty() => {
+                "any peer with intact data".to_owned()
+            }
             RepairBlocker::SilentVoters(voters) => {
                 voters.iter().flat_map(|voter| &voter.peer_urls).cloned().collect::<Vec<_>>().join(", ")
             }

@@ -6,7 +6,7 @@ use ::loom::thread;
 
 use super::super::slot::{ShardSlot, mark_interested};
 use etchd_stdx::mesh::published;
-use etchd_stdx::sync::{AtomicI64, AccessTracker, Ordering, check};
+use etchd_stdx::sync::{AccessTracker, AtomicI64, Ordering, check};
 
 /// A shard that is about to sleep has either seen the new view, or is woken for it.
 #[test]

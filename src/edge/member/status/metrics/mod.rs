@@ -23,12 +23,12 @@ use prometheus::{Encoder, TextEncoder};
 
 use super::http::{ActiveAlarm, HealthCounters};
 use crate::traces;
-use etchd_clients::front::{RpcDurations, RpcCounts};
+use etchd_clients::front::{RpcCounts, RpcDurations};
 use etchd_consensus::peers::PeerCounts;
 use etchd_consensus::raft::RaftStatus;
 use etchd_protocol::session::ClientLimit;
-use etchd_sequencer::node::{ApplyStats, NodeCounters, FullDisk, View};
-use etchd_state::api::rpcs::{StreamingKind, Rpc};
+use etchd_sequencer::node::{ApplyStats, FullDisk, NodeCounters, View};
+use etchd_state::api::rpcs::{Rpc, StreamingKind};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::histogram::Histogram;
 
@@ -781,7 +781,8 @@ mod tests {
         let member = (raft::MemberId(OWN), Bytes::new());
         let raft = Raft::bootstrap(raft::RaftConfig::standard(member.0, 1), vec![member]);
         let config_of_node = {
-            let settings = node::RuntimeSettings { quota_bytes: Some(53_248), ..node::RuntimeSettings::STANDARD };
+            let settings =
+                node::RuntimeSettings { quota_bytes: Some(53_248), ..node::RuntimeSettings::STANDARD };
             node::NodeConfig { settings, ..node::NodeConfig::standard(OWN) }
         };
         let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
@@ -819,7 +820,8 @@ mod tests {
         shards.turn_seconds.observe(0.0007);
         shards.watch.became_unsynced = 3;
         shards.watch.queued_bytes = 4_096;
-        let mut counts = PeerCounts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..PeerCounts::default() };
+        let mut counts =
+            PeerCounts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..PeerCounts::default() };
         counts.round_trip_seconds.observe(0.0002);
         let peers = [PeerMetrics { id: 0x7a, is_active: true, counts }];
         MetricSources {

@@ -69,7 +69,13 @@ pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
 }
 
 /// Adds the metrics about snapshots that are sent or received.
-fn snapshots(families: &mut MetricFamilies, now: &MetricSources, verb: &str, label: &str, of: fn(&PeerCounts) -> &TransferCounts) {
+fn snapshots(
+    families: &mut MetricFamilies,
+    now: &MetricSources,
+    verb: &str,
+    label: &str,
+    of: fn(&PeerCounts) -> &TransferCounts,
+) {
     let name = |end: &str| format!("etcd_network_snapshot_{verb}_{end}");
     let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), of(&peer.counts)));
     families.add(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prometheus::proto::MetricFamily;
 
 use super::{FeatureMetric, ProcessStats, applies, collect, tests, usage};
-use crate::status::http::{self, MemberStatus, HttpStep};
+use crate::status::http::{self, HttpStep, MemberStatus};
 use etchd_sequencer::node::ApplyStats;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::usage::{PeriodCounters, UsageStats};
@@ -26,7 +26,8 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     now.counters.rejected_promotions.insert(String::new(), 1);
     now.shards.seconds.push(seconds.clone());
     now.shards.durations[Rpc::Put as usize].succeeded.observe(1.0);
-    let HttpStep::Response(checked) = http::handle("GET", "/readyz/non_learner", &MemberStatus::default()) else {
+    let HttpStep::Response(checked) = http::handle("GET", "/readyz/non_learner", &MemberStatus::default())
+    else {
         panic!("this check needs no read")
     };
     now.shards.health.record(&checked);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::status::http::HealthCounters;
-use etchd_clients::front::{self, ClientCount, RpcDurations, RpcCounts};
+use etchd_clients::front::{self, ClientCount, RpcCounts, RpcDurations};
 use etchd_clients::watch;
 use etchd_protocol::session::ClientLimit;
 use etchd_state::api::rpcs::Rpc;

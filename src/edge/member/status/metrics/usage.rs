@@ -7,7 +7,7 @@ use prometheus::proto::MetricType;
 
 use super::{MetricFamilies, gauge};
 use etchd_state::usage::messages::UsageRow;
-use etchd_state::usage::{UsageMetric, UsageStats, ReportWindow, prefixes, printable};
+use etchd_state::usage::{ReportWindow, UsageMetric, UsageStats, prefixes, printable};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::time::Monotonic;
 
@@ -31,7 +31,8 @@ pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> Stri
 }
 
 pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> MetricFamilies {
-    let (report, mut families) = (usage_stats.report(ReportWindow::Minute, NAMES_KEPT, now), MetricFamilies::default());
+    let (report, mut families) =
+        (usage_stats.report(ReportWindow::Minute, NAMES_KEPT, now), MetricFamilies::default());
     for measure in UsageMetric::ALL {
         let (name, what) = describe(measure);
         let weight = |row: &UsageRow| row.per_second(report.nanoseconds)[measure as usize];

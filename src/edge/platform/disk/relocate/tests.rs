@@ -39,7 +39,11 @@ fn whole() -> Option<[String; 2]> {
 /// Runs the startup steps on the directory.
 fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, DiskError> {
     let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
-    DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: SyncPolicy::On })?;
+    DataDirectory::open(&DiskOptions {
+        data_dir: data_dir.to_owned(),
+        wal_dir: None,
+        syncs: SyncPolicy::On,
+    })?;
     write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
     Ok(relocated)
 }

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use crate::disk::{DataDirectory, DurabilityMethod, HeldWriteAction, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
-use crate::os::buffer::{AlignedBuffer, AlignedBlock};
-use crate::reactor::host::{OptionalFaultHook, IoOperation};
+use crate::os::buffer::{AlignedBlock, AlignedBuffer};
+use crate::reactor::host::{IoOperation, OptionalFaultHook};
 use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, mailbox};
 
 /// How many writes the thread may have at a time.

@@ -29,7 +29,7 @@ use crate::os::clock::Clock;
 use crate::os::system::{self, EpollReadiness};
 use crate::reactor::credentials::CredentialJobs;
 use crate::reactor::fetches::FetchHandle;
-use crate::reactor::host::{OptionalFaultHook, HostIo, HostOptions};
+use crate::reactor::host::{HostIo, HostOptions, OptionalFaultHook};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::RunQueueWaits;

@@ -19,9 +19,9 @@ use crate::log::repeats::RepeatedWarnings;
 use crate::net::{Acceptors, Listener, SendProgress};
 use crate::os::buffer::{BufferPool, ReceivedBytes};
 use crate::os::system;
-use crate::reactor::host::{OptionalFaultHook, IoOperation};
+use crate::reactor::host::{IoOperation, OptionalFaultHook};
 use etchd_stdx::limits::shard::{COMPLETIONS_PER_TURN, SEND_PIECES_MAX};
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 
 /// The most connections accepted from one listener in one turn. The others wait for the next turn.
@@ -54,9 +54,9 @@ impl EventSource {
     pub(super) fn of(token: u64) -> EventSource {
         match token {
             u64::MAX => EventSource::Wake,
-            token if token & LISTENER_BIT != 0 => {
-                EventSource::Listener(usize::try_from(token & !LISTENER_BIT).expect("a position in the table"))
-            }
+            token if token & LISTENER_BIT != 0 => EventSource::Listener(
+                usize::try_from(token & !LISTENER_BIT).expect("a position in the table"),
+            ),
             token => EventSource::Connection(ConnId(SlabKey::from_u64(token))),
         }
     }
@@ -160,7 +160,12 @@ impl EpollSockets {
     }
 
     /// Handles the sockets that are ready, up to the limits of a turn.
-    pub(super) fn work(&mut self, now: Monotonic, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn work(
+        &mut self,
+        now: Monotonic,
+        fault: &mut OptionalFaultHook,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
         self.accept(now, fault, out);
         for conn in mem::take(&mut self.writable) {
             if self.connections.get(conn.0).is_some_and(|connection| connection.sending) {
@@ -352,7 +357,12 @@ impl EpollSockets {
     }
 
     /// Sends until everything is sent, or until the socket is full. Returns false in the second case.
-    fn go_on_sending(&mut self, conn: ConnId, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) -> bool {
+    fn go_on_sending(
+        &mut self,
+        conn: ConnId,
+        fault: &mut OptionalFaultHook,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) -> bool {
         let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
         match connection.send_rest(fault) {
             SendResult::Blocked => return false,

@@ -13,7 +13,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use super::error_of;
-use super::queue::{PlainOperation, RingQueue, ReapedCompletion, WaitMode};
+use super::queue::{PlainOperation, ReapedCompletion, RingQueue, WaitMode};
 use super::receive::{self, ReceivePool};
 use super::token::OperationToken;
 use crate::io::SetupError;
@@ -39,12 +39,17 @@ pub struct RingFeatures {
 
 impl RingFeatures {
     /// All features.
-    pub const ALL: RingFeatures =
-        RingFeatures { multishot_receive: true, buffer_rings: true, messages: true, deferred_task_work: true };
+    pub const ALL: RingFeatures = RingFeatures {
+        multishot_receive: true,
+        buffer_rings: true,
+        messages: true,
+        deferred_task_work: true,
+    };
 
     /// The features that every ring needs.
     #[cfg(any(test, feature = "internals"))]
-    pub const LEAST: RingFeatures = RingFeatures { messages: false, deferred_task_work: false, ..RingFeatures::ALL };
+    pub const LEAST: RingFeatures =
+        RingFeatures { messages: false, deferred_task_work: false, ..RingFeatures::ALL };
 
     /// Tries the features that every ring needs, and looks up the others. Leaves nothing behind.
     ///

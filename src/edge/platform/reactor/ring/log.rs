@@ -12,7 +12,7 @@ use std::time::Duration;
 use io_uring::{opcode, types};
 
 use super::error_of;
-use super::queue::{RingQueue, ReapedCompletion, WaitMode};
+use super::queue::{ReapedCompletion, RingQueue, WaitMode};
 use super::token::OperationToken;
 use crate::disk::{DataDirectory, DurabilityMethod, HeldWriteAction, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
@@ -25,7 +25,11 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(super) fn new(data: DataDirectory, queue: &RingQueue, nudger: Waker) -> Result<LogWriter, SetupError> {
+    pub(super) fn new(
+        data: DataDirectory,
+        queue: &RingQueue,
+        nudger: Waker,
+    ) -> Result<LogWriter, SetupError> {
         // If the process is killed, the kernel destroys the ring only after its last write has reached the disk,
         // and holds the registered locks until then.
         queue
@@ -87,7 +91,12 @@ impl LogWriter {
     }
 
     /// Handles the completion of a write, or of the sync that follows one.
-    pub(super) fn written(&mut self, reaped: ReapedCompletion, queue: &mut RingQueue, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn written(
+        &mut self,
+        reaped: ReapedCompletion,
+        queue: &mut RingQueue,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
         let number = reaped.token.number;
         let mut result = match usize::try_from(reaped.result) {
             Ok(count) => Ok(count),
@@ -97,7 +106,8 @@ impl LogWriter {
         if reaped.token.operation == IoOperation::LogSync {
             // The write before the sync was complete.
             result = result.map(|_| buffer.len());
-        } else if durability == DurabilityMethod::Sync && result.as_ref().is_ok_and(|count| *count == buffer.len())
+        } else if durability == DurabilityMethod::Sync
+            && result.as_ref().is_ok_and(|count| *count == buffer.len())
         {
             let flags = types::FsyncFlags::DATASYNC;
             let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(flags).build();

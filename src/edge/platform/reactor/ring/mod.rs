@@ -33,7 +33,7 @@ use io_uring::{opcode, types};
 pub use features::RingFeatures;
 
 use self::log::LogWriter;
-use self::queue::{PlainOperation, RingQueue, ReapedCompletion, WaitMode};
+use self::queue::{PlainOperation, ReapedCompletion, RingQueue, WaitMode};
 use self::receive::ReceivePool;
 use self::sockets::RingSockets;
 use self::token::OperationToken;
@@ -41,7 +41,7 @@ use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
-use crate::os::buffer::{AlignedBuffer, AlignedBlock};
+use crate::os::buffer::{AlignedBlock, AlignedBuffer};
 use crate::os::clock::Clock;
 use crate::os::system;
 use crate::reactor::credentials::CredentialJobs;
@@ -277,8 +277,12 @@ impl Io for RingReactor {
         if !self.features.messages {
             target.wake();
         } else if let Some(ring) = target.wake_by_message() {
-            let failed = OperationToken::of(IoOperation::MessageFailed, self.note_target(ring, target) as u64);
-            self.queue.push_plain(PlainOperation::Message(ring, OperationToken::of(IoOperation::WakeMessage, 0)), failed);
+            let failed =
+                OperationToken::of(IoOperation::MessageFailed, self.note_target(ring, target) as u64);
+            self.queue.push_plain(
+                PlainOperation::Message(ring, OperationToken::of(IoOperation::WakeMessage, 0)),
+                failed,
+            );
         }
     }
 }

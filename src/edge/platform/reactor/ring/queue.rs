@@ -17,7 +17,7 @@ use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
 
 use super::token::OperationToken;
 use crate::io::SetupError;
-use crate::reactor::host::{OptionalFaultHook, FaultHook, IoOperation};
+use crate::reactor::host::{FaultHook, IoOperation, OptionalFaultHook};
 use etchd_stdx::limits::shard::{COMPLETION_ENTRIES, SUBMISSION_ENTRIES};
 
 /// The longest wait that is requested from the kernel.
@@ -261,11 +261,18 @@ fn always_completes(operation: IoOperation) -> bool {
 impl ReapedCompletion {
     /// Consumes an entry that was just taken from the completion queue.
     fn of(entry: cqueue::Entry) -> ReapedCompletion {
-        let (token, result, flags) = (OperationToken::from_u64(entry.user_data()), entry.result(), entry.flags());
+        let (token, result, flags) =
+            (OperationToken::from_u64(entry.user_data()), entry.result(), entry.flags());
         let is_socket = token.operation == IoOperation::Accept && result >= 0;
         // SAFETY: an accept returns a new descriptor, and the queue yields each completion once.
         let socket = is_socket.then(|| unsafe { OwnedFd::from_raw_fd(result) });
-        ReapedCompletion { token, result, socket, more: cqueue::more(flags), buffer: cqueue::buffer_select(flags) }
+        ReapedCompletion {
+            token,
+            result,
+            socket,
+            more: cqueue::more(flags),
+            buffer: cqueue::buffer_select(flags),
+        }
     }
 }
 
@@ -292,7 +299,9 @@ impl PlainOperation {
         match self {
             PlainOperation::Accept(socket) => AcceptMulti::new(Fd(socket)).flags(libc::SOCK_CLOEXEC).build(),
             PlainOperation::Receive(socket, group) => RecvMulti::new(Fd(socket), group).build(),
-            PlainOperation::Cancel(token) => AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build(),
+            PlainOperation::Cancel(token) => {
+                AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build()
+            }
             PlainOperation::CancelAll => AsyncCancel2::new(CancelBuilder::any()).build(),
             PlainOperation::Message(ring, token) => {
                 MsgRingData::new(Fd(ring), 0, token.to_u64(), None).build().flags(squeue::Flags::SKIP_SUCCESS)

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use io_uring::types::BufRingEntry;
 
 use super::queue::RingQueue;
-use crate::os::buffer::{AlignedBuffer, AlignedBlock, FreeList, ReceivedBytes};
+use crate::os::buffer::{AlignedBlock, AlignedBuffer, FreeList, ReceivedBytes};
 use crate::os::system;
 
 /// The number of the only buffer group.
@@ -37,7 +37,8 @@ impl ReceivePool {
     /// Allocates and registers `count` buffers of `bytes` bytes each.
     pub(super) fn register(queue: &RingQueue, count: u16, bytes: usize) -> io::Result<ReceivePool> {
         assert!(count.is_power_of_two() && count <= 1 << 15);
-        let entries = AlignedBlock::aligned(usize::from(count) * size_of::<BufRingEntry>(), system::page_bytes());
+        let entries =
+            AlignedBlock::aligned(usize::from(count) * size_of::<BufRingEntry>(), system::page_bytes());
         let blocks = (0..count).map(|_| None).collect();
         let mut pool = ReceivePool { entries, count, tail: 0, blocks, free: 0, home: FreeList::default() };
         // SAFETY: the block of the entries is aligned to pages and holds `count` entries. It lives in this

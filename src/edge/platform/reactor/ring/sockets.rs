@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use super::error_of;
-use super::queue::{PlainOperation, RingQueue, ReapedCompletion};
+use super::queue::{PlainOperation, ReapedCompletion, RingQueue};
 use super::receive::{GROUP, ReceivePool};
 use super::send::SendOperation;
 use super::token::OperationToken;
@@ -259,7 +259,12 @@ impl RingSockets {
         connection.submit_send(conn, queue);
     }
 
-    pub(super) fn sent(&mut self, reaped: ReapedCompletion, queue: &mut RingQueue, out: &mut Vec<Completion<OwnedFd>>) {
+    pub(super) fn sent(
+        &mut self,
+        reaped: ReapedCompletion,
+        queue: &mut RingQueue,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
         let conn = reaped.token.connection();
         let connection = self.connections.get_mut(conn.0).expect("lives until its send has ended");
         match usize::try_from(reaped.result) {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::der::{self, DerReader, INTEGER, SEQUENCE, SET, constructed, primitive};
 use super::extensions::CertificateExtensions;
 use super::names;
-use super::signature::{SignatureAlgorithm, KeyType};
+use super::signature::{KeyType, SignatureAlgorithm};
 
 /// Go's error for data that is not a certificate.
 pub(crate) const MALFORMED: &str = "x509: malformed certificate";
@@ -116,7 +116,9 @@ impl<'a> Certificate<'a> {
                 .ok_or("x509: malformed algorithm identifier")?,
             key_type: KeyType::parse(fields.public_key)
                 .ok_or("x509: invalid public key or unsupported curve")?,
-            extensions: CertificateExtensions::parse(fields.extensions().ok_or("x509: malformed extensions")?)?,
+            extensions: CertificateExtensions::parse(
+                fields.extensions().ok_or("x509: malformed extensions")?,
+            )?,
             fields,
         })
     }

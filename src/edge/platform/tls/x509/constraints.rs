@@ -21,7 +21,10 @@ impl NameConstraints {
         if !value.is_empty() || !fields.is_empty() || permitted.is_empty() && excluded.is_empty() {
             return None;
         }
-        Some(NameConstraints { permitted: NameSubtrees::parse(permitted)?, excluded: NameSubtrees::parse(excluded)? })
+        Some(NameConstraints {
+            permitted: NameSubtrees::parse(permitted)?,
+            excluded: NameSubtrees::parse(excluded)?,
+        })
     }
 
     /// True if a constraint has a form that is not enforced, such as a directory name.

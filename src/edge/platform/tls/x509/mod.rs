@@ -18,4 +18,4 @@ mod signature;
 
 pub(super) use certificate::{Certificate, CertificateFields, MALFORMED};
 pub use crl::revoked_serials;
-pub(super) use path::{ChainError, CertificatePurpose, TrustRoots};
+pub(super) use path::{CertificatePurpose, ChainError, TrustRoots};

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::certificate::Certificate;
 use super::policies;
-use super::signature::{SignatureAlgorithm, KeyType, PublicKey};
+use super::signature::{KeyType, PublicKey, SignatureAlgorithm};
 use etchd_stdx::limits::tls::{ISSUERS_TRIED_MAX, RSA_BITS_MAX};
 
 /// anyExtendedKeyUsage, 2.5.29.37.0.
@@ -105,7 +105,11 @@ impl TrustRoots {
             if roots.iter().all(|root| root.der != der)
                 && let Ok((certificate, key)) = load(der)
             {
-                roots.push(TrustRoot { der: der.to_vec(), subject: certificate.fields.subject.to_vec(), key });
+                roots.push(TrustRoot {
+                    der: der.to_vec(),
+                    subject: certificate.fields.subject.to_vec(),
+                    key,
+                });
             }
         }
         TrustRoots(roots)
@@ -155,8 +159,13 @@ impl TrustRoots {
         if intermediates.iter().any(|(certificate, _)| is_huge(certificate.key_type)) {
             return Err(ChainError::UnsupportedKey);
         }
-        let mut search =
-            PathSearch { roots: self, intermediates: &intermediates, now, purpose, budget: ISSUERS_TRIED_MAX };
+        let mut search = PathSearch {
+            roots: self,
+            intermediates: &intermediates,
+            now,
+            purpose,
+            budget: ISSUERS_TRIED_MAX,
+        };
         search.check_certificate(&leaf)?;
         if self.0.iter().any(|root| root.der == leaf.fields.der) {
             search.check_path(&[&leaf])?;

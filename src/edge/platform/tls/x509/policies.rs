@@ -26,7 +26,9 @@ type PolicyLevel<'a> = BTreeMap<Oid<'a>, Vec<Oid<'a>>>;
 
 /// Validates a path from below the trust anchor down to the leaf. Each certificate comes with whether it is
 /// self-issued.
-pub(super) fn are_valid<'a>(path: impl ExactSizeIterator<Item = (&'a CertificatePolicies<'a>, bool)>) -> bool {
+pub(super) fn are_valid<'a>(
+    path: impl ExactSizeIterator<Item = (&'a CertificatePolicies<'a>, bool)>,
+) -> bool {
     let length = path.len();
     // Each counts the certificates that may follow before its restriction begins.
     let [mut explicit, mut mapping, mut any] = [length + 1; 3];
@@ -60,7 +62,11 @@ pub(super) fn are_valid<'a>(path: impl ExactSizeIterator<Item = (&'a Certificate
     true
 }
 
-fn descend<'a>(above: &PolicyLevel<'a>, policies: &CertificatePolicies<'a>, allows_any: bool) -> PolicyLevel<'a> {
+fn descend<'a>(
+    above: &PolicyLevel<'a>,
+    policies: &CertificatePolicies<'a>,
+    allows_any: bool,
+) -> PolicyLevel<'a> {
     let expected: BTreeSet<Oid<'a>> = above.values().flatten().copied().collect();
     let named = policies
         .asserted

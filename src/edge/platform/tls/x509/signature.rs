@@ -42,7 +42,9 @@ impl SignatureAlgorithm {
     pub(super) fn parse(identifier: &[u8]) -> Option<SignatureAlgorithm> {
         let (oid, parameters) = DerReader(identifier).algorithm()?;
         Some(match (oid.strip_prefix(PKCS1), oid.strip_prefix(X9_62)) {
-            (Some([10]), _) => pss_hash(parameters).map_or(SignatureAlgorithm::Unsupported, SignatureAlgorithm::RsaPss),
+            (Some([10]), _) => {
+                pss_hash(parameters).map_or(SignatureAlgorithm::Unsupported, SignatureAlgorithm::RsaPss)
+            }
             (Some([11]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha256),
             (Some([12]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha384),
             (Some([13]), _) => SignatureAlgorithm::RsaPkcs1(HashAlgorithm::Sha512),
@@ -122,10 +124,12 @@ impl KeyType {
     /// True if Go verifies signatures of this algorithm with such a key.
     pub(super) fn verifies(self, algorithm: SignatureAlgorithm) -> bool {
         match (self, algorithm) {
-            (KeyType::Rsa { bits, exponent }, SignatureAlgorithm::RsaPkcs1(_) | SignatureAlgorithm::RsaPss(_)) => {
-                bits >= 1024 && (3..1 << 31).contains(&exponent)
-            }
-            (KeyType::Ecdsa { .. }, SignatureAlgorithm::Ecdsa(_)) | (KeyType::Ed25519, SignatureAlgorithm::Ed25519) => true,
+            (
+                KeyType::Rsa { bits, exponent },
+                SignatureAlgorithm::RsaPkcs1(_) | SignatureAlgorithm::RsaPss(_),
+            ) => bits >= 1024 && (3..1 << 31).contains(&exponent),
+            (KeyType::Ecdsa { .. }, SignatureAlgorithm::Ecdsa(_))
+            | (KeyType::Ed25519, SignatureAlgorithm::Ed25519) => true,
             _ => false,
         }
     }
@@ -154,7 +158,9 @@ impl PublicKey {
     pub(super) fn verify(&self, algorithm: SignatureAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         let digest = match algorithm {
             // SAFETY: each call returns a constant.
-            SignatureAlgorithm::RsaPkcs1(hash) | SignatureAlgorithm::RsaPss(hash) | SignatureAlgorithm::Ecdsa(hash) => unsafe {
+            SignatureAlgorithm::RsaPkcs1(hash)
+            | SignatureAlgorithm::RsaPss(hash)
+            | SignatureAlgorithm::Ecdsa(hash) => unsafe {
                 match hash {
                     HashAlgorithm::Sha256 => lc::EVP_sha256(),
                     HashAlgorithm::Sha384 => lc::EVP_sha384(),

@@ -1,6 +1,8 @@
 //! A response that is encoded incrementally, because it is long or its records must be fetched from files.
 
-use etchd_state::api::responses::{BodyBuilder, LongList, LongTxn, RangeResponse, RequiredRecords, TxnResponse, UnsentPieces};
+use etchd_state::api::responses::{
+    BodyBuilder, LongList, LongTxn, RangeResponse, RequiredRecords, TxnResponse, UnsentPieces,
+};
 use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::WorkBudget;
 use etchd_store::mvcc::RecordRef;
@@ -58,7 +60,8 @@ impl LongResponse {
 
     /// True if the response fits in one part, and is a `LongResponse` only because it has records in files.
     pub(crate) fn is_short(&self) -> bool {
-        matches!(self.message, LongResponseMessage::Encoded(_)) && self.length.is_some_and(|length| length <= PART_BYTES)
+        matches!(self.message, LongResponseMessage::Encoded(_))
+            && self.length.is_some_and(|length| length <= PART_BYTES)
     }
 
     /// Makes the next part require its records again, because the kernel may evict them from the page cache while
@@ -131,7 +134,13 @@ impl LongRange {
         self.list.measure(work).then(|| self.list.range.encoded_len() + self.list.bytes)
     }
 
-    fn fill(&mut self, body: &mut BodyBuilder, bytes_max: usize, required: &mut RequiredRecords, work: &mut WorkBudget) -> bool {
+    fn fill(
+        &mut self,
+        body: &mut BodyBuilder,
+        bytes_max: usize,
+        required: &mut RequiredRecords,
+        work: &mut WorkBudget,
+    ) -> bool {
         if !std::mem::replace(&mut self.begun, true) {
             self.list.range.encode_head(body);
         }

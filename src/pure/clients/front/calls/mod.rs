@@ -43,7 +43,7 @@ use etchd_state::apply::TxnRun;
 use etchd_state::usage::SizeWalk;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::account::LONG_RESPONSES_MAX;
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::turns::RoundRobinQueue;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -321,7 +321,9 @@ impl CallState {
     /// True for reads that have not passed any of their response to the session, and so can be restarted.
     pub(crate) fn is_unsent(&self) -> bool {
         match self {
-            CallState::Range { .. } | CallState::Txn { .. } | CallState::Hash { .. } | CallState::Size(_) => true,
+            CallState::Range { .. } | CallState::Txn { .. } | CallState::Hash { .. } | CallState::Size(_) => {
+                true
+            }
             CallState::Responding(response) => !response.announced,
             _ => false,
         }

@@ -93,7 +93,12 @@ impl StreamRead {
 
     /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
     /// called with its size.
-    pub(crate) fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut WorkBudget) -> SliceStep<RangeChunk> {
+    pub(crate) fn step(
+        &mut self,
+        view: &KvView,
+        header: ResponseHeader,
+        work: &mut WorkBudget,
+    ) -> SliceStep<RangeChunk> {
         let (found, mut required) = match self.found.take() {
             Some(found) => found,
             None => match self.walk(view).step(view, work) {

@@ -10,7 +10,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use super::snapshot_space::FreeSpace;
 use etchd_protocol::session::StreamId;
-use etchd_sequencer::etcd::snapshot::{SnapshotParts, SnapshotGenerator};
+use etchd_sequencer::etcd::snapshot::{SnapshotGenerator, SnapshotParts};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
 use etchd_stdx::slab::SlabKey;

@@ -10,7 +10,7 @@ use super::connection::ClientConnection;
 use super::registry::ConnectionTable;
 use crate::front::schedule::ClientScheduler;
 use crate::front::schedule::shares::ClientKey;
-use etchd_protocol::session::{TransmitPart, ResponsePiece, Transmit};
+use etchd_protocol::session::{ResponsePiece, Transmit, TransmitPart};
 use etchd_stdx::limits;
 use etchd_stdx::slab::SlabKey;
 use etchd_stdx::turns::{Dequeue, RoundRobinQueue};
@@ -130,7 +130,11 @@ impl OutputQueues {
 }
 
 /// Fills the transmit with the bytes that a connection has to send.
-fn fill(connection: &mut ClientConnection, scheduler: &mut ClientScheduler, transmit: &mut Transmit) -> Option<ConnectionAction> {
+fn fill(
+    connection: &mut ClientConnection,
+    scheduler: &mut ClientScheduler,
+    transmit: &mut Transmit,
+) -> Option<ConnectionAction> {
     connection.is_in_output = false;
     connection.sends_at_once = false;
     if connection.is_sending {

@@ -18,8 +18,8 @@ pub(crate) struct WatchHolding {
 impl WatchHolding {
     /// The holding of a stream without watches.
     pub(crate) fn new(client: &Arc<ClientTotals>) -> WatchHolding {
-        let [watches, memory] =
-            [HeldResource::Watches, HeldResource::Bytes].map(|what| ResourceHolding::new(Arc::clone(client), what));
+        let [watches, memory] = [HeldResource::Watches, HeldResource::Bytes]
+            .map(|what| ResourceHolding::new(Arc::clone(client), what));
         WatchHolding { watches, memory, long_keys: BTreeMap::new(), long_key_bytes: 0 }
     }
 

@@ -123,7 +123,8 @@ impl LockContender {
 
     /// The bytes that the contender keeps.
     pub(crate) fn kept_bytes(&self) -> usize {
-        let walk = if let ContenderStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
+        let walk =
+            if let ContenderStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
         size_of::<LockContender>() + self.name.len() + self.value.len() + walk
     }
 
@@ -134,7 +135,9 @@ impl LockContender {
 
     /// Searches for the newest key that is older than the contender's. Returns true when the search is complete.
     pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut WorkBudget) -> bool {
-        let ContenderStage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+        let ContenderStage::Searching(walk) = &mut self.stage else {
+            unreachable!("only a search has slices")
+        };
         match lines.key_ahead(&self.name, self.created, view, work) {
             Ok(SliceStep::More) => return false,
             Ok(SliceStep::Done(older)) => {

@@ -7,7 +7,7 @@ use super::contest;
 use super::observer::{ElectionObserver, ObserverStage};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::RequiredAccess;
-use crate::front::calls::{Call, CallTable, SliceOutcome, CallState};
+use crate::front::calls::{Call, CallState, CallTable, SliceOutcome};
 use crate::front::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
 use crate::watch::WatchCreate;
 use etchd_state::api::codec::{decode, decode_request};
@@ -54,7 +54,12 @@ pub(crate) fn resign(request: &mut IncomingRequest<'_>) -> HandlerResult {
 }
 
 /// Modifies the leader's key, if it still exists with this create revision.
-fn change(request: &mut IncomingRequest<'_>, key: &Bytes, created: Revision, operation: RequestOp) -> HandlerResult {
+fn change(
+    request: &mut IncomingRequest<'_>,
+    key: &Bytes,
+    created: Revision,
+    operation: RequestOp,
+) -> HandlerResult {
     let txn = if_created(key, created, operation);
     validate::validate_txn(&txn, 1)?;
     contest::change(request, &txn)
@@ -96,7 +101,9 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     if !is_begun && to.connection.session.stream_space(to.origin.stream) == 0 {
         return to.wait_for_space();
     }
-    let SliceStep::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return SliceOutcome::More };
+    let SliceStep::Done((leader, revision)) = observer.search(&to.view.kv, work) else {
+        return SliceOutcome::More;
+    };
     if let Some(status) = observer.denial(&to.view.auth) {
         to.end(&status);
         return SliceOutcome::Done;
@@ -114,7 +121,8 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     if let Some(response) = found {
         to.send(&response);
     }
-    observer.stage = ObserverStage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
+    observer.stage =
+        ObserverStage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
     to.connection.release(call);
     let state = std::mem::replace(&mut call.state, CallState::Requested);
     to.resume_later(state);
@@ -123,7 +131,8 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
 
 /// Starts watching for changes after the revision of a search.
 pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>) {
-    let ObserverStage::Found(leader, revision) = std::mem::replace(&mut observer.stage, ObserverStage::Searching(None))
+    let ObserverStage::Found(leader, revision) =
+        std::mem::replace(&mut observer.stage, ObserverStage::Searching(None))
     else {
         unreachable!("its search is over")
     };
@@ -150,7 +159,9 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>)
 
 /// Resumes an observer whose stream has space again.
 pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
-    let Some(Call { state: CallState::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
+    let Some(Call { state: CallState::Observer(observer), .. }) = scope.context.calls.get(key) else {
+        return;
+    };
     match observer.stage {
         ObserverStage::Searching(_) => scope.context.calls.read_in_turn(key),
         ObserverStage::Found(..) => {}
@@ -161,11 +172,14 @@ pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
 /// Sends an observer the events of its watch, while its stream has space.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     loop {
-        let Some(Call { origin, state: CallState::Observer(observer), .. }) = scope.context.calls.get_mut(key)
+        let Some(Call { origin, state: CallState::Observer(observer), .. }) =
+            scope.context.calls.get_mut(key)
         else {
             return;
         };
-        let (origin, ObserverStage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
+        let (origin, ObserverStage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else {
+            return;
+        };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
         if let Some(status) = observer.denial(&scope.view.auth) {
             return scope.context.end_stream(scope.connection, key, &status);

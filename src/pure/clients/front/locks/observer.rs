@@ -35,7 +35,11 @@ pub(crate) enum ObserverStage {
 }
 
 impl ElectionObserver {
-    pub(crate) fn new(name: Bytes, requires_leader: bool, subscriber: Option<WatchSubscriber>) -> ElectionObserver {
+    pub(crate) fn new(
+        name: Bytes,
+        requires_leader: bool,
+        subscriber: Option<WatchSubscriber>,
+    ) -> ElectionObserver {
         ElectionObserver { name, requires_leader, subscriber, stage: ObserverStage::Searching(None) }
     }
 
@@ -51,8 +55,14 @@ impl ElectionObserver {
     }
 
     /// Searches for the oldest key, which is the leader. The result includes the revision of the search.
-    pub(crate) fn search(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<(Option<RecordRef>, Revision)> {
-        let ObserverStage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+    pub(crate) fn search(
+        &mut self,
+        view: &KvView,
+        work: &mut WorkBudget,
+    ) -> SliceStep<(Option<RecordRef>, Revision)> {
+        let ObserverStage::Searching(walk) = &mut self.stage else {
+            unreachable!("only a search has slices")
+        };
         let walk = walk.get_or_insert_with(|| {
             Box::new(RangeWalk::new(RangeQuery {
                 limit: 1,

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 
-use super::contender::{LockContender, ContenderStage};
+use super::contender::{ContenderStage, LockContender};
 use super::contest::{enter, outcome_of, without_code};
 use super::{election, lock};
-use crate::front::calls::{Call, CallOrigin, SliceOutcome, CallState};
+use crate::front::calls::{Call, CallOrigin, CallState, SliceOutcome};
 use crate::front::request::{ConnectionScope, IncomingRequest, Responder};
 use crate::watch::WatchCreate;
 use etchd_sequencer::node::{InstallPhase, SequencerReply, SequencerRequest};
@@ -123,7 +123,9 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<LockContender>, key: Bytes, r
 /// Makes a contender search again if one of the keys that it watches was deleted.
 pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     let ConnectionScope { context, connection, .. } = scope;
-    let Some(Call { state: CallState::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
+    let Some(Call { state: CallState::Contender(contender), .. }) = context.calls.get_mut(key) else {
+        return;
+    };
     let ContenderStage::Waiting(hub_stream) = contender.stage else { return };
     let mut is_over = false;
     while let Some(message) = context.watches.hub.poll_message(hub_stream, usize::MAX) {

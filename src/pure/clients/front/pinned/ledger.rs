@@ -98,7 +98,12 @@ pub(super) struct PinBudget {
 }
 
 impl PinBudget {
-    pub(super) fn of(view: &View, resource: PinnedResource, budgets: MemoryBudgets, shards: usize) -> PinBudget {
+    pub(super) fn of(
+        view: &View,
+        resource: PinnedResource,
+        budgets: MemoryBudgets,
+        shards: usize,
+    ) -> PinBudget {
         let limit = match resource {
             PinnedResource::Memory => budgets.pinned,
             PinnedResource::OrphansInFiles if view.full_disk.is_some() => 0,
@@ -106,8 +111,9 @@ impl PinBudget {
             _ => view.settings.quota_bytes.unwrap_or(view.db_bytes.max(QUOTA_BYTES_DEFAULT)),
         };
         // A member that has dropped its data waits for this space before it loads a snapshot.
-        let beside_load =
-            view.memory.filter(|_| view.install == InstallPhase::NoData && resource != PinnedResource::Memory);
+        let beside_load = view
+            .memory
+            .filter(|_| view.install == InstallPhase::NoData && resource != PinnedResource::Memory);
         let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
         let is_tight = budgets.is_tight || beside_load.is_some();
         // If memory has only just run out, the member is not marked as full yet.
@@ -185,7 +191,8 @@ impl PinLedger {
             holding.pinning_since = holding.blocks.iter().any(BlockId::is_orphan).then_some(since);
         }
         for (id, block) in &mut self.blocks {
-            block.awaits_copy = block.is_sparse() && !before.blocks.get(id).is_some_and(PinnedBlock::is_sparse);
+            block.awaits_copy =
+                block.is_sparse() && !before.blocks.get(id).is_some_and(PinnedBlock::is_sparse);
         }
         self
     }
@@ -243,7 +250,9 @@ impl PinLedger {
                 PinHolder::Stream(connection, stream) if !blocked.contains(&connection) => {
                     AbortTarget::Stream(connection, stream)
                 }
-                PinHolder::Stream(connection, _) | PinHolder::Send(connection, _) => AbortTarget::Connection(connection),
+                PinHolder::Stream(connection, _) | PinHolder::Send(connection, _) => {
+                    AbortTarget::Connection(connection)
+                }
             });
         }
         victims

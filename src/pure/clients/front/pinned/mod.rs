@@ -81,8 +81,11 @@ impl PinTracker {
         let mut victims = slow_snapshots(context, connections, view);
         let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
         if !needs_scans(context, view) {
-            *self =
-                PinTracker { next_timeout: snapshots_due, paused_until: self.paused_until, ..PinTracker::default() };
+            *self = PinTracker {
+                next_timeout: snapshots_due,
+                paused_until: self.paused_until,
+                ..PinTracker::default()
+            };
             return victims;
         }
         if self.scan_due(view) <= context.now {
@@ -111,7 +114,9 @@ impl PinTracker {
             self.settled_at = Some(orphans.created());
             PinScan::new(memory.copy_space().min(in_memory.copy_space()))
         });
-        if scan.step(context, connections, &self.ledger, orphans, &mut WorkBudget::new(SLICE_UNITS)) == SliceStep::More {
+        if scan.step(context, connections, &self.ledger, orphans, &mut WorkBudget::new(SLICE_UNITS))
+            == SliceStep::More
+        {
             self.scan = Some(scan);
             return Vec::new();
         }
@@ -133,7 +138,11 @@ fn needs_scans(context: &ShardContext, view: &View) -> bool {
 }
 
 /// The snapshot downloads that hold back a compaction whose space is needed.
-fn slow_snapshots(context: &mut ShardContext, connections: &mut ConnectionTable, view: &View) -> Vec<AbortTarget> {
+fn slow_snapshots(
+    context: &mut ShardContext,
+    connections: &mut ConnectionTable,
+    view: &View,
+) -> Vec<AbortTarget> {
     let space = FreeSpace::of(view);
     let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
     let victims = behind.filter_map(|(connection, stream)| {

@@ -185,7 +185,9 @@ impl RecordVisitor<'_> {
     fn batch(&mut self, batch: &mut Arc<EventBatch>) {
         self.each(batch.pieces.len(), |visitor, at| {
             let record = match &batch.pieces[at] {
-                watch::MessagePiece::Bytes(buffer) => return visitor.scan.ledger.add_buffer(visitor.holder, buffer),
+                watch::MessagePiece::Bytes(buffer) => {
+                    return visitor.scan.ledger.add_buffer(visitor.holder, buffer);
+                }
                 watch::MessagePiece::Record(record) => record,
             };
             if batch.pieces.len() > BATCH_PIECES_MAX {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etchd_protocol::session::ClientLimit;
-use etchd_state::api::rpcs::{StreamingKind, Rpc};
+use etchd_state::api::rpcs::{Rpc, StreamingKind};
 use etchd_state::api::status::Code;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits::request::CLIENT_VERSIONS_MAX;

@@ -9,7 +9,7 @@ use crate::front::connections::connection::ClientConnection;
 use etchd_protocol::wire::protobuf::{find_bytes, first_bytes};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
-use etchd_state::usage::{UsageMetric, PeriodCounters, UsageCounts, add, prefixes};
+use etchd_state::usage::{PeriodCounters, UsageCounts, UsageMetric, add, prefixes};
 use etchd_stdx::limits::slice::PROPOSAL_UNITS;
 use etchd_stdx::limits::usage::LEVELS_MAX;
 use etchd_stdx::prng::Prng;
@@ -116,7 +116,8 @@ impl UsageMeter {
     pub(crate) fn collect(&mut self, connection: &mut ClientConnection) {
         let mut usage = std::mem::take(&mut connection.usage);
         let bytes = connection.received_bytes + connection.sent_bytes;
-        usage[UsageMetric::Bytes as usize] = bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
+        usage[UsageMetric::Bytes as usize] =
+            bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
         if usage != UsageCounts::default() {
             self.period.clients.add(connection.memory.client().name(), &usage);
             add(&mut self.period.total, &usage);

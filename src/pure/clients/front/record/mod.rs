@@ -17,7 +17,7 @@ mod traces;
 
 use std::sync::Arc;
 
-use super::calls::{Call, CallTable, CallOrigin, CallState};
+use super::calls::{Call, CallOrigin, CallState, CallTable};
 use super::config::FrontConfig;
 use super::connections::connection::ClientConnection;
 use crate::watch::WatchMessage;
@@ -34,7 +34,7 @@ use etchd_stdx::limits::slice::EVENT_UNITS;
 use etchd_stdx::limits::usage::LOGGED_KEY_BYTES_MAX;
 use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
-use meter::{UsageMeter, SampleKind, CostSample, WATCH_EVENT_UNITS, write_units};
+use meter::{CostSample, SampleKind, UsageMeter, WATCH_EVENT_UNITS, write_units};
 use slow_log::{SlowLog, SlowRequests};
 use traces::RequestTracer;
 
@@ -176,7 +176,13 @@ impl RequestRecorder {
     }
 
     /// The handler of a sampled request has run.
-    pub(crate) fn ran(&mut self, rpc: Rpc, message: &[u8], before: &CounterReadings, after: &CounterReadings) {
+    pub(crate) fn ran(
+        &mut self,
+        rpc: Rpc,
+        message: &[u8],
+        before: &CounterReadings,
+        after: &CounterReadings,
+    ) {
         let bytes = message.len() + after.unsent_bytes.saturating_sub(before.unsent_bytes);
         let written =
             if after.proposed_bytes > before.proposed_bytes { write_units(message.len()) } else { 0 };
@@ -186,7 +192,13 @@ impl RequestRecorder {
     }
 
     /// A long read has run a slice of `units` work units. The connection had `unsent_bytes` before it.
-    pub(crate) fn has_read(&mut self, call: &Call, on: &mut ClientConnection, unsent_bytes: usize, units: u32) {
+    pub(crate) fn has_read(
+        &mut self,
+        call: &Call,
+        on: &mut ClientConnection,
+        unsent_bytes: usize,
+        units: u32,
+    ) {
         on.usage[UsageMetric::Time as usize] += u64::from(units);
         if self.meter.is_sample(SampleKind::Slice) {
             let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
@@ -285,7 +297,9 @@ impl RequestRecorder {
         if let Some(line) = self.access_log.of(&call.origin) {
             match (&message.reply, &message.stages) {
                 (SequencerReply::ReadIndex, _) => line.confirmed(now),
-                (SequencerReply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
+                (SequencerReply::Applied(outcome), Some(stages)) => {
+                    line.applied(stages, outcome.revision_of_write())
+                }
                 _ => {}
             }
         }
@@ -307,8 +321,13 @@ impl RequestRecorder {
         self.counters.over_limits += u64::from(is_rejected);
         on.usage[UsageMetric::Watches as usize] += u64::from(!is_rejected);
         if !is_rejected && self.meter.is_sample(SampleKind::Watch) {
-            let sample =
-                CostSample { requests: 1, bytes: key.len(), units: EVENT_UNITS.into(), watches: 1, events: 0 };
+            let sample = CostSample {
+                requests: 1,
+                bytes: key.len(),
+                units: EVENT_UNITS.into(),
+                watches: 1,
+                events: 0,
+            };
             self.meter.count_sample(SampleKind::Watch, Some(key), sample);
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::access_log::logged_key;
 use crate::front::calls::CallOrigin;
 use crate::front::connections::connection::ClientConnection;
-use etchd_state::api::rpcs::{SchedulingClass, StreamingKind, Rpc};
+use etchd_state::api::rpcs::{Rpc, SchedulingClass, StreamingKind};
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
@@ -62,7 +62,8 @@ impl SlowLog {
         response_bytes: usize,
     ) -> bool {
         // Streams and lock waits last for as long as their clients like.
-        if origin.rpc.row().class == SchedulingClass::Contest || origin.rpc.row().kind != StreamingKind::Unary {
+        if origin.rpc.row().class == SchedulingClass::Contest || origin.rpc.row().kind != StreamingKind::Unary
+        {
             return false;
         }
         if let Some(slowest) = self.slowest.as_mut().filter(|slowest| slowest.took >= took) {

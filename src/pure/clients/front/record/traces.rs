@@ -46,7 +46,12 @@ impl RequestTracer {
     }
 
     /// Begins the span of a request, if it is recorded.
-    pub(crate) fn begin(&mut self, origin: &CallOrigin, peer: &RemotePeer, client: Option<Box<TraceContext>>) {
+    pub(crate) fn begin(
+        &mut self,
+        origin: &CallOrigin,
+        peer: &RemotePeer,
+        client: Option<Box<TraceContext>>,
+    ) {
         let (trace_id, parent, flags, state) = match client {
             Some(client) if client.flags & SAMPLED == 0 => return,
             Some(client) => (client.trace_id, Some(client.span_id), client.flags, client.state),

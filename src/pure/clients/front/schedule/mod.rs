@@ -37,7 +37,7 @@ use super::connections::connection::ClientConnection;
 use super::sequencer::{InFlightBytes, SequencerLink};
 use etchd_protocol::session::UpcomingEvent;
 use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{SchedulingClass, Rpc};
+use etchd_state::api::rpcs::{Rpc, SchedulingClass};
 use etchd_state::usage::{RunQueueWaits, UsageStats};
 use etchd_stdx::limits::shares::{TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX};
 use etchd_stdx::limits::slice::{EVENTS_UNITS, EVENTS_UNITS_PER_TURN, PROPOSAL_UNITS, RANGE_UNITS};
@@ -180,9 +180,16 @@ impl ClientScheduler {
 
     /// True if the connection's next event need not wait for its client's share. Also true if it has no event,
     /// because a waiting connection is not read, so its next keepalive would wait too.
-    pub(crate) fn may_go_first(&self, connection: &ClientConnection, view: &View, link: &SequencerLink) -> bool {
+    pub(crate) fn may_go_first(
+        &self,
+        connection: &ClientConnection,
+        view: &View,
+        link: &SequencerLink,
+    ) -> bool {
         let is_urgent = match connection.session.upcoming() {
-            UpcomingEvent::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
+            UpcomingEvent::NoRpc => {
+                !connection.session.has_unread() && connection.waiting_for_leader.is_empty()
+            }
             UpcomingEvent::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
                 match Rpc::ALL[usize::from(route)].row().class {
                     SchedulingClass::Liveness => true,

@@ -25,7 +25,7 @@ use etchd_stdx::limits::shares::{
     WINDOW_PROPOSALS_MIN,
 };
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
-use etchd_stdx::slab::{SlabKey, Slab};
+use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
 
 /// Requests that a client may have outstanding for each credit that is still free, and likewise for bytes. A sole

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::CallState;
-use crate::front::calls::login::{LoginCall, NewPassword, LoginPhase};
+use crate::front::calls::login::{LoginCall, LoginPhase, NewPassword};
 use crate::front::request::{AdmittedRequest, HandlerOutcome, HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::SequencerRequest;
 use etchd_state::api::codec::{Decode, decode_request};
@@ -69,7 +69,11 @@ pub(crate) fn change_password(request: &mut IncomingRequest<'_>) -> HandlerResul
     Ok(hash_password(admitted, password, AuthOperation::UserChangePassword(change)))
 }
 
-fn hash_password(admitted: AdmittedRequest<'_, '_>, password: Secret, operation: AuthOperation) -> HandlerOutcome {
+fn hash_password(
+    admitted: AdmittedRequest<'_, '_>,
+    password: Secret,
+    operation: AuthOperation,
+) -> HandlerOutcome {
     let cost = admitted.context.config.bcrypt_cost;
     let state = |admission| CallState::Password(Box::new(NewPassword { admission, operation }));
     admitted.compute(CredentialJob::HashPassword { password, cost }, state)
@@ -95,8 +99,9 @@ fn check_password(mut admitted: AdmittedRequest<'_, '_>, request: AuthenticateRe
     let revision = auth.revision();
     // Only now is the name known not to be a password in the wrong field.
     admitted.connection.login = Some(Box::new((admitted.origin.stream, request.name.as_str().into())));
-    let state =
-        |admission| CallState::Login(Box::new(LoginCall { admission, request, revision, phase: LoginPhase::Checking }));
+    let state = |admission| {
+        CallState::Login(Box::new(LoginCall { admission, request, revision, phase: LoginPhase::Checking }))
+    };
     Ok(admitted.compute(job, state))
 }
 
@@ -157,7 +162,12 @@ fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Res
     let entry = admitted.entry_of(LogOperation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
     let state = |admission| {
-        CallState::Login(Box::new(LoginCall { admission, request: kept, revision, phase: LoginPhase::Requested }))
+        CallState::Login(Box::new(LoginCall {
+            admission,
+            request: kept,
+            revision,
+            phase: LoginPhase::Requested,
+        }))
     };
     admitted.request_for(SequencerRequest::Propose(entry), state);
     Ok(())

@@ -18,7 +18,8 @@ mod action {
 
 pub(crate) fn downgrade(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let downgrade: DowngradeRequest = decode_request(request.message)?;
-    let wanted = if downgrade.action == action::VALIDATE { RequiredAccess::Nothing } else { RequiredAccess::Entry };
+    let wanted =
+        if downgrade.action == action::VALIDATE { RequiredAccess::Nothing } else { RequiredAccess::Entry };
     let mut admitted = request.admit(wanted)?;
     let view = admitted.view;
     let change = match downgrade.action {

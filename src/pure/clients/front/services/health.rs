@@ -19,7 +19,9 @@ pub(crate) fn check(request: &mut IncomingRequest<'_>) -> HandlerResult {
 
 pub(crate) fn list(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(RequiredAccess::Nothing)?.respond(&HealthListResponse { server: ServingStatus::Serving }))
+    Ok(request
+        .admit(RequiredAccess::Nothing)?
+        .respond(&HealthListResponse { server: ServingStatus::Serving }))
 }
 
 /// Sends the state once and leaves the stream open: the state never changes while the server serves.

@@ -10,7 +10,7 @@ use super::freshness::ViewFreshness;
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::long_response::LongResponse;
 use crate::front::calls::range_stream::{RangeChunk, StreamRead};
-use crate::front::calls::{Call, SliceOutcome, CallState};
+use crate::front::calls::{Call, CallState, SliceOutcome};
 use crate::front::request::{AdmittedRequest, HandlerResult, IncomingRequest, Responder};
 use etchd_protocol::session::{Session, StreamId};
 use etchd_sequencer::node::SequencerRequest;
@@ -31,7 +31,7 @@ use etchd_stdx::limits;
 use etchd_stdx::limits::response::{RECORD_COPIED_BYTES_MAX, SMALL_BYTES, WHOLE_RECORDS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
-use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, KeyVersion};
+use etchd_store::mvcc::{KeyVersion, KvView, OutOfReach, RangeWalk, RecordRef};
 
 pub(crate) fn range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     super::watch::note_read(&mut request.scope());
@@ -133,7 +133,11 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
 /// responses.
 pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
-    if call.has_no_turn && !response.announced { SliceOutcome::More } else { send_response(to, response, work) }
+    if call.has_no_turn && !response.announced {
+        SliceOutcome::More
+    } else {
+        send_response(to, response, work)
+    }
 }
 
 fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
@@ -221,7 +225,11 @@ pub(crate) fn range_stream(request: &mut IncomingRequest<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of a RangeStream.
-pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut WorkBudget) -> SliceOutcome {
+pub(crate) fn read_range_stream(
+    to: &mut Responder<'_>,
+    read: &mut StreamRead,
+    work: &mut WorkBudget,
+) -> SliceOutcome {
     // A chunk in progress continues even if the stream has no space, because a call that waits for space pins no
     // revision.
     if read.pinned().is_none() {

@@ -84,7 +84,9 @@ pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &CallState,
 
 pub(crate) fn leases(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(RequiredAccess::AllLeases)?.query_alone(SequencerRequest::Leases, |_| CallState::Requested))
+    Ok(request
+        .admit(RequiredAccess::AllLeases)?
+        .query_alone(SequencerRequest::Leases, |_| CallState::Requested))
 }
 
 pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
@@ -120,7 +122,8 @@ pub(crate) fn keep_alive(request: &mut IncomingRequest<'_>, stream: SlabKey) -> 
     // As in etcd, the response has the revision from before the renewal. Otherwise it could claim that the lease
     // was alive at a revision at which it was already revoked.
     let header = admitted.newest_header();
-    admitted.send_request(SequencerRequest::KeepAlive(lease), CallState::Renewal { lease, of: stream, header });
+    admitted
+        .send_request(SequencerRequest::KeepAlive(lease), CallState::Renewal { lease, of: stream, header });
     pace(&mut request.scope(), stream);
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::downgrade::{shown_storage_version, storage_version};
 use super::kv::status_out_of_reach;
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::snapshot::{SnapshotPart, SnapshotRead};
-use crate::front::calls::{SliceOutcome, CallState};
+use crate::front::calls::{CallState, SliceOutcome};
 use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_consensus::raft::MemberId;
 use etchd_protocol::session::ResponsePiece;
@@ -181,7 +181,11 @@ pub(crate) fn snapshot(request: &mut IncomingRequest<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of a snapshot.
-pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut WorkBudget) -> SliceOutcome {
+pub(crate) fn read_snapshot(
+    to: &mut Responder<'_>,
+    read: &mut SnapshotRead,
+    work: &mut WorkBudget,
+) -> SliceOutcome {
     let is_waiting = to.connection.session.stream_space(to.origin.stream) == 0;
     read.waiting_since = is_waiting.then(|| read.waiting_since.unwrap_or(to.context.now));
     if is_waiting {
@@ -208,7 +212,9 @@ fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_byt
 
 pub(crate) fn defragment(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(RequiredAccess::Nothing)?.send_request(SequencerRequest::Defragment, CallState::Requested))
+    Ok(request
+        .admit(RequiredAccess::Nothing)?
+        .send_request(SequencerRequest::Defragment, CallState::Requested))
 }
 
 pub(crate) fn move_leader(request: &mut IncomingRequest<'_>) -> HandlerResult {

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 pub(crate) use freshness::ViewFreshness;
 
-use super::calls::{Call, SliceOutcome, CallState};
+use super::calls::{Call, CallState, SliceOutcome};
 use super::locks::contest::{self, without_code};
 use super::locks::{election, lock, steps};
 use super::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
@@ -47,7 +47,10 @@ pub(crate) enum RpcHandler {
     Read(fn(&mut IncomingRequest<'_>) -> HandlerResult, fn(&Bytes, usize) -> ViewFreshness),
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.
-    Stream(fn(&mut IncomingRequest<'_>) -> SlabKey, fn(&mut IncomingRequest<'_>, SlabKey) -> Result<(), Status>),
+    Stream(
+        fn(&mut IncomingRequest<'_>) -> SlabKey,
+        fn(&mut IncomingRequest<'_>, SlabKey) -> Result<(), Status>,
+    ),
 }
 
 /// The table of handlers.
@@ -105,12 +108,14 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::Unlock => Call(|request| lock::unlock(request).map_err(without_code)),
         Rpc::Campaign => Call(|request| election::campaign(request).map_err(without_code)),
         Rpc::Proclaim => Call(|request| election::proclaim(request).map_err(without_code)),
-        Rpc::ElectionLeader => {
-            Read(|request| election::leader(request).map_err(without_code), |_, _| ViewFreshness::Linearizable)
-        }
-        Rpc::Observe => {
-            Read(|request| election::observe(request).map_err(without_code), |_, _| ViewFreshness::Linearizable)
-        }
+        Rpc::ElectionLeader => Read(
+            |request| election::leader(request).map_err(without_code),
+            |_, _| ViewFreshness::Linearizable,
+        ),
+        Rpc::Observe => Read(
+            |request| election::observe(request).map_err(without_code),
+            |_, _| ViewFreshness::Linearizable,
+        ),
         Rpc::Resign => Call(|request| election::resign(request).map_err(without_code)),
         Rpc::HealthCheck => Call(health::check),
         Rpc::HealthWatch => Call(health::watch),
@@ -140,7 +145,10 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
     match (state, reply) {
         (CallState::InnerTxn, reply) => contest::respond_to_change(to, reply),
         (_, SequencerReply::Rejected(rejection)) => to.end(&rejection.status()),
-        (CallState::Members { changed }, SequencerReply::ReadIndex | SequencerReply::Applied(ApplyOutcome::Members)) => {
+        (
+            CallState::Members { changed },
+            SequencerReply::ReadIndex | SequencerReply::Applied(ApplyOutcome::Members),
+        ) => {
             cluster::respond_to_change(to, *changed);
         }
         (state @ CallState::Login(_), SequencerReply::Applied(ApplyOutcome::Auth { revision, response })) => {
@@ -151,7 +159,9 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
         (_, SequencerReply::Leases(ids)) => lease::respond_with_leases(to, &ids),
         (CallState::Settings, SequencerReply::Done) => settings::respond(to),
         (_, SequencerReply::Done) => to.respond(&EmptyResponse),
-        (_, SequencerReply::Renewed(_) | SequencerReply::ReadIndex) => unreachable!("other calls wait for these replies"),
+        (_, SequencerReply::Renewed(_) | SequencerReply::ReadIndex) => {
+            unreachable!("other calls wait for these replies")
+        }
     }
 }
 
@@ -193,7 +203,9 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
         CallState::RangeStream(read) => kv::read_range_stream(to, read, work),
         CallState::Snapshot(read) => maintenance::read_snapshot(to, read, work),
         // They are queued again when the member has data.
-        CallState::Contender(_) | CallState::Observer(_) if to.view.install == InstallPhase::NoData => SliceOutcome::NoSpace,
+        CallState::Contender(_) | CallState::Observer(_) if to.view.install == InstallPhase::NoData => {
+            SliceOutcome::NoSpace
+        }
         CallState::Contender(_) => steps::search(to, call, work),
         CallState::Observer(_) => election::read(to, call, work),
         CallState::Waiting { .. }

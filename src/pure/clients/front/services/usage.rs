@@ -3,14 +3,14 @@
 use prost::Message;
 
 use crate::front::admission::RequiredAccess;
-use crate::front::calls::{SliceOutcome, CallState};
+use crate::front::calls::{CallState, SliceOutcome};
 use crate::front::request::{HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::View;
 use etchd_state::api::responses::BodyBuilder;
 use etchd_state::api::status::{Code, Status};
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopRequest, TopResponse};
-use etchd_state::usage::{SizeWalk, ReportWindow};
+use etchd_state::usage::{ReportWindow, SizeWalk};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 

@@ -7,7 +7,7 @@ use crate::front::calls::{Call, CallState};
 use crate::front::connections::connection::ClientConnection;
 use crate::front::connections::watch_holding::WatchHolding;
 use crate::front::request::{ConnectionScope, IncomingRequest, Responder, record_piece};
-use crate::watch::{self, WatchEncoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
+use crate::watch::{self, HeaderIds, StreamKey, WatchCreate, WatchEncoder, WatchMessage};
 use etchd_protocol::session::{ClientLimit, ResponsePiece, StreamId};
 use etchd_state::api::codec::decode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
@@ -83,7 +83,11 @@ fn stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
 }
 
 /// Returns the id of the watch, if it was created.
-fn create(request: &mut IncomingRequest<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
+fn create(
+    request: &mut IncomingRequest<'_>,
+    hub_stream: StreamKey,
+    watch: WatchCreateRequest,
+) -> Option<i64> {
     let (subscriber, is_json) = (request.subscriber(), request.meta.is_json);
     let permitted = request.admit(RequiredAccess::Watch(&watch.key, &watch.range_end));
     let is_valid = if watch.filters.has_unknown { Err(status::INVALID_WATCH_FILTER) } else { Ok(()) };
@@ -106,7 +110,8 @@ fn create(request: &mut IncomingRequest<'_>, hub_stream: StreamKey, watch: Watch
     if let Some(subscriber) = subscriber.filter(|_| id.is_some()) {
         context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
     }
-    context.recorder.counters.bounds_reached[ClientLimit::Watches as usize] += context.watches.hub.drain_rejected();
+    context.recorder.counters.bounds_reached[ClientLimit::Watches as usize] +=
+        context.watches.hub.drain_rejected();
     id
 }
 
@@ -133,7 +138,8 @@ pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: SlabKey) {
 /// when there is space again.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) -> bool {
     let ConnectionScope { context, connection, view } = scope;
-    let Some(Call { origin, state: CallState::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
+    let Some(Call { origin, state: CallState::Watch { hub_stream, .. }, .. }) = context.calls.get(call)
+    else {
         return true;
     };
     let (origin, stream, hub_stream) = (*origin, origin.stream, *hub_stream);
@@ -177,7 +183,12 @@ fn space_of(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_ma
     connection.session.stream_space(stream).min(unsent_bytes_max - unsent)
 }
 
-fn send(connection: &mut ClientConnection, stream: StreamId, message: &WatchMessage, encoder: &mut WatchEncoder) {
+fn send(
+    connection: &mut ClientConnection,
+    stream: StreamId,
+    message: &WatchMessage,
+    encoder: &mut WatchEncoder,
+) {
     if message.pieces_bytes() <= COPIED_BYTES_MAX {
         return connection.session.send_message(stream, encoder.whole(message));
     }

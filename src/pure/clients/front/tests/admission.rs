@@ -54,7 +54,13 @@ impl World {
         self.admits(connection, Rpc::Range, meta, RequiredAccess::Keys(key, b""))
     }
 
-    fn admits(&mut self, connection: SlabKey, rpc: Rpc, meta: &RequestMetadata, wanted: RequiredAccess<'_>) -> Result<(), Status> {
+    fn admits(
+        &mut self,
+        connection: SlabKey,
+        rpc: Rpc,
+        meta: &RequestMetadata,
+        wanted: RequiredAccess<'_>,
+    ) -> Result<(), Status> {
         let (mut result, view) = (None, &self.view);
         self.front.set_time(self.now);
         self.front.visit(connection, |context, connection| {
@@ -400,7 +406,8 @@ fn settings_are_changed_by_root_or_from_the_same_machine() {
 fn without_users_a_certificate_shows_the_usage_but_changes_nothing() {
     let admitted = |world: &mut World, name: Option<&str>, meta: RequestMetadata| {
         let connection = world.keys.insert(());
-        let peer = RemotePeer { common_name: name.map(Into::into), is_encrypted: true, ..RemotePeer::default() };
+        let peer =
+            RemotePeer { common_name: name.map(Into::into), is_encrypted: true, ..RemotePeer::default() };
         world.front.handle_accepted(connection, 0, peer, world.now);
         [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings]
             .map(|rpc| world.admits(connection, rpc, &meta, RequiredAccess::Nothing).is_ok())
@@ -409,10 +416,21 @@ fn without_users_a_certificate_shows_the_usage_but_changes_nothing() {
     assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata::default()), [true, true, false]);
     assert_eq!(admitted(&mut world, None, RequestMetadata::default()), [false; 3]);
     assert_eq!(
-        admitted(&mut world, Some("anna"), RequestMetadata { is_forwarded: true, ..RequestMetadata::default() }),
+        admitted(
+            &mut world,
+            Some("anna"),
+            RequestMetadata { is_forwarded: true, ..RequestMetadata::default() }
+        ),
         [false; 3]
     );
-    assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata { via_gateway: true, ..RequestMetadata::default() }), [false; 3]);
+    assert_eq!(
+        admitted(
+            &mut world,
+            Some("anna"),
+            RequestMetadata { via_gateway: true, ..RequestMetadata::default() }
+        ),
+        [false; 3]
+    );
     world.view.auth = users(1);
     assert_eq!(admitted(&mut world, Some("anna"), RequestMetadata::default()), [false; 3]);
 }
@@ -440,10 +458,12 @@ fn monitoring_needs_the_named_role_or_read_access_to_all_keys() {
         world.view.auth = AuthState::restore(true, 1, users(1).users().cloned().collect(), vec![role]);
         for (name, expected) in [("anna", may_monitor), ("ben", false), ("unknown", false)] {
             let connection = world.keys.insert(());
-            let peer = RemotePeer { common_name: Some(name.into()), is_encrypted: true, ..RemotePeer::default() };
+            let peer =
+                RemotePeer { common_name: Some(name.into()), is_encrypted: true, ..RemotePeer::default() };
             world.front.handle_accepted(connection, 0, peer, world.now);
-            let admitted = [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings, Rpc::Snapshot]
-                .map(|rpc| world.admits(connection, rpc, &RequestMetadata::default(), RequiredAccess::Nothing).is_ok());
+            let admitted = [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings, Rpc::Snapshot].map(|rpc| {
+                world.admits(connection, rpc, &RequestMetadata::default(), RequiredAccess::Nothing).is_ok()
+            });
             assert_eq!(admitted, [expected, expected, false, false], "{name} {monitoring_role:?} {grant:?}");
         }
     }

@@ -106,7 +106,8 @@ fn apply_txns(world: &mut World, client: SlabKey, ranges: Vec<RequestOp>) {
     send_calls(world, client, "/etcdserverpb.KV/Txn", &encode(&txn));
     reply_to_all(world, |View { kv, .. }| {
         let mut state = ReadState { view: kv, revision: kv.revision(), compact_revision: 0 };
-        let SliceStep::Done(Ok(response)) = TxnRun::new(reads.clone()).step(&mut state, &mut WorkBudget::new(u32::MAX))
+        let SliceStep::Done(Ok(response)) =
+            TxnRun::new(reads.clone()).step(&mut state, &mut WorkBudget::new(u32::MAX))
         else {
             panic!("the keys are read");
         };

@@ -174,7 +174,9 @@ impl Contest {
     fn keys(&self) -> Vec<String> {
         let kv = &self.world.view.kv;
         let mut walk = RangeWalk::new(RangeQuery::plain(keys_of(b"l"), kv.revision()));
-        let SliceStep::Done(found) = walk.step(kv, &mut WorkBudget::new(u32::MAX)) else { panic!("it is one slice") };
+        let SliceStep::Done(found) = walk.step(kv, &mut WorkBudget::new(u32::MAX)) else {
+            panic!("it is one slice")
+        };
         found.records.iter().map(|record| String::from_utf8_lossy(record.key()).into_owned()).collect()
     }
 
@@ -632,7 +634,8 @@ fn a_waiting_line_finds_the_key_ahead() {
 #[test]
 fn the_work_for_a_waiter_does_not_grow_with_the_line() {
     const WAITERS: u32 = 2_000;
-    let (mut contest, mut lines, mut work) = (Contest::new(), WaitingLines::default(), WorkBudget::new(u32::MAX));
+    let (mut contest, mut lines, mut work) =
+        (Contest::new(), WaitingLines::default(), WorkBudget::new(u32::MAX));
     let key = |nth: u32| format!("l/{:x}", nth.wrapping_mul(0x9e37_79b9));
     lines.join(b"l");
     for nth in 0..WAITERS {

@@ -110,7 +110,8 @@ fn a_local_scraper_sees_names_only_on_the_client_port_or_with_the_flag() {
             listeners: vec![ListenerRole::Clients, ListenerRole::Metrics],
             ..config()
         });
-        let client = world.accept(listener, RemotePeer { is_local: true, is_encrypted, ..RemotePeer::default() });
+        let client =
+            world.accept(listener, RemotePeer { is_local: true, is_encrypted, ..RemotePeer::default() });
         world.send(client, format!("GET /metrics HTTP/1.1\r\nHost: a\r\n{field}: b\r\n\r\n").as_bytes());
         let (origin, _) = world.front.poll_http().expect("a request has come");
         assert_eq!(origin.may_see_usage, may_see, "{metrics_expose_names} {listener} {is_encrypted} {field}");
@@ -120,7 +121,8 @@ fn a_local_scraper_sees_names_only_on_the_client_port_or_with_the_flag() {
 #[test]
 fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
     let mut world = World::new(usize::MAX);
-    let client = world.accept(0, RemotePeer { is_local: true, address: Some("::1".into()), ..RemotePeer::default() });
+    let client =
+        world.accept(0, RemotePeer { is_local: true, address: Some("::1".into()), ..RemotePeer::default() });
     let path = Rpc::ChangeSettings.row().path;
     let forwarded = [&request::fields(path, "localhost")[..], &[("x-forwarded-for", "192.0.2.1")]].concat();
     world.send(client, &[hello(&[]), headers(1, false, &forwarded), data(1, true, &framed(b""))].concat());
@@ -185,7 +187,8 @@ fn unfinished_requests_count_for_their_client_on_every_listener() {
             held < 2 * LIMIT && (6..=8).contains(&rejected),
             "{listeners}: {held} bytes, {rejected} refused"
         );
-        let other = world.accept(0, RemotePeer { address: Some("192.0.2.1".into()), ..RemotePeer::default() });
+        let other =
+            world.accept(0, RemotePeer { address: Some("192.0.2.1".into()), ..RemotePeer::default() });
         world.upload(other, &bytes);
         assert_eq!(world.reached(ClientLimit::ClientBytes), rejected, "{listeners}: other clients go on");
     }

@@ -338,8 +338,10 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     let begun = world.now;
     let at = |milliseconds| begun + Duration::from_millis(milliseconds);
     let stages = Some(Box::new(StageTimes { write_began: at(1), durable: at(3), committed: at(6) }));
-    let (ticket, reply) =
-        (world.requested()[0].ticket, SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }));
+    let (ticket, reply) = (
+        world.requested()[0].ticket,
+        SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }),
+    );
     world.front.set_time(at(10));
     world.front.handle_reply(FromSequencer { ticket, reply, stages, units: 0 }, &world.view);
     assert_eq!(world.front.take_records(at(10)).lines, [], "the answer has not left yet");

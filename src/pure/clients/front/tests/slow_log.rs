@@ -36,7 +36,12 @@ fn the_slowest_write_of_each_second_is_reported_with_its_client_and_prefix() {
     let mut stream = (1..).step_by(2);
     let mut put = |key: &[u8], milliseconds| {
         let put = request(stream.next().unwrap(), PUT, [key, b"value"], 0);
-        world.delay(client, &put, milliseconds, SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }))
+        world.delay(
+            client,
+            &put,
+            milliseconds,
+            SequencerReply::Applied(ApplyOutcome::Put { revision: 9, previous: None }),
+        )
     };
     assert_eq!(put(b"/fast/key", 300), None);
     let first = put(b"/a/secret", 301).expect("it is slow");
@@ -56,7 +61,9 @@ fn failed_requests_are_reported_with_their_keys() {
     world.view.local_read_ok = false;
     for (stream, path, key) in [(1, PUT, b"/a/put"), (3, RANGE, b"/a/get")] {
         let request = request(stream, path, [key, b""], 0);
-        let slow = world.delay(client, &request, 7_000, SequencerReply::Rejected(RequestRejection::TimedOut)).expect(path);
+        let slow = world
+            .delay(client, &request, 7_000, SequencerReply::Rejected(RequestRejection::TimedOut))
+            .expect(path);
         assert_eq!((slow.key.as_deref(), slow.response_bytes), (Some(&key[..]), 0));
     }
 }

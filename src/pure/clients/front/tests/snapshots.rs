@@ -92,8 +92,13 @@ fn snapshots_of_one_connection_have_turns() {
     for stream in 0..40 {
         world.send(key, &send_request(1 + 2 * stream));
     }
-    let begun =
-        world.front.context.calls.iter().filter(|(_, call)| matches!(call.state, CallState::Snapshot(_))).count();
+    let begun = world
+        .front
+        .context
+        .calls
+        .iter()
+        .filter(|(_, call)| matches!(call.state, CallState::Snapshot(_)))
+        .count();
     assert!((2..10).contains(&begun), "{begun}");
     assert!(world.front.gauges().held_bytes < 4 << 20, "{}", world.front.gauges().held_bytes);
 }

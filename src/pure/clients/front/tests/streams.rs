@@ -23,7 +23,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(peer: RemotePeer) -> Fixture {
-        let options = JwtOptions { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
+        let options =
+            JwtOptions { method: "HS256", public_key: b"", private_key: b"secret", ttl_seconds: 10 };
         let jwt = Jwt::new(&options).expect("the options are valid");
         let token = jwt.sign("anna", 2, 0).expect("it can be signed");
         let (mut world, mut store) = (World::new(usize::MAX), Store::new(1));
@@ -212,7 +213,8 @@ fn the_gateway_holds_a_watch_until_it_is_compacted() {
 #[test]
 fn enabling_authentication_ends_a_stream_unless_its_certificate_permits_a_watch() {
     for (name, is_permitted) in [(None, false), (Some("ben"), false), (Some("anna"), true)] {
-        let mut fixture = Fixture::new(RemotePeer { common_name: name.map(Arc::from), ..RemotePeer::default() });
+        let mut fixture =
+            Fixture::new(RemotePeer { common_name: name.map(Arc::from), ..RemotePeer::default() });
         fixture.open(WATCH);
         fixture.watch("a", 0);
         fixture.watch("b", 0);

@@ -108,7 +108,8 @@ fn a_newer_stream_replaces_the_older() {
         let line = format!("GET /raft/stream/{kind}/a1 HTTP/1.1\r\nHost: m0\r\nX-Raft-To: a0\r\n");
         peers.handle_bytes(now, connection, format!("{line}{MEMBER}\r\n").as_bytes());
         let effects = std::iter::from_fn(|| peers.poll_effect(now));
-        let closed: Vec<PeerEffect> = effects.filter(|effect| matches!(effect, PeerEffect::Close(_))).collect();
+        let closed: Vec<PeerEffect> =
+            effects.filter(|effect| matches!(effect, PeerEffect::Close(_))).collect();
         (connection, closed)
     };
     let (older, nothing) = request("msgapp");
@@ -182,12 +183,10 @@ fn a_query_to_nobody_fails() {
     network.stop(0);
     let rejected = network.members[1].send_request(network.now, id(0), PeerQuery::Members);
     network.run(SECOND);
-    assert!(
-        network.was_reported(
-            1,
-            &PeerEffect::Responded { query: rejected, reply: Err(CallFailed::ConnectionRefused) }
-        )
-    );
+    assert!(network.was_reported(
+        1,
+        &PeerEffect::Responded { query: rejected, reply: Err(CallFailed::ConnectionRefused) }
+    ));
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
     let lost = network.members[1].send_request(network.now, id(0), PeerQuery::Members);

@@ -227,8 +227,13 @@ fn who_joins_keeps_its_leader_while_it_applies_changes_from_before_it_came() {
 fn a_sole_voter_says_nothing_before_its_term_is_on_disk() {
     let conf_state = ConfState { voters: vec![ME], learners: vec![OTHER] };
     let entries = vec![entry(1, 1, b"a")];
-    let start =
-        StartState { conf_state, hard_state: state(1, ME, 1), entries, applied: LogIndex(1), ..StartState::default() };
+    let start = StartState {
+        conf_state,
+        hard_state: state(1, ME, 1),
+        entries,
+        applied: LogIndex(1),
+        ..StartState::default()
+    };
     let mut raft = Raft::restart(config(), start).unwrap();
     (0..30).for_each(|_| raft.handle_tick());
     let sent = poll(&mut raft);
@@ -418,7 +423,8 @@ fn an_early_read_waits_for_the_own_entry() {
     assert_eq!(requested.len(), 2, "each read asks whether this one still leads");
     raft.handle_message(OTHER, response_of(&requested[1])).unwrap();
     let effects: Vec<RaftEffect> = std::iter::from_fn(|| raft.poll_effect()).collect();
-    let [RaftEffect::Send { message, .. }, RaftEffect::ReadReady { context: 2, index: LogIndex(3) }] = &effects[..]
+    let [RaftEffect::Send { message, .. }, RaftEffect::ReadReady { context: 2, index: LogIndex(3) }] =
+        &effects[..]
     else {
         panic!("both are answered: {effects:?}");
     };
@@ -684,12 +690,19 @@ fn a_start_that_can_not_be_is_rejected() {
     let entries = vec![entry(2, 1, b"a"), entry(2, 2, b"b")];
     for (hard_state, applied) in [(state(2, ME, 3), 0), (state(2, ME, 1), 2), (state(1, ME, 1), 0)] {
         let (entries, applied) = (entries.clone(), LogIndex(applied));
-        let start =
-            StartState { conf_state: ConfState::sole(ME), hard_state, entries, applied, ..StartState::default() };
+        let start = StartState {
+            conf_state: ConfState::sole(ME),
+            hard_state,
+            entries,
+            applied,
+            ..StartState::default()
+        };
         assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::Log));
     }
-    let start =
-        StartState { conf_state: ConfState { voters: Vec::new(), learners: vec![ME] }, ..StartState::default() };
+    let start = StartState {
+        conf_state: ConfState { voters: Vec::new(), learners: vec![ME] },
+        ..StartState::default()
+    };
     assert_eq!(Raft::restart(config(), start).err(), Some(StartRejected::NoVoter));
 }
 

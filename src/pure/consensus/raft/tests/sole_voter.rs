@@ -105,7 +105,8 @@ fn it_ignores_other_leaders_once_it_has_led_alongside_them() {
 #[test]
 fn the_other_voter_learns_of_its_removal_only_when_the_commit_is_durable() {
     let conf_state = ConfState { voters: vec![ME, OTHER], learners: vec![] };
-    let start = StartState { conf_state, entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
+    let start =
+        StartState { conf_state, entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
     let mut raft = elected(Raft::restart(config(), start).unwrap());
     let removal = ConfChange { kind: ConfChangeKind::RemoveNode, member: OTHER, ..ConfChange::default() };
     raft.propose_conf_change(&removal).unwrap();

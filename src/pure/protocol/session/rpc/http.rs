@@ -5,9 +5,9 @@ use std::mem;
 
 use bytes::Bytes;
 
-use super::{StreamCall, CallPhase, RpcSession};
+use super::{CallPhase, RpcSession, StreamCall};
 use crate::session::events::EventKind;
-use crate::session::json::{JsonExchange, HttpWriter, JsonCall};
+use crate::session::json::{HttpWriter, JsonCall, JsonExchange};
 use crate::session::{Code, RpcKind, SessionEvent};
 use crate::wire::grpc::message::{FramedMessage, PREFIX_BYTES};
 use crate::wire::h2::account::MemoryPurpose;
@@ -160,7 +160,12 @@ impl RpcSession {
     }
 
     /// Gives a complete request to the application.
-    pub(super) fn give_http(&mut self, key: SlabKey, stream: StreamId, body: Box<[u8]>) -> Option<SessionEvent> {
+    pub(super) fn give_http(
+        &mut self,
+        key: SlabKey,
+        stream: StreamId,
+        body: Box<[u8]>,
+    ) -> Option<SessionEvent> {
         let call = self.connection.app_mut(key).expect("found alive");
         call.delivered = true;
         let http = call.http_mut()?;
@@ -199,7 +204,8 @@ impl RpcSession {
     fn settle_http(&mut self, key: SlabKey) -> Option<Box<HttpCall>> {
         let call = self.connection.app_mut(key)?;
         let http = call.cold().http.take();
-        let ended = StreamCall { phase: CallPhase::Responded, delivered: call.delivered, ..StreamCall::default() };
+        let ended =
+            StreamCall { phase: CallPhase::Responded, delivered: call.delivered, ..StreamCall::default() };
         let call = mem::replace(call, ended);
         self.forget(&call);
         let released = http.as_ref().map_or(0, |http| http.request_bytes);
@@ -291,7 +297,8 @@ impl RpcSession {
         }
         let charged = json.held_bytes();
         self.connection.account.charge(purpose, charged);
-        let http = self.connection.app_mut(key).and_then(StreamCall::http_mut).expect("its answer is not over");
+        let http =
+            self.connection.app_mut(key).and_then(StreamCall::http_mut).expect("its answer is not over");
         http.json = Some(json);
         http.charged = (purpose, charged);
     }

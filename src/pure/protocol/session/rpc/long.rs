@@ -10,7 +10,7 @@ use std::mem;
 use std::time::Duration;
 
 use super::super::events::pop;
-use super::{StreamCall, CallPhase, RpcSession};
+use super::{CallPhase, RpcSession, StreamCall};
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE};
 use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
@@ -82,9 +82,9 @@ impl RpcSession {
                 self.long.waiting.push_back(key);
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
-                    self.long
-                        .waiting
-                        .retain(|key| connection.app(*key).is_some_and(|call| call.long() == LongMessage::Queued));
+                    self.long.waiting.retain(|key| {
+                        connection.app(*key).is_some_and(|call| call.long() == LongMessage::Queued)
+                    });
                 }
                 self.admit_long();
                 if !self.long.waiting.is_empty() && self.long.check_at.is_none() {

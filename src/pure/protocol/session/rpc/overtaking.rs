@@ -43,7 +43,10 @@ impl RpcSession {
     }
 
     /// Whether the first unchecked held call may overtake, or `None` if there is none.
-    fn next_held_overtakes(&mut self, may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool) -> Option<bool> {
+    fn next_held_overtakes(
+        &mut self,
+        may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,
+    ) -> Option<bool> {
         let held = self.held_calls.get(self.held_in_order)?;
         if held.what != EventKind::Call || held.is_compressed {
             return Some(false);

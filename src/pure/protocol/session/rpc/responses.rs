@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::{StreamCall, CallPhase, ResetCode, RpcSession};
+use super::{CallPhase, ResetCode, RpcSession, StreamCall};
 use crate::session::events::EventKind;
 use crate::wire::grpc::gzip;
 use crate::wire::grpc::head::MessageEncoding;

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 
-use super::super::{ClientLimit, Code, SessionConfig, SessionProtocol, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use super::super::{
+    ClientLimit, Code, RpcKind, Session, SessionConfig, SessionEvent, SessionProtocol, StreamId, Transmit,
+};
 use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
-use crate::wire::hpack::{HpackDecoder, FieldSink};
+use crate::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_stdx::limits::http2::{CONTINUATION_FRAMES_MAX, HEADER_BLOCK_BYTES_MAX, HEADER_LIST_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use crate::wire::grpc::message::{self, MessageAssembler};
 use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
-use crate::wire::hpack::{HpackDecoder, FieldSink, encoder};
+use crate::wire::hpack::{FieldSink, HpackDecoder, encoder};
 use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 

@@ -1,7 +1,7 @@
 //! Tests the client against etchd's own server, and against a server that violates the protocol.
 
-use super::{CallResult, GrpcClient, ConnectionError};
-use crate::session::{Code, SessionConfig, ResetCode, RpcKind, Session, SessionEvent, Transmit};
+use super::{CallResult, ConnectionError, GrpcClient};
+use crate::session::{Code, ResetCode, RpcKind, Session, SessionConfig, SessionEvent, Transmit};
 use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::grpc::message::prefix;
 use crate::wire::h2::frame::{flag, kind, setting, write_goaway, write_ping, write_settings};

@@ -74,7 +74,9 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
     if by_datagram && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
         return DnsOutcome::Truncated;
     }
-    let Ok(answer) = Packet::parse(message) else { return DnsOutcome::Failed("cannot unmarshal DNS message") };
+    let Ok(answer) = Packet::parse(message) else {
+        return DnsOutcome::Failed("cannot unmarshal DNS message");
+    };
     let requested = Name::new(name).ok();
     if answer.questions.first().is_none_or(|question| Some(&question.qname) != requested.as_ref()) {
         return DnsOutcome::Foreign;

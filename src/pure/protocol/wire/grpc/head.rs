@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::known_heads::{KnownHead, KnownHeads};
 use super::status::{Code, Status, quote};
 use super::trace_context::TraceContext;
-use crate::wire::hpack::{FieldSink, BlockOutline};
-use crate::wire::http::{HeaderFields, Request, HttpVersion, names_proxy};
+use crate::wire::hpack::{BlockOutline, FieldSink};
+use crate::wire::http::{HeaderFields, HttpVersion, Request, names_proxy};
 use etchd_stdx::limits::http2::{CONTENT_SUBTYPE_BYTES_MAX, KEPT_CAPACITY_BYTES};
 use etchd_stdx::time::Monotonic;
 

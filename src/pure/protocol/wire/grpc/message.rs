@@ -119,7 +119,10 @@ impl UnfinishedMessage {
         if self.buffer.len() < length {
             return Ok(None);
         }
-        Ok(Some(FramedMessage { flag: self.prefix[0], bytes: std::mem::take(&mut self.buffer).into_boxed_slice() }))
+        Ok(Some(FramedMessage {
+            flag: self.prefix[0],
+            bytes: std::mem::take(&mut self.buffer).into_boxed_slice(),
+        }))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::wire::h2::connection::{H2Config, H2Connection, H2Event};
 use crate::wire::h2::frame::{flag, kind};
 use crate::wire::h2::testkit::{block, hello, raw};
 use crate::wire::h2::transmit::Transmit;
-use crate::wire::hpack::{FieldSink, BlockOutline};
+use crate::wire::hpack::{BlockOutline, FieldSink};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 

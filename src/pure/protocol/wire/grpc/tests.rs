@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::gzip;
-use super::head::{AcceptedHead, MessageEncoding, HeadReader, HeadRejection, ResolvedPath, RpcKind};
-use super::message::{MessageAssembler, FramedMessage, TooLong, prefix};
+use super::head::{AcceptedHead, HeadReader, HeadRejection, MessageEncoding, ResolvedPath, RpcKind};
+use super::message::{FramedMessage, MessageAssembler, TooLong, prefix};
 use super::status::{self, Code, quote};
 use crate::wire::hpack::FieldSink;
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;

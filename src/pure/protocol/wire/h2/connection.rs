@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::account::{MemoryAccount, MemoryPurpose, MemoryPressure};
-use super::error::{ClientLimit, LimitCounts, H2ErrorCode};
+use super::account::{MemoryAccount, MemoryPressure, MemoryPurpose};
+use super::error::{ClientLimit, H2ErrorCode, LimitCounts};
 use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
-use super::guard::{TokenBucket, LateFrames, PingGuard, PingPolicy, WindowExemption, ResetExemption};
+use super::guard::{LateFrames, PingGuard, PingPolicy, ResetExemption, TokenBucket, WindowExemption};
 use super::settings::PeerSettings;
-use super::streams::{FinishKind, StreamState, H2Stream, StreamId, StreamTable};
-use crate::wire::hpack::{HpackDecoder, FieldSink};
+use super::streams::{FinishKind, H2Stream, StreamId, StreamState, StreamTable};
+use crate::wire::hpack::{FieldSink, HpackDecoder};
 use etchd_stdx::limits::account::RESPONSES_BYTES_MAX;
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
@@ -275,7 +275,11 @@ impl<T: Default> H2Connection<T> {
             account: MemoryAccount::new(config.send.responses),
             spaces: VecDeque::new(),
             ping_guard: PingGuard::default(),
-            cheap_frames: TokenBucket::new(FRAMES_WITHOUT_EFFECT_BURST, FRAMES_WITHOUT_EFFECT_PER_SECOND, now),
+            cheap_frames: TokenBucket::new(
+                FRAMES_WITHOUT_EFFECT_BURST,
+                FRAMES_WITHOUT_EFFECT_PER_SECOND,
+                now,
+            ),
             late_frames: LateFrames::default(),
             returns: WindowExemption::default(),
             settings_frames: TokenBucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
@@ -348,7 +352,10 @@ impl<T: Default> H2Connection<T> {
             return;
         }
         if self.unfinished_until().is_some_and(|until| until <= now) {
-            self.close_for(ClientLimit::SlowFrame, "timed out waiting for the rest of a frame or header block");
+            self.close_for(
+                ClientLimit::SlowFrame,
+                "timed out waiting for the rest of a frame or header block",
+            );
             return;
         }
         match self.keepalive_ping_at {
@@ -544,7 +551,9 @@ impl<T: Default> H2Connection<T> {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.credit += window_bytes(bytes);
         // A request that has ended needs no window.
-        if stream.credit >= window_bytes(STREAM_WINDOW_BYTES as usize / 2) && stream.state == StreamState::Open {
+        if stream.credit >= window_bytes(STREAM_WINDOW_BYTES as usize / 2)
+            && stream.state == StreamState::Open
+        {
             stream.receive_window += stream.credit;
             frame::write_window_update(&mut self.output, stream.id, stream.credit.unsigned_abs());
             stream.credit = 0;

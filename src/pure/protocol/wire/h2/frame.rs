@@ -1,6 +1,6 @@
 //! Parses frame headers and writes frames (RFC 9113, sections 4 and 6).
 
-use super::error::{H2ErrorCode, H2Error};
+use super::error::{H2Error, H2ErrorCode};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
 /// The first bytes that a client sends (section 3.4).

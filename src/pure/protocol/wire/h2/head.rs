@@ -59,7 +59,9 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
         let complete = match self.part {
             BlockKind::Trailers | BlockKind::Ignored => true,
             // Section 8.5: CONNECT has neither a scheme nor a path.
-            BlockKind::Head if self.seen & (1 << rule::METHOD_CONNECT) != 0 => self.seen & SCHEME_AND_PATH == 0,
+            BlockKind::Head if self.seen & (1 << rule::METHOD_CONNECT) != 0 => {
+                self.seen & SCHEME_AND_PATH == 0
+            }
             BlockKind::Head => {
                 self.seen & (1 << rule::METHOD) != 0 && self.seen & SCHEME_AND_PATH == SCHEME_AND_PATH
             }

@@ -2,11 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::account::{MemoryPurpose, MemoryPressure};
+use super::account::{MemoryPressure, MemoryPurpose};
 use super::connection::H2Connection;
 use super::error::H2ErrorCode;
 use super::frame;
-use super::streams::{ResponseEnd, FinishKind, OUTBOUND_BYTES, OutboundData, StreamState, H2Stream, StreamId, memory_of};
+use super::streams::{
+    FinishKind, H2Stream, OUTBOUND_BYTES, OutboundData, ResponseEnd, StreamId, StreamState, memory_of,
+};
 use super::transmit::{ResponsePiece, Transmit};
 use crate::wire::hpack::encoder;
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX, FRAME_BYTES_MAX};

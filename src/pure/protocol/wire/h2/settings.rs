@@ -1,6 +1,6 @@
 //! The SETTINGS of the peer (RFC 9113, section 6.5).
 
-use super::error::{H2ErrorCode, H2Error};
+use super::error::{H2Error, H2ErrorCode};
 use super::frame::{INITIAL_WINDOW, WINDOW_MAX, setting};
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
@@ -44,7 +44,10 @@ impl PeerSettings {
                 setting::ENABLE_PUSH if value > 1 => return Err(H2Error::protocol("ENABLE_PUSH above 1")),
                 setting::INITIAL_WINDOW_SIZE => {
                     if i64::from(value) > WINDOW_MAX {
-                        return Err(H2Error::Connection(H2ErrorCode::FlowControl, "INITIAL_WINDOW_SIZE above 2^31-1"));
+                        return Err(H2Error::Connection(
+                            H2ErrorCode::FlowControl,
+                            "INITIAL_WINDOW_SIZE above 2^31-1",
+                        ));
                     }
                     self.initial_window = value;
                 }

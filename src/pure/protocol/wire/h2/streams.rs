@@ -10,7 +10,7 @@ use super::account::MemoryPurpose;
 use super::frame;
 use super::transmit::{ResponsePiece, Transmit};
 use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FRAME_BYTES_MAX};
-use etchd_stdx::slab::{SlabKey, SLOTS_KEPT, Slab};
+use etchd_stdx::slab::{SLOTS_KEPT, Slab, SlabKey};
 
 /// The number of finished streams that a connection remembers, to classify their late frames. DATA for older ones
 /// is skipped, and HEADERS for them end the connection.

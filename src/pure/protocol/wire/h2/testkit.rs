@@ -2,7 +2,7 @@
 #![allow(missing_docs, reason = "the names are those of HTTP/2")]
 
 use super::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
-use crate::wire::hpack::{HpackDecoder, FieldSink, encoder};
+use crate::wire::hpack::{FieldSink, HpackDecoder, encoder};
 
 /// A frame as it is on the wire.
 #[derive(Clone, Debug, PartialEq, Eq)]

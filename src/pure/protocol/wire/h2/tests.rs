@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::connection::{H2Config, H2Connection, H2Event};
 use super::error::H2ErrorCode;
 use super::frame::{flag, kind, setting};
-use super::testkit::{self, TestFrame, GET, data, frames, headers, hello, raw, window_update};
+use super::testkit::{self, GET, TestFrame, data, frames, headers, hello, raw, window_update};
 use super::transmit::{ResponsePiece, Transmit};
 use crate::wire::hpack::{FieldSink, encoder};
 use etchd_stdx::limits::http2::{

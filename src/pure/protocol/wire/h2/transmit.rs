@@ -193,7 +193,9 @@ impl Transmit {
         self.bytes += end - start;
         match self.parts.last_mut() {
             Some(TransmitPart::Copied(range)) if range.end == start => range.end = end,
-            Some(TransmitPart::Copied(_) | TransmitPart::Piece(_)) | None => self.parts.push(TransmitPart::Copied(start..end)),
+            Some(TransmitPart::Copied(_) | TransmitPart::Piece(_)) | None => {
+                self.parts.push(TransmitPart::Copied(start..end))
+            }
         }
     }
 }

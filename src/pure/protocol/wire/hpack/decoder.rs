@@ -242,7 +242,12 @@ impl HpackDecoder {
         self.table_bytes
     }
 
-    fn indexed(&mut self, index: usize, left: &mut HeaderBudget, sink: &mut impl FieldSink) -> Result<(), HpackError> {
+    fn indexed(
+        &mut self,
+        index: usize,
+        left: &mut HeaderBudget,
+        sink: &mut impl FieldSink,
+    ) -> Result<(), HpackError> {
         let position = index.checked_sub(1).ok_or(HpackError)?;
         if let Some(&(name, value)) = STATIC_TABLE.get(position) {
             if !charge(left, name.len() + value.len()) {

@@ -13,5 +13,5 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-pub use decoder::{HpackDecoder, FieldSink, HpackError, OutlineInfo};
+pub use decoder::{FieldSink, HpackDecoder, HpackError, OutlineInfo};
 pub use outline::BlockOutline;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::http::{first, keeps_connection};
 use etchd_stdx::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX};
 
-pub use super::http::{HeaderFields, Request, HttpVersion};
+pub use super::http::{HeaderFields, HttpVersion, Request};
 pub use body::BodyFraming;
 
 /// The number of header fields that fit on the stack. A response with more is rejected.
@@ -81,7 +81,10 @@ pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, BodyFraming)
     take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
 }
 
-fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, BodyFraming)>, Http1Error> {
+fn take_request_within(
+    input: &mut Vec<u8>,
+    bytes_max: usize,
+) -> Result<Option<(Request, BodyFraming)>, Http1Error> {
     let (mut usual, mut many) = ([httparse::EMPTY_HEADER; FIELDS_USUAL], Vec::new());
     let mut head = httparse::Request::new(&mut usual);
     let mut parsed = head.parse(input);

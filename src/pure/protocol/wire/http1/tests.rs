@@ -1,6 +1,11 @@
 use super::*;
 
-fn payload(wire: &str, body: BodyFraming, bytes_max: usize, step: usize) -> Result<(Vec<u8>, bool), Http1Error> {
+fn payload(
+    wire: &str,
+    body: BodyFraming,
+    bytes_max: usize,
+    step: usize,
+) -> Result<(Vec<u8>, bool), Http1Error> {
     let (mut input, mut body, mut out) = (Vec::new(), body, Vec::new());
     let mut is_complete = false;
     for part in wire.as_bytes().chunks(step) {

@@ -126,7 +126,10 @@ impl<K: BoltKey> PagePacker<K> {
     pub(crate) fn end(&mut self) -> (BucketRoot, Vec<PackedPage<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
-            return (BucketRoot::Inline(std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES)), Vec::new());
+            return (
+                BucketRoot::Inline(std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES)),
+                Vec::new(),
+            );
         }
         let (root, complete) = self.end_in_pages();
         (BucketRoot::Page(root), complete)

@@ -126,8 +126,9 @@ impl<'a> BoltDatabase<'a> {
             Ok(meta) => meta.page_bytes.ilog2()..=meta.page_bytes.ilog2(),
             Err(_) => PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2(),
         };
-        let second =
-            sizes.map(|log| MetaPage::at(bytes, 1 << log)).find(|meta| !matches!(meta, Err(BoltError::NotBolt)));
+        let second = sizes
+            .map(|log| MetaPage::at(bytes, 1 << log))
+            .find(|meta| !matches!(meta, Err(BoltError::NotBolt)));
         let second = second.unwrap_or(Err(BoltError::NotBolt));
         let meta = match (first, second) {
             (Ok(first), Ok(second))
@@ -156,8 +157,11 @@ impl<'a> BoltDatabase<'a> {
     /// # Errors
     /// A page on the path to them is corrupt.
     pub fn buckets(&self) -> Result<Vec<(&'a [u8], BucketPairs<'a>)>, BoltError> {
-        let mut elements =
-            LeafElements { database: *self, open: vec![PageCursor::new(self.page(self.root)?)], last_key: &[] };
+        let mut elements = LeafElements {
+            database: *self,
+            open: vec![PageCursor::new(self.page(self.root)?)],
+            last_key: &[],
+        };
         let mut buckets = Vec::new();
         while let Some(element) = elements.next(drop)? {
             let pairs = self.bucket_of(&element).ok_or(element.error(PageError::Bucket))??;
@@ -223,7 +227,11 @@ impl MetaPage {
             && page_bytes.is_power_of_two()
             && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
         let (root, pages) = (u64_at(meta, 16), u64_at(meta, 40));
-        if is_whole { Ok(MetaPage { page_bytes, root, pages, transaction_id }) } else { Err(BoltError::NoMeta) }
+        if is_whole {
+            Ok(MetaPage { page_bytes, root, pages, transaction_id })
+        } else {
+            Err(BoltError::NoMeta)
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::layout::{FileLayout, PagePacker, PackedPage, BucketRoot};
+use super::layout::{BucketRoot, FileLayout, PackedPage, PagePacker};
 use super::{
     BRANCH, BUCKET, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, NO_FREE_LIST, PAGE_BYTES,
     PAGE_HEADER_BYTES, VERSION, checksum,
@@ -152,7 +152,9 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         for page in pages {
             match page {
                 PackedPage::Leaf { id } => self.output.extend(self.leaf.take(id)),
-                PackedPage::Branch { id, children } => self.output.push_back(FilePiece::Bytes(branch(id, &children))),
+                PackedPage::Branch { id, children } => {
+                    self.output.push_back(FilePiece::Bytes(branch(id, &children)))
+                }
             }
         }
     }

@@ -61,7 +61,8 @@ fn only_committed_entries_are_applied_and_the_rest_is_copied() {
     ] {
         let rollback = convert(words);
         assert_eq!((rollback.view.applied.0, rollback.view.kv.revision()), (applied, revision), "{words}");
-        let log = EtcdWal::read(&[EtcdWalSegment { name: SegmentName::FIRST, bytes: rollback.wal().into() }]).unwrap();
+        let log = EtcdWal::read(&[EtcdWalSegment { name: SegmentName::FIRST, bytes: rollback.wal().into() }])
+            .unwrap();
         let hard_state = HardState { term: Term(5), vote: MemberId(2), commit: LogIndex(commit) };
         assert_eq!((log.member.0, log.cluster, log.hard_state, log.last_index().0), (1, 9, hard_state, 5));
         assert_eq!(log.entries_after(LogIndex(applied)).unwrap(), rollback.tail, "{words}");

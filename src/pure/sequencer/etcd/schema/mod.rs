@@ -13,7 +13,7 @@ pub(super) mod tests;
 use std::fmt;
 
 pub use records::{ChangeKind, KeyRecord, RevisionKey};
-pub use tables::{AuthTables, StoredDowngrade, StoredLease, TablePair, EtcdTables};
+pub use tables::{AuthTables, EtcdTables, StoredDowngrade, StoredLease, TablePair};
 
 use super::bolt::{self, BoltDatabase, BucketPairs};
 

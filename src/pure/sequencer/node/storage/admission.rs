@@ -190,10 +190,14 @@ impl WriteAdmission {
     /// Queues a request behind all others. A forwarded message is split into single proposals.
     pub(super) fn hold(&mut self, request: AdmissionRequest, now: Monotonic) {
         self.waiting_bytes += request.bytes();
-        let AdmissionRequest::Forwarded(mut message) = request else { return self.waiting.push_back((now, request)) };
+        let AdmissionRequest::Forwarded(mut message) = request else {
+            return self.waiting.push_back((now, request));
+        };
         for entry in std::mem::take(&mut message.entries) {
-            self.waiting
-                .push_back((now, AdmissionRequest::Forwarded(Message { entries: vec![entry], ..message.clone() })));
+            self.waiting.push_back((
+                now,
+                AdmissionRequest::Forwarded(Message { entries: vec![entry], ..message.clone() }),
+            ));
         }
     }
 

@@ -68,7 +68,12 @@ impl AppendReservations {
     /// Cuts the message at the first entry that does not fit. Returns the bytes that the new entries before
     /// it need, and the bytes that this entry needs.
     #[cold]
-    fn truncate(&self, core: &NodeState, space: &RemainingBudget, message: &mut Message) -> (u64, Option<u64>) {
+    fn truncate(
+        &self,
+        core: &NodeState,
+        space: &RemainingBudget,
+        message: &mut Message,
+    ) -> (u64, Option<u64>) {
         let (space, last, mut bytes) = (space.for_appends(core), core.raft.last_index(), 0);
         for (position, entry) in message.entries.iter().enumerate().filter(|(_, entry)| entry.index > last) {
             // Uncommitted entries of earlier terms commit only together, so none can wait for another.

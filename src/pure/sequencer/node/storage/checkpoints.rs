@@ -18,7 +18,7 @@ use crate::node::messages::{RequestRejection, SequencerReply, Ticket};
 use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
 use etchd_consensus::wal::Lsn;
-use etchd_state::checkpoint::{Checkpointer, CheckpointJobResult, StateSnapshot};
+use etchd_state::checkpoint::{CheckpointJobResult, Checkpointer, StateSnapshot};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, FileName, JobToken, NoSpace};
@@ -191,7 +191,13 @@ impl CheckpointScheduler {
 
     /// Begins a checkpoint if one is due, and continues the current one. `delays_writes` is true if
     /// writes wait for the memory that it frees.
-    pub(super) fn turn(&mut self, core: &mut NodeState, log: &mut WalDriver, is_disk_full: bool, delays_writes: bool) {
+    pub(super) fn turn(
+        &mut self,
+        core: &mut NodeState,
+        log: &mut WalDriver,
+        is_disk_full: bool,
+        delays_writes: bool,
+    ) {
         let bytes = core.applier.store().bytes().total;
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
         let pause_at = if has_many { log.resting_since().map(|since| since + PAUSE) } else { None };

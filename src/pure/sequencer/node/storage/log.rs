@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::node::core::NodeState;
 use etchd_consensus::raft::{PersistRequest, PersistedPosition};
-use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, WalPoisoned, WriteBatch, WalWriter};
+use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, WalPoisoned, WalWriter, WriteBatch};
 use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
@@ -111,7 +111,11 @@ impl WalDriver {
     }
 
     /// Requests the segments that the WAL will need. `owed` returns the disk bytes that a new one must leave free.
-    pub(super) fn request_segments(&mut self, core: &mut NodeState, owed: impl Fn(&NodeState, &WalDriver) -> u64) {
+    pub(super) fn request_segments(
+        &mut self,
+        core: &mut NodeState,
+        owed: impl Fn(&NodeState, &WalDriver) -> u64,
+    ) {
         if self.queued.is_some() {
             return;
         }

@@ -15,9 +15,9 @@ mod thresholds;
 
 use std::time::Duration;
 
-use self::budget::{AdmissionMode, MemoryBudget, PreviousBudget, AccountedUsage, WriteKind};
+use self::budget::{AccountedUsage, AdmissionMode, MemoryBudget, PreviousBudget, WriteKind};
 pub(super) use self::state::{CleaningPolicy, WritePolicy};
-use self::state::{StateRules, MemoryState};
+use self::state::{MemoryState, StateRules};
 use self::thresholds::{
     CHECKPOINT_TRIGGER_SHARE, CLEANER_BACKLOG_SHARE, NEW_VERSIONS_FACTOR, REMEASURE_AFTER, RESPONSE_MIN,
 };
@@ -241,7 +241,12 @@ impl MemoryPolicy {
     }
 
     /// Collects the inputs of the budget.
-    fn usage(&mut self, core: &NodeState, memory: MemoryUse, around: &StorageConditions<'_>) -> AccountedUsage {
+    fn usage(
+        &mut self,
+        core: &NodeState,
+        memory: MemoryUse,
+        around: &StorageConditions<'_>,
+    ) -> AccountedUsage {
         let (store, leases, auth) = (core.applier.store(), core.applier.leases(), core.applier.auth());
         let revision = auth.revision();
         self.auth_size.take_if(|size| size.revision != revision);
@@ -272,7 +277,12 @@ impl MemoryPolicy {
     }
 
     /// Handles a new measurement. Returns true if a segment should be evicted to its file.
-    pub(super) fn measured(&mut self, core: &mut NodeState, memory: MemoryUse, around: StorageConditions<'_>) -> bool {
+    pub(super) fn measured(
+        &mut self,
+        core: &mut NodeState,
+        memory: MemoryUse,
+        around: StorageConditions<'_>,
+    ) -> bool {
         let usage = self.usage(core, memory, &around);
         let (budget, store) = (MemoryBudget::new(memory, usage), core.applier.store());
         let mut space =
@@ -280,7 +290,12 @@ impl MemoryPolicy {
         self.blocked
             .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.for_entry(blocked.step));
         let StorageConditions { log, checkpoints, is_cleaning, written, .. } = around;
-        self.marks = MeasurementTriggers { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
+        self.marks = MeasurementTriggers {
+            at: core.now,
+            written,
+            next_file: store.next_file(),
+            is_ready: core.is_ready(),
+        };
         (self.is_outdated, self.is_store_replaced) = (false, false);
 
         let (in_memory, backlog_max) = (usage.records_in_memory, budget.backlog_max);
@@ -357,8 +372,8 @@ impl MemoryPolicy {
             (None, true, None) => core.report(NodeReport::MemoryAvailable),
             (None, ..) => {}
         }
-        core.is_view_outdated |=
-            was_short != self.shortage().is_some() || self.is_exhausted() != (before == MemoryState::Exhausted);
+        core.is_view_outdated |= was_short != self.shortage().is_some()
+            || self.is_exhausted() != (before == MemoryState::Exhausted);
     }
 
     /// Accounts for received entries or a request of size `bytes`, if they fit. They may use half of the reserve
@@ -373,7 +388,8 @@ impl MemoryPolicy {
 
     /// Notes that the whole log is applied, and that the leader's next entry needs `bytes` and does not fit.
     pub(super) fn block_append(&mut self, core: &NodeState, bytes: u64) {
-        self.blocked = Some(BlockedEntry { bytes, step: EntryStage::Append(core.raft.term()), since: core.now });
+        self.blocked =
+            Some(BlockedEntry { bytes, step: EntryStage::Append(core.raft.term()), since: core.now });
         self.is_outdated = true;
     }
 

@@ -26,14 +26,14 @@ mod scrubber;
 
 use std::mem::replace;
 
-use admission::{WriteAdmission, ReclaimStatus, AdmissionRequest, AdmissionVerdict};
+use admission::{AdmissionRequest, AdmissionVerdict, ReclaimStatus, WriteAdmission};
 use appends::AppendReservations;
 use checkpoints::CheckpointScheduler;
 use cleaner::CleanerDriver;
 use disarm::AutoDisarm;
 use eviction::Eviction;
 use log::WalDriver;
-use memory::{StorageConditions, CleaningPolicy, RemainingBudget, WritePolicy};
+use memory::{CleaningPolicy, RemainingBudget, StorageConditions, WritePolicy};
 pub(super) use memory::{MayApply, MemoryPolicy};
 use quota::QuotaGate;
 use reserve::DiskReserve;
@@ -48,7 +48,7 @@ use super::reports::TransferReason;
 use super::reports::{FullDisk, NodeReport};
 use super::requests::RequestWaiter;
 use etchd_consensus::raft::{Message, MessageKind};
-use etchd_consensus::wal::{WalIdentity, Lsn, WalWriter};
+use etchd_consensus::wal::{Lsn, WalIdentity, WalWriter};
 use etchd_state::api::rpcs::RequestPriority;
 use etchd_state::apply::{ApplyError, ApplyOutcome};
 use etchd_state::checkpoint::Checkpointer;
@@ -164,8 +164,10 @@ impl StorageManager {
             shown_left_behind: _,
         } = self;
         let store = core.applier.store();
-        let former =
-            replace(checkpoints, CheckpointScheduler::new(checkpointer, Lsn(0), core.applied, store.bytes().total));
+        let former = replace(
+            checkpoints,
+            CheckpointScheduler::new(checkpointer, Lsn(0), core.applied, store.bytes().total),
+        );
         checkpoints.inherit(former);
         let former = replace(cleaner, CleanerDriver::new(store.cleaned_to()));
         cleaner.inherit(former);
@@ -281,7 +283,9 @@ impl StorageManager {
                 let is_behind_held = self.admission.has_waiting();
                 match self.check_forwarded(core, transfer, &message, is_behind_held) {
                     AdmissionVerdict::Fits(_) => return Some(message),
-                    AdmissionVerdict::Waits => self.admission.hold(AdmissionRequest::Forwarded(message), core.now),
+                    AdmissionVerdict::Waits => {
+                        self.admission.hold(AdmissionRequest::Forwarded(message), core.now)
+                    }
                     AdmissionVerdict::TooLarge { .. } => {}
                 }
                 None
@@ -316,7 +320,9 @@ impl StorageManager {
         is_behind_held: bool,
     ) -> AdmissionVerdict {
         let verdict = match self.memory.rules().entry {
-            WritePolicy::Rejected => AdmissionVerdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
+            WritePolicy::Rejected => {
+                AdmissionVerdict::TooLarge { needed: admission::bytes_of(message), left: 0 }
+            }
             _ if is_behind_held || self.holds_for_next_leader(core) => AdmissionVerdict::Waits,
             _ => self.admission.check_forwarded(core, &self.memory, message, self.reclaim_status()),
         };
@@ -428,8 +434,11 @@ impl StorageManager {
             MayWrite::Yes(reserved) => {
                 let Proposal { id, payload, until_clean, .. } = proposal;
                 core.requests.push(id, payload);
-                let waiter =
-                    if until_clean { RequestWaiter::ClientAfterCleaning(ticket) } else { RequestWaiter::Client(ticket) };
+                let waiter = if until_clean {
+                    RequestWaiter::ClientAfterCleaning(ticket)
+                } else {
+                    RequestWaiter::Client(ticket)
+                };
                 core.wait_with_reserve(id, waiter, reserved);
             }
             MayWrite::AfterCleaning => {
@@ -445,7 +454,8 @@ impl StorageManager {
             MayWrite::Rejected(rejection) => core.reject(ticket, rejection),
             MayWrite::Failed(rejection) => {
                 // As in etcd, these two do not count as failures.
-                let is_failure = !matches!(rejection, RequestRejection::TooManyRequests | RequestRejection::Stopped);
+                let is_failure =
+                    !matches!(rejection, RequestRejection::TooManyRequests | RequestRejection::Stopped);
                 core.counters.proposals_failed += u64::from(is_failure);
                 core.reject(ticket, rejection);
             }
@@ -460,7 +470,9 @@ impl StorageManager {
         while let Some((since, request)) = self.admission.take_first(core) {
             let is_late = core.now.since(since) >= core.request_timeout();
             match request {
-                AdmissionRequest::Own(ticket, _) if is_late => core.reject(ticket, RequestRejection::NotProposed),
+                AdmissionRequest::Own(ticket, _) if is_late => {
+                    core.reject(ticket, RequestRejection::NotProposed)
+                }
                 AdmissionRequest::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
                     MayWrite::AfterOthers => {
                         return self.admission.put_back(since, AdmissionRequest::Own(ticket, proposal));
@@ -472,11 +484,15 @@ impl StorageManager {
                 AdmissionRequest::Forwarded(message) if core.has_leader() && !core.leads() => {
                     _ = core.raft.handle_message(message.from, message)
                 }
-                AdmissionRequest::Forwarded(message) => match self.check_forwarded(core, transfer, &message, false) {
-                    AdmissionVerdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
-                    AdmissionVerdict::Waits => return self.admission.put_back(since, AdmissionRequest::Forwarded(message)),
-                    AdmissionVerdict::TooLarge { .. } => {}
-                },
+                AdmissionRequest::Forwarded(message) => {
+                    match self.check_forwarded(core, transfer, &message, false) {
+                        AdmissionVerdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
+                        AdmissionVerdict::Waits => {
+                            return self.admission.put_back(since, AdmissionRequest::Forwarded(message));
+                        }
+                        AdmissionVerdict::TooLarge { .. } => {}
+                    }
+                }
             }
         }
     }
@@ -491,7 +507,8 @@ impl StorageManager {
     /// wait for it.
     pub(super) fn turn_checkpoints(&mut self, core: &mut NodeState) {
         let is_disk_full = self.is_disk_full();
-        let delays_writes = self.memory.rules().entry == WritePolicy::Delayed || !self.quota.waiting.is_empty();
+        let delays_writes =
+            self.memory.rules().entry == WritePolicy::Delayed || !self.quota.waiting.is_empty();
         self.checkpoints.turn(core, &mut self.log, is_disk_full, delays_writes);
     }
 

@@ -71,7 +71,10 @@ impl QuotaGate {
             if let Some(quota) = core.config.settings.quota_bytes
                 && !self.has_warned
             {
-                core.report(NodeReport::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
+                core.report(NodeReport::LearnerOverQuota {
+                    bytes: core.applier.store().bytes().total,
+                    quota,
+                });
             }
             self.has_warned = true;
             return;

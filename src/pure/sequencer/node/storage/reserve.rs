@@ -44,9 +44,11 @@ impl DiskReserve {
     pub(super) fn next_timeout(self, lacks_space: bool) -> Option<Monotonic> {
         match self {
             DiskReserve::Spent(at) if !lacks_space => Some(at),
-            DiskReserve::Spent(_) | DiskReserve::Wanted | DiskReserve::Making(_) | DiskReserve::Held | DiskReserve::Freeing => {
-                None
-            }
+            DiskReserve::Spent(_)
+            | DiskReserve::Wanted
+            | DiskReserve::Making(_)
+            | DiskReserve::Held
+            | DiskReserve::Freeing => None,
         }
     }
 
@@ -55,7 +57,11 @@ impl DiskReserve {
         let was_spent = match *self {
             DiskReserve::Wanted if core.is_ready() => false,
             DiskReserve::Spent(at) if at <= core.now && !lacks_space => true,
-            DiskReserve::Wanted | DiskReserve::Spent(_) | DiskReserve::Making(_) | DiskReserve::Held | DiskReserve::Freeing => {
+            DiskReserve::Wanted
+            | DiskReserve::Spent(_)
+            | DiskReserve::Making(_)
+            | DiskReserve::Held
+            | DiskReserve::Freeing => {
                 return;
             }
         };
@@ -93,7 +99,9 @@ impl DiskReserve {
                 checkpoints.retry_now(now);
                 DiskReserve::Spent(now + RETRY)
             }
-            (DiskReserve::Wanted | DiskReserve::Held | DiskReserve::Spent(_), _) => unreachable!("no job was under way"),
+            (DiskReserve::Wanted | DiskReserve::Held | DiskReserve::Spent(_), _) => {
+                unreachable!("no job was under way")
+            }
         };
     }
 }

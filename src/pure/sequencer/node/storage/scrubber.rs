@@ -33,7 +33,10 @@ pub(super) struct Scrubber {
     replacing: Vec<StoredFile>,
 }
 
-fn needed_files<'a>(checkpoints: &'a CheckpointScheduler, log: &'a WalDriver) -> impl Iterator<Item = StoredFile> + 'a {
+fn needed_files<'a>(
+    checkpoints: &'a CheckpointScheduler,
+    log: &'a WalDriver,
+) -> impl Iterator<Item = StoredFile> + 'a {
     let segments = log.writer.needed_segments().map(|(number, _)| StoredFile::Wal(number));
     checkpoints.files().iter().copied().map(StoredFile::Checkpoint).chain(segments)
 }

@@ -63,7 +63,11 @@ fn crowded_fixture() -> NodeFixture {
 fn compare(target: i32, operand: CompareOperand) -> LogOperation {
     let compare = Compare { result: 0, target, key: "1".into(), operand, range_end: Bytes::new() };
     let put = PutRequest { key: "1".into(), value: "new".into(), prev_kv: true, ..PutRequest::default() };
-    LogOperation::Txn(TxnRequest { compare: vec![compare], success: vec![RequestOp::Put(put)], failure: vec![] })
+    LogOperation::Txn(TxnRequest {
+        compare: vec![compare],
+        success: vec![RequestOp::Put(put)],
+        failure: vec![],
+    })
 }
 
 #[test]

@@ -23,7 +23,9 @@ fn replace_wal(fixture: &mut NodeFixture) {
     let config = wal::WalConfig::standard();
     let (_, resume) =
         wal::NoLog::EMPTY.create_after(&config, 2, fixture.node.identity(), hard_state, POSITION, &[]);
-    fixture.node.handle_event(NodeEvent::WalReplaced(Box::new(WalWriter::resume(config, resume))), fixture.now);
+    fixture
+        .node
+        .handle_event(NodeEvent::WalReplaced(Box::new(WalWriter::resume(config, resume))), fixture.now);
     fixture.settle();
     assert_eq!(fixture.install_jobs.pop(), Some(Some(true)));
 }

@@ -20,8 +20,10 @@ impl NodeFixture {
             avoids_leading: members.contains(&id),
             ..PeerCapabilities::default()
         };
-        self.node
-            .handle_event(NodeEvent::Voters([8, 9].map(|id| (MemberId(id), capabilities(id))).into()), self.now);
+        self.node.handle_event(
+            NodeEvent::Voters([8, 9].map(|id| (MemberId(id), capabilities(id))).into()),
+            self.now,
+        );
     }
 
     fn leader_transfers(&mut self) -> Vec<(u64, TransferReason)> {
@@ -121,7 +123,10 @@ fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
             let replies = [fixture.reply(1), fixture.reply(2)];
             assert!(matches!(
                 replies,
-                [SequencerReply::Rejected(RequestRejection::Stopped), SequencerReply::Rejected(RequestRejection::Stopped)]
+                [
+                    SequencerReply::Rejected(RequestRejection::Stopped),
+                    SequencerReply::Rejected(RequestRejection::Stopped)
+                ]
             ));
         }
     }

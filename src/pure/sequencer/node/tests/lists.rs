@@ -56,7 +56,8 @@ impl NodeFixture {
         let members: Vec<Vec<u8>> = members.iter().map(context::encode).collect();
         let body = [b"[", &members.join(&b',')[..], b"]"].concat().into();
         let response = Ok(peers::PeerReply { status: 200, cluster: Some(cluster), body });
-        self.node.handle_event(NodeEvent::Responded { member: MemberId(member), requester, response }, self.now);
+        self.node
+            .handle_event(NodeEvent::Responded { member: MemberId(member), requester, response }, self.now);
         self.settle();
     }
 
@@ -103,7 +104,10 @@ fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
     fixture.is_listed(8, promoted);
     fixture.waits(20 * ELECTION);
     assert!(fixture.is_held_back() && fixture.node.status().fatal_error().is_none(), "it may only be behind");
-    assert_eq!(fixture.reports.iter().filter(|report| matches!(report, NodeReport::OtherList { .. })).count(), 1);
+    assert_eq!(
+        fixture.reports.iter().filter(|report| matches!(report, NodeReport::OtherList { .. })).count(),
+        1
+    );
     fixture.node.list_check.read_ended(Some(fixture.now));
     fixture.settle();
     assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));

@@ -108,7 +108,10 @@ fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
     fixture.is_led_by(8);
     fixture.now = fixture.now + fixture.node.core.request_timeout();
     fixture.settle();
-    assert!(matches!(fixture.reply(2), SequencerReply::Rejected(_)), "the next leader has not answered in time");
+    assert!(
+        matches!(fixture.reply(2), SequencerReply::Rejected(_)),
+        "the next leader has not answered in time"
+    );
 }
 
 #[test]

@@ -149,7 +149,10 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
         .iter()
         .filter(|report| matches!(report, NodeReport::MemoryFull(_) | NodeReport::MemoryAvailable));
     assert!(
-        reported.eq(&[NodeReport::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), NodeReport::MemoryAvailable])
+        reported.eq(&[
+            NodeReport::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)),
+            NodeReport::MemoryAvailable
+        ])
     );
 }
 
@@ -198,7 +201,11 @@ fn a_request_is_checked_by_what_it_needs_now() {
     for (nth, (operation, fits)) in cases.into_iter().enumerate() {
         let mut fixture = fixture_with_keys();
         fixture.has_memory(290_000);
-        assert_eq!(fixture.rejection_of(1, operation), (!fits).then_some(RequestRejection::NoMemory), "{nth}");
+        assert_eq!(
+            fixture.rejection_of(1, operation),
+            (!fits).then_some(RequestRejection::NoMemory),
+            "{nth}"
+        );
         let deliver_responses =
             fixture.reports.iter().any(|report| matches!(report, NodeReport::RequestTooLarge { .. }));
         assert_eq!(deliver_responses, !fits, "{nth}");
@@ -209,7 +216,8 @@ fn a_request_is_checked_by_what_it_needs_now() {
 fn requests_that_each_fit_alone_are_not_all_admitted() {
     let mut fixture = fixture_with_keys();
     fixture.has_memory(290_000);
-    (1..=3).for_each(|nth| fixture.submits(nth, LogOperation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
+    (1..=3)
+        .for_each(|nth| fixture.submits(nth, LogOperation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
     fixture.submits(4, LogOperation::DeleteRange(delete(999, 1_000)));
     fixture.settle();
     assert_eq!(
@@ -345,8 +353,9 @@ fn a_leader_reserves_memory_for_the_requests_of_other_members() {
     fixture.is_elected();
     fixture.has_memory(290_000);
     let last = fixture.node.core.raft.last_index();
-    (0..2)
-        .for_each(|nth| fixture.gets_proposals([LogOperation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
+    (0..2).for_each(|nth| {
+        fixture.gets_proposals([LogOperation::DeleteRange(delete(nth * 400, nth * 400 + 400))])
+    });
     assert_eq!(fixture.node.core.raft.last_index(), last.next());
 }
 

@@ -70,7 +70,10 @@ fn shutdown_waits_for_the_checkpoint_after_a_learner_is_added_or_rejected() {
         assert!(!fixture.node.is_idle(fixture.now));
         fixture.settle();
         assert!(fixture.node.is_idle(fixture.now));
-        assert_eq!(fixture.reports.last(), Some(&NodeReport::Checkpointed { applied: fixture.view().applied }));
+        assert_eq!(
+            fixture.reports.last(),
+            Some(&NodeReport::Checkpointed { applied: fixture.view().applied })
+        );
         assert_eq!(fixture.view().members.len(), 2, "the default limit rejects the second learner");
     }
 }
@@ -103,7 +106,8 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
 
 /// A node with a quota of this many bytes.
 fn fixture_of(quota: u64) -> NodeFixture {
-    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| config.settings.quota_bytes = Some(quota));
+    let mut fixture =
+        fixture_as(wal::WalConfig::standard(), |config| config.settings.quota_bytes = Some(quota));
     fixture.settle();
     fixture.seen.clear();
     fixture
@@ -132,13 +136,19 @@ fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
     let mut fixture = fixture_of(10_500);
     for request in 0..9 {
         fixture.put_if_space(request, "a", 1_000);
-        assert!(matches!(fixture.reply(request), SequencerReply::Applied(ApplyOutcome::Put { .. })), "{request}");
+        assert!(
+            matches!(fixture.reply(request), SequencerReply::Applied(ApplyOutcome::Put { .. })),
+            "{request}"
+        );
     }
     assert!(!fixture.view().alarms.has(kind::NO_SPACE));
     fixture.put_if_space(100, "a", 1_000);
     fixture.put_if_space(101, "a", 1);
     assert!(matches!(fixture.reply(100), SequencerReply::Rejected(RequestRejection::NoSpace)));
-    assert!(matches!(fixture.reply(101), SequencerReply::Rejected(RequestRejection::NoSpace)), "whatever its size");
+    assert!(
+        matches!(fixture.reply(101), SequencerReply::Rejected(RequestRejection::NoSpace)),
+        "whatever its size"
+    );
     let raised = fixture.view().alarms.list(kind::NONE);
     assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
     let reported =
@@ -257,7 +267,8 @@ fn the_cluster_version_rises_only_as_the_policy_allows() {
 
 #[test]
 fn a_downgrade_is_over_when_the_last_member_has_come_down() {
-    let set = |enabled, ver: &str| LogOperation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
+    let set =
+        |enabled, ver: &str| LogOperation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
     let mut fixture = fixture();
     fixture.propose(1, set(true, "3.6.0"));
     fixture.settle();
@@ -328,7 +339,9 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
         let view = fixture.node.view().kv;
         let mut walk = HashWalk::new(&view, revision);
         match walk.step(&view, &mut WorkBudget::new(u32::MAX)) {
-            SliceStep::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
+            SliceStep::Done(hash) => {
+                HistoryHash { revision, compact_revision: walk.compact_revision(), hash }
+            }
             SliceStep::More => panic!("it has all the time"),
         }
     };
@@ -361,8 +374,9 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
 
 #[test]
 fn a_slow_apply_is_reported() {
-    let mut fixture =
-        fixture_as(wal::WalConfig::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
+    let mut fixture = fixture_as(wal::WalConfig::standard(), |config| {
+        config.settings.slow_apply = Duration::from_millis(100)
+    });
     fixture.settle();
     for n in 0..5_000 {
         fixture.put(n, &format!("k{n:05}"));

@@ -8,7 +8,9 @@ use etchd_state::apply::alarms::{action, kind};
 impl NodeFixture {
     fn rejection(&mut self, request: u64) -> RequestRejection {
         self.settle();
-        let SequencerReply::Rejected(rejection) = self.reply(request) else { panic!("{request} was not refused") };
+        let SequencerReply::Rejected(rejection) = self.reply(request) else {
+            panic!("{request} was not refused")
+        };
         *rejection
     }
 }
@@ -29,8 +31,10 @@ fn writes_are_rejected_behind_a_long_backlog_and_after_the_stop() {
 #[test]
 fn a_new_member_needs_a_url_of_its_own_and_a_cluster_that_it_can_reach() {
     let mut fixture = fixture();
-    let cases =
-        [(1, "http://LOCALHOST:7", RequestRejection::UrlTaken), (2, "http://localhost:8", RequestRejection::Unhealthy)];
+    let cases = [
+        (1, "http://LOCALHOST:7", RequestRejection::UrlTaken),
+        (2, "http://localhost:8", RequestRejection::Unhealthy),
+    ];
     for (id, url, rejection) in cases {
         let context =
             context::encode(&Member { id, peer_urls: vec![url.into()], ..Member::default() }).into();

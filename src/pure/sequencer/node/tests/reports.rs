@@ -13,7 +13,9 @@ fn alarm(action: i32) -> LogOperation {
 fn a_new_cluster_reports_its_member_and_its_version() {
     let mut fixture = fixture_with(wal::WalConfig::standard());
     fixture.settle();
-    let [NodeReport::MemberAdded(added), NodeReport::ClusterVersion { from: None, to }] = &fixture.reports[..] else {
+    let [NodeReport::MemberAdded(added), NodeReport::ClusterVersion { from: None, to }] =
+        &fixture.reports[..]
+    else {
         panic!("{:?}", fixture.reports)
     };
     assert_eq!((added.id, &**to), (MEMBER, "3.7.0"));
@@ -56,7 +58,9 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
     };
     assert_eq!(catches_up(&mut fixture, &[action::ACTIVATE, action::DEACTIVATE]), []);
     let left = catches_up(&mut fixture, &[action::ACTIVATE]);
-    let [NodeReport::AlarmActive(active), NodeReport::LargestPrefixes(_)] = &left[..] else { panic!("{left:?}") };
+    let [NodeReport::AlarmActive(active), NodeReport::LargestPrefixes(_)] = &left[..] else {
+        panic!("{left:?}")
+    };
     assert_eq!(active.member_id, MEMBER);
     assert_eq!(catches_up(&mut fixture, &[]), [], "once");
     fixture.node.core.reported_to = LogIndex(0);
@@ -107,6 +111,9 @@ fn linearizable_reads_without_a_confirmation_count() {
         fixture.now = fixture.now + Duration::from_secs(1);
         fixture.settle();
     }
-    assert!(matches!((fixture.reply(1), fixture.reply(2)), (SequencerReply::Rejected(_), SequencerReply::Rejected(_))));
+    assert!(matches!(
+        (fixture.reply(1), fixture.reply(2)),
+        (SequencerReply::Rejected(_), SequencerReply::Rejected(_))
+    ));
     assert_eq!(counts(&fixture), (1, 1));
 }

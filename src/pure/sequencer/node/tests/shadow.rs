@@ -96,7 +96,10 @@ impl NodeFixture {
     }
 
     /// Compacts, and responds for each voter with its function in `reported`, applied to the shadow's hash.
-    fn compares_compaction(&mut self, reported: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> ShadowVerdict {
+    fn compares_compaction(
+        &mut self,
+        reported: [fn(HistoryHash) -> Option<HistoryHash>; 3],
+    ) -> ShadowVerdict {
         let own = self.compacts();
         assert_eq!(self.requests_within(DELAY), VOTERS.map(|id| (id, own.revision)));
         VOTERS.into_iter().zip(reported).for_each(|(id, reported)| self.deliver_responses(id, reported(own)));

@@ -3,7 +3,11 @@
 use super::*;
 
 pub(super) fn large_put() -> LogOperation {
-    LogOperation::Put(PutRequest { key: "a".into(), value: vec![b'v'; 60_000].into(), ..PutRequest::default() })
+    LogOperation::Put(PutRequest {
+        key: "a".into(),
+        value: vec![b'v'; 60_000].into(),
+        ..PutRequest::default()
+    })
 }
 
 impl NodeFixture {

@@ -86,7 +86,8 @@ fn data_counts_as_restored_until_there_is_a_second_voter() {
         );
         fixture.settle();
         fixture.turn();
-        let has_grown = fixture.reports.iter().any(|report| matches!(report, NodeReport::RestoredClusterGrew));
+        let has_grown =
+            fixture.reports.iter().any(|report| matches!(report, NodeReport::RestoredClusterGrew));
         assert_eq!((fixture.node.status().members().len(), has_grown), (2, !stays_restored));
     }
 }

@@ -535,7 +535,9 @@ impl Generator {
             0 => LogOperation::Range(self.range()),
             1 => LogOperation::Put(self.put()),
             2 => LogOperation::DeleteRange(self.delete()),
-            3 => LogOperation::Compaction(CompactionRequest { revision: self.number(), physical: self.flag() }),
+            3 => {
+                LogOperation::Compaction(CompactionRequest { revision: self.number(), physical: self.flag() })
+            }
             4 => LogOperation::LeaseGrant(LeaseGrantRequest::new(self.number(), self.number())),
             5 => LogOperation::LeaseRevoke(LeaseRevokeRequest { id: self.number() }),
             6 => LogOperation::Alarm(AlarmRequest {

@@ -94,8 +94,11 @@ impl<R: StoredKv> LongList<R> {
         work: &mut WorkBudget,
     ) -> bool {
         let (records, mut done) = (self.records.as_slice(), 0);
-        let prefetch_bytes =
-            if self.range.values == ValueInclusion::Included { PREFETCH_BYTES_MAX } else { PREFETCH_BYTES_KEYS_ONLY };
+        let prefetch_bytes = if self.range.values == ValueInclusion::Included {
+            PREFETCH_BYTES_MAX
+        } else {
+            PREFETCH_BYTES_KEYS_ONLY
+        };
         let mut before = body.message_len();
         let is_over = loop {
             if before >= bytes_max || work.is_spent() {
@@ -153,8 +156,10 @@ impl<R: StoredKv> LongTxn<R> {
         let mut lengths = Vec::new();
         let length =
             measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
-        self.between =
-            write_between(&self.response, &mut lengths.into_iter()).into_iter().map(UnsentPieces::new).collect();
+        self.between = write_between(&self.response, &mut lengths.into_iter())
+            .into_iter()
+            .map(UnsentPieces::new)
+            .collect();
         self.response.responses.clear();
         Some(length)
     }
@@ -306,7 +311,12 @@ mod tests {
                 let mut written = Vec::new();
                 loop {
                     let mut body = BodyBuilder::new(0);
-                    let is_over = long.fill(&mut body, part, &mut RequiredRecords::default(), &mut WorkBudget::new(units));
+                    let is_over = long.fill(
+                        &mut body,
+                        part,
+                        &mut RequiredRecords::default(),
+                        &mut WorkBudget::new(units),
+                    );
                     assert!(
                         part > 1_000 || body.message_len() < part + 20_000,
                         "{} at once",

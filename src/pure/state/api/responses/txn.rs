@@ -222,7 +222,11 @@ pub(super) fn measure<R: StoredKv>(
     total
 }
 
-fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = usize>, body: &mut BodyBuilder<R>) {
+fn write<R: StoredKv>(
+    txn: &TxnResponse<R>,
+    lengths: &mut impl Iterator<Item = usize>,
+    body: &mut BodyBuilder<R>,
+) {
     txn.header.write(1, body.out());
     txn.succeeded.write(2, body.out());
     for op in &txn.responses {

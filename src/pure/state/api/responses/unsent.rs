@@ -44,7 +44,8 @@ impl<R: StoredKv> UnsentPieces<R> {
 
     /// The approximate memory held by the pieces.
     pub fn kept_bytes(&self) -> usize {
-        let owned = |piece: &BodyPiece<R>| if let BodyPiece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
+        let owned =
+            |piece: &BodyPiece<R>| if let BodyPiece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
         self.0.as_slice().iter().map(|piece| size_of::<BodyPiece<R>>() + owned(piece)).sum()
     }
 

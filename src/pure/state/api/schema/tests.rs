@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use super::super::canonical::{self, FieldLabel, FieldType};
-use super::super::rpcs::{StreamingKind, Rpc};
+use super::super::rpcs::{Rpc, StreamingKind};
 use super::{API_FILES, Schema};
 use etchd_protocol::wire::protobuf::{self as pb, FieldReader, FieldValue};
 
@@ -44,7 +44,9 @@ impl Schema {
                 ("bytes" | "string", FieldValue::Bytes(text)) => {
                     write!(out, "{}:{:?}", shape.name, String::from_utf8_lossy(text))
                 }
-                ("int64", FieldValue::Varint(number)) => write!(out, "{}:{}", shape.name, number.cast_signed()),
+                ("int64", FieldValue::Varint(number)) => {
+                    write!(out, "{}:{}", shape.name, number.cast_signed())
+                }
                 ("uint64" | "uint32", FieldValue::Varint(number)) => write!(out, "{}:{number}", shape.name),
                 ("bool", FieldValue::Varint(1)) => write!(out, "{}", shape.name),
                 (_, FieldValue::Varint(number)) if is_enum => {
@@ -84,7 +86,9 @@ fn shapes_agree_with_the_schema() {
                 FieldType::Bytes => expected.kind == "bytes",
                 FieldType::Text => expected.kind == "string",
                 FieldType::Message(inner) => expected.kind == inner.name,
-                FieldType::Enum => !expected.kind.starts_with(char::is_lowercase) || expected.kind.contains('.'),
+                FieldType::Enum => {
+                    !expected.kind.starts_with(char::is_lowercase) || expected.kind.contains('.')
+                }
             };
             assert!(fits, "{name} is {}", expected.kind);
         }

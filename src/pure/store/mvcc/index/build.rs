@@ -2,8 +2,8 @@
 
 use super::change::FenceKeys;
 use super::inner::{CHILDREN_MAX, ChildSubtree, SubtreeTotals};
-use super::leaf::{LeafItem, KEYS_MAX, LeafNode, half_start};
-use super::{KeyIndex, IndexRoot};
+use super::leaf::{KEYS_MAX, LeafItem, LeafNode, half_start};
+use super::{IndexRoot, KeyIndex};
 use crate::mvcc::KeyVersion;
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::workers::Workers;
@@ -17,7 +17,12 @@ const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
 
 /// Fills the `nth` leaf with its keys, and returns their totals. Calls `each` with every entry and its newest
 /// version.
-fn fill(leaf: &LeafNode, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &KeyVersion)) -> SubtreeTotals {
+fn fill(
+    leaf: &LeafNode,
+    sorted: &[EntryRef],
+    nth: usize,
+    mut each: impl FnMut(EntryRef, &KeyVersion),
+) -> SubtreeTotals {
     let rest = &sorted[nth * KEYS..];
     let fences = FenceKeys { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
     let (skipped, mut totals) = (fences.shared().unwrap_or(0), SubtreeTotals::default());

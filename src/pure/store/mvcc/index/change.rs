@@ -4,7 +4,7 @@ use super::inner::{CHILDREN_MAX, ChildSubtree, InnerNode, SubtreeTotals};
 use super::leaf::{KEYS_MAX, LeafNode};
 use super::numbers::shared_length;
 use super::slab::NodeId;
-use super::{HEIGHT_MAX, KeyIndex, IndexRoot};
+use super::{HEIGHT_MAX, IndexRoot, KeyIndex};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::types::Revision;
 
@@ -291,7 +291,13 @@ impl KeyIndex {
 
 /// Fills two neighbouring nodes with subtrees. `middle` of them go to the first node. Returns the key that
 /// separates the nodes.
-fn share(left: &InnerNode, right: &InnerNode, children: &[ChildSubtree], middle: usize, fences: FenceKeys) -> EntryRef {
+fn share(
+    left: &InnerNode,
+    right: &InnerNode,
+    children: &[ChildSubtree],
+    middle: usize,
+    fences: FenceKeys,
+) -> EntryRef {
     let first = children[middle].first;
     left.fill(FenceKeys { high: first, ..fences }, &children[..middle]);
     right.fill(FenceKeys { low: first, ..fences }, &children[middle..]);

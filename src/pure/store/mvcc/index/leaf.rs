@@ -10,7 +10,7 @@ use std::iter;
 use super::change::FenceKeys;
 use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, start_at};
 use super::slab::SlabNode;
-use crate::mvcc::versions::{KeyEntry, EntryCell, EntryRef};
+use crate::mvcc::versions::{EntryCell, EntryRef, KeyEntry};
 use etchd_stdx::types::Revision;
 
 /// The most keys in a leaf. The leaf has exactly six cache lines.

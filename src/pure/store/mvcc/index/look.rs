@@ -44,7 +44,11 @@ struct KeyCount<'w> {
 }
 
 impl<'a> IndexRef<'a> {
-    pub(super) fn new(leaves: &'a [Arc<[LeafNode]>], inners: &'a [Arc<[InnerNode]>], root: IndexRoot) -> IndexRef<'a> {
+    pub(super) fn new(
+        leaves: &'a [Arc<[LeafNode]>],
+        inners: &'a [Arc<[InnerNode]>],
+        root: IndexRoot,
+    ) -> IndexRef<'a> {
         IndexRef { leaves, inners, root }
     }
 

@@ -30,7 +30,7 @@ pub(super) use numbers::{shared_length, start_at};
 
 use inner::{InnerNode, SubtreeTotals};
 use leaf::LeafNode;
-use slab::{SlabBlocks, NodeId, NodeSlab};
+use slab::{NodeId, NodeSlab, SlabBlocks};
 
 /// The most levels of inner nodes. Each of these nodes has at least three subtrees, except for the root, and
 /// there are fewer than 2^32 leaves.

@@ -7,7 +7,7 @@ use super::change::FenceKeys;
 use super::*;
 use crate::mvcc::holds::{GarbageGenerations, GenerationHold};
 use crate::mvcc::versions::UnlinkedMemory;
-use crate::mvcc::{RecordAddress, KeyVersion};
+use crate::mvcc::{KeyVersion, RecordAddress};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::pool::MemoryPool;
 use etchd_stdx::prng::Prng;

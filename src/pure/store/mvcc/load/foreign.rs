@@ -2,8 +2,8 @@
 
 use super::CheckedImage;
 use crate::mvcc::records::RecordParts;
-use crate::mvcc::segments::{SegmentLog, HistoryPosition, SealedSegment};
-use crate::mvcc::{RecordAddress, KeyVersion};
+use crate::mvcc::segments::{HistoryPosition, SealedSegment, SegmentLog};
+use crate::mvcc::{KeyVersion, RecordAddress};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
@@ -32,7 +32,12 @@ pub struct ForeignRecord<'a> {
 impl ForeignRecord<'_> {
     fn change(&self) -> RecordParts<'_> {
         let ForeignRecord { main, sub, create, version, lease, key, value, .. } = *self;
-        RecordParts { sub, version: KeyVersion { main, create, version, lease, addr: RecordAddress(0) }, key, value }
+        RecordParts {
+            sub,
+            version: KeyVersion { main, create, version, lease, addr: RecordAddress(0) },
+            key,
+            value,
+        }
     }
 }
 

@@ -3,12 +3,12 @@
 //! All records of a key belong to the same hash table. The tables are therefore independent of each other,
 //! and the one that a thread works on fits into the CPU cache.
 
-use super::scan::{RecordNote, NotesByTable};
-use crate::mvcc::keys::{KeyTable, KeyMap};
+use super::scan::{NotesByTable, RecordNote};
+use crate::mvcc::keys::{KeyMap, KeyTable};
 use crate::mvcc::records::{self, RecordFields};
 use crate::mvcc::store::add_version;
 use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
-use crate::mvcc::{RecordAddress, KeyVersion};
+use crate::mvcc::{KeyVersion, RecordAddress};
 use etchd_stdx::pool::SlotBatch;
 use etchd_stdx::prefetch;
 use etchd_stdx::workers::Workers;
@@ -58,13 +58,15 @@ fn add(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &Slo
     let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
         // The entry is not in the CPU cache, so it is read only if the table already has its hash.
-        RecordNote::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {
-            None => table.insert(hash, entry),
-            Some(older) => {
-                append(older, entry.entry().newest());
-                drop(UnlinkedMemory::Entry { entry });
+        RecordNote::Made { hash, entry, .. } => {
+            match table.find(hash, |other| other == entry.entry().key()) {
+                None => table.insert(hash, entry),
+                Some(older) => {
+                    append(older, entry.entry().newest());
+                    drop(UnlinkedMemory::Entry { entry });
+                }
             }
-        },
+        }
         RecordNote::Later { hash, addr, .. } => {
             let bytes = bytes_at(images, addr);
             let (position, length) = records::peek(bytes);

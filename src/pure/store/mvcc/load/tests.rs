@@ -6,7 +6,7 @@ use super::*;
 use crate::mvcc::index::From;
 use crate::mvcc::keys::KeyMap;
 use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
-use crate::mvcc::{RecordAddress, KeyVersion};
+use crate::mvcc::{KeyVersion, RecordAddress};
 use etchd_stdx::append::BufAppender;
 use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
@@ -57,7 +57,12 @@ fn keys_are_sorted_whatever_they_have_in_common() {
 
 /// Loads the segments in any order, each in parts of any size. Also returns the keys of leases as they were
 /// attached.
-fn load(cut: &StoreSnapshot, pages: PageSource, workers: Workers, prng: &mut Prng) -> (Store, Vec<(LeaseId, Vec<u8>)>) {
+fn load(
+    cut: &StoreSnapshot,
+    pages: PageSource,
+    workers: Workers,
+    prng: &mut Prng,
+) -> (Store, Vec<(LeaseId, Vec<u8>)>) {
     let mut loader = StoreLoader::new(prng.next_u64(), pages, cut.marks);
     let parts = cut.segments.iter().enumerate().map(|(nth, segment)| (nth, segment, 1 + prng.below(900)));
     let scanned = workers.map(parts, |(nth, segment, part)| {
@@ -77,7 +82,11 @@ fn listed(store: &mut Store, revision: Revision) -> Vec<(Vec<u8>, KeyVersion, St
     let live = view.index.look().live_from(From { key: b"", is_after: false }, revision);
     let describe = |key: &[u8]| {
         let version = view.get(key, revision).expect("the index finds its keys");
-        (key.to_vec(), KeyVersion { addr: RecordAddress(0), ..version }, format!("{:?}", store.log.record(version.addr)))
+        (
+            key.to_vec(),
+            KeyVersion { addr: RecordAddress(0), ..version },
+            format!("{:?}", store.log.record(version.addr)),
+        )
     };
     let live = live.filter(|entry| entry.at(revision).is_some_and(|version| version.is_live()));
     live.map(|entry| describe(entry.key())).collect()

@@ -2,10 +2,10 @@
 
 use ::loom::thread;
 
-use super::super::versions::{ChunkChain, KeyEntry, EntryRef, UnlinkedMemory};
-use super::super::{RecordAddress, KeyVersion};
+use super::super::versions::{ChunkChain, EntryRef, KeyEntry, UnlinkedMemory};
+use super::super::{KeyVersion, RecordAddress};
 use etchd_stdx::append::PageSource;
-use etchd_stdx::mesh::{Publisher, EpochReader, published};
+use etchd_stdx::mesh::{EpochReader, Publisher, published};
 use etchd_stdx::pool::MemoryPool;
 use etchd_stdx::sync::check;
 use etchd_stdx::types::Revision;
@@ -142,7 +142,7 @@ fn a_cut_takes_nothing_from_readers_above_its_bound() {
 /// the new one, it also sees the record there.
 #[test]
 fn an_address_swings_as_a_whole() {
-    use etchd_stdx::append::{BufAppender, SlotDirectory, PageSource};
+    use etchd_stdx::append::{BufAppender, PageSource, SlotDirectory};
     use std::sync::Arc;
     check(3, || {
         let (stage, entry, mut reader) = stage(&[live(1)]);

@@ -53,8 +53,10 @@ fn walks_give_the_same_results_and_touch_only_what_they_have_fetched() {
             assert_eq!(cache.take_faults(), 0, "the hash of seed {seed}");
 
             cache.clear();
-            let query =
-                RangeQuery { reads: RecordAccess::Values, ..random_query(&mut world.prng, compact.max(0), high) };
+            let query = RangeQuery {
+                reads: RecordAccess::Values,
+                ..random_query(&mut world.prng, compact.max(0), high)
+            };
             let mut walk = RangeWalk::new(query.clone());
             let (found, for_range) = fetching(|work| walk.step(&view, work));
             assert_range(&found, &world.model.range(&query), &query);

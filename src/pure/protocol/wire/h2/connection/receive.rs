@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::super::account::MemoryPurpose;
-use super::super::error::{ClientLimit, H2ErrorCode, H2Error};
+use super::super::error::{ClientLimit, H2Error, H2ErrorCode};
 use super::super::frame::{self, FrameHead, HEAD_BYTES, PREFACE, WINDOW_MAX, flag, kind};
-use super::super::head::{HeaderValidator, BlockKind};
-use super::super::streams::{FinishKind, StreamState, H2Stream, StreamId, StreamTable};
-use super::{H2Connection, DRAIN_PING, ConnectionPhase, H2Event};
+use super::super::head::{BlockKind, HeaderValidator};
+use super::super::streams::{FinishKind, H2Stream, StreamId, StreamState, StreamTable};
+use super::{ConnectionPhase, DRAIN_PING, H2Connection, H2Event};
 use crate::wire::hpack::FieldSink;
 use etchd_stdx::limits::account::UNFINISHED_BYTES_FREE;
 use etchd_stdx::limits::http2::{
@@ -452,14 +452,15 @@ impl<T: Default> H2Connection<T> {
         // The blocks of rejected streams are decoded, too, to keep the HPACK table in sync.
         let mut validator = HeaderValidator::new(sink, part);
         let decoded = self.decoder.decode(block, &mut validator);
-        let verdict = match decoded.map_err(|_| H2Error::Connection(H2ErrorCode::Compression, "header block"))? {
-            true => validator.finish().map_err(|_| H2Error::Stream(id, H2ErrorCode::Protocol)),
-            false => {
-                self.bounds.note(ClientLimit::HeaderList);
-                // grpc-go uses the same error code.
-                Err(H2Error::Stream(id, H2ErrorCode::FrameSize))
-            }
-        };
+        let verdict =
+            match decoded.map_err(|_| H2Error::Connection(H2ErrorCode::Compression, "header block"))? {
+                true => validator.finish().map_err(|_| H2Error::Stream(id, H2ErrorCode::Protocol)),
+                false => {
+                    self.bounds.note(ClientLimit::HeaderList);
+                    // grpc-go uses the same error code.
+                    Err(H2Error::Stream(id, H2ErrorCode::FrameSize))
+                }
+            };
         if outlined.is_some() && matches!(verdict, Ok(None)) {
             sink.remember(self.decoder.last_outline());
         }
@@ -483,7 +484,11 @@ impl<T: Default> H2Connection<T> {
         }
         if self.streams.len() >= self.streams_max as usize || self.pressure.is_shard_full {
             self.counters.streams_refused += 1;
-            self.bounds.note(if self.pressure.is_shard_full { ClientLimit::Memory } else { ClientLimit::Streams });
+            self.bounds.note(if self.pressure.is_shard_full {
+                ClientLimit::Memory
+            } else {
+                ClientLimit::Streams
+            });
             frame::write_reset(&mut self.output, id, H2ErrorCode::RefusedStream);
             self.remember_early(id);
             return Ok(ReadStep::Done);
@@ -652,8 +657,9 @@ impl<T: Default> H2Connection<T> {
         if head.stream != 0 {
             return Err(H2Error::protocol("PING on a stream"));
         }
-        let payload: [u8; 8] =
-            payload.try_into().map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "PING of a wrong length"))?;
+        let payload: [u8; 8] = payload
+            .try_into()
+            .map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "PING of a wrong length"))?;
         self.charge_cheap(now)?;
         if head.has(flag::ACK) {
             if payload == DRAIN_PING && matches!(self.phase, ConnectionPhase::Warned { .. }) {
@@ -708,7 +714,11 @@ impl<T: Default> H2Connection<T> {
     pub(super) fn punish(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
         let (id, code) = match fault {
             H2Error::Connection(code, text) => {
-                self.bounds.note(if code == H2ErrorCode::Compression { ClientLimit::Hpack } else { ClientLimit::Protocol });
+                self.bounds.note(if code == H2ErrorCode::Compression {
+                    ClientLimit::Hpack
+                } else {
+                    ClientLimit::Protocol
+                });
                 self.close(code, text);
                 return None;
             }

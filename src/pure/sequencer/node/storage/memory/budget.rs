@@ -230,7 +230,8 @@ mod tests {
     fn each_input_moves_the_limits_that_depend_on_it() {
         let (base, more) = (keys(80), 32 * MIB);
         let records = AccountedUsage { records: more, records_in_memory: more, ..base };
-        let previous = Some(PreviousBudget { data: 80 * MIB, overhead: 16 * MIB, age: Duration::from_secs(2) });
+        let previous =
+            Some(PreviousBudget { data: 80 * MIB, overhead: 16 * MIB, age: Duration::from_secs(2) });
         let soft = MemoryUse { hard_limit: 512 * MIB, ..using(96) };
         // MiB of: headroom, apply, transient, receive, backlog, log, in flight.
         let cases = [
