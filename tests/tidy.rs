@@ -294,9 +294,9 @@ fn no_circle_between_the_files_of_a_module() {
 
 /// The objects that the loop drives, and their modules. What they do belongs to their parts.
 const DRIVEN: [(&str, &str); 3] = [
-    ("Front", "src/pure/clients/front"),
-    ("Node", "src/pure/sequencer/node"),
-    ("Peers", "src/pure/consensus/peers"),
+    ("ClientFrontend", "src/pure/clients/front"),
+    ("SequencerNode", "src/pure/sequencer/node"),
+    ("PeerTransport", "src/pure/consensus/peers"),
 ];
 
 /// Lines of the first block that begins with `head`, without its first line.

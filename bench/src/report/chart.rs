@@ -83,7 +83,7 @@ impl ChartAxis {
     }
 }
 
-/// The position of a quantile (0 to 1) on an [`ChartAxis::quantiles`] axis.
+/// The position of a quantile (0 to 1) on a [`ChartAxis::quantiles`] axis.
 pub fn quantile_place(quantile: f64) -> f64 {
     -(1.0 - quantile).log10()
 }

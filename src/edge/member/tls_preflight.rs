@@ -21,7 +21,7 @@ pub struct TlsProblem {
     pub scope: ProblemScope,
 }
 
-/// Whom an [`TlsProblem`] affects.
+/// Whom a [`TlsProblem`] affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProblemScope {
     /// The member does not start.

@@ -490,7 +490,7 @@ impl TlsClients {
         self.events.pop_front()
     }
 
-    /// Takes back the buffer of an [`TlsEvent::Received`].
+    /// Takes back the buffer of a [`TlsEvent::Received`].
     pub fn recycle(&mut self, mut plain: Vec<u8>) {
         plain.clear();
         if plain.capacity() <= KEPT_BYTES {

@@ -112,7 +112,7 @@ pub enum RunEffect {
     Report(RunReport),
 }
 
-/// The result of an [`RunEffect`]. Errors are log messages.
+/// The result of a [`RunEffect`]. Errors are log messages.
 #[derive(Debug)]
 #[allow(missing_docs, reason = "each is named after its effect")]
 pub enum EffectOutcome {

@@ -1,7 +1,7 @@
 //! The sender of a request: the user whom its token or its connection's certificate names.
 //!
 //! Owns: the wall-clock time for signed tokens, and the token uses to report to the sequencer.
-//! Always true: only the [`Authenticator`] creates an [`CallerIdentity`] that names a user.
+//! Always true: only the [`Authenticator`] creates a [`CallerIdentity`] that names a user.
 //! Not here: what a user may do (`admission`), and how a user logs in (`services/auth`).
 
 use std::sync::Arc;

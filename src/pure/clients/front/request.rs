@@ -1,6 +1,6 @@
 //! A request as a value, with its sender, its message, and the destination of its response.
 //!
-//! A handler gets a [`IncomingRequest`]. It decodes the message, and has the request admitted under the identity that came
+//! A handler gets an [`IncomingRequest`]. It decodes the message, and has the request admitted under the identity that came
 //! with it. Only an [`AdmittedRequest`] request can be responded to, proposed, or passed to the sequencer. A call that
 //! responds later uses a [`Responder`].
 

@@ -48,7 +48,7 @@ pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
         + bytes_field_len(12, message.context.len())
 }
 
-/// Appends a message. `snapshot_data` is that of an [`MessageEnvelope`], and has no effect if the message has
+/// Appends a message. `snapshot_data` is that of a [`MessageEnvelope`], and has no effect if the message has
 /// no snapshot.
 pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl ByteSink) {
     for (number, value) in numbers(message) {

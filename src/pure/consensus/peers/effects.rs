@@ -50,7 +50,7 @@ pub enum DialFailed {
 pub enum PeerEffect {
     /// Open a connection, then call [`super::PeerTransport::handle_connected`] or
     /// [`super::PeerTransport::handle_dial_failed`]. The attempt must not wait for another one. It needs no timeout,
-    /// because an [`PeerEffect::Close`] ends it.
+    /// because a [`PeerEffect::Close`] ends it.
     Dial {
         /// The id that the connection has from now on.
         connection: ConnectionId,

@@ -251,7 +251,7 @@ impl PeerTransport {
         self.close(now, self.requester.connections_to_leaders());
     }
 
-    /// Responds to an [`PeerEffect::Requested`]. Responses on a connection are sent in request order. Does nothing if
+    /// Responds to a [`PeerEffect::Requested`]. Responses on a connection are sent in request order. Does nothing if
     /// the connection has ended.
     pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };

@@ -66,7 +66,7 @@ impl Raft {
     }
 
     /// Requests the read index for a linearizable read that has already begun. The result is an
-    /// [`RaftEffect::ReadReady`] or an [`RaftEffect::ReadDropped`]. If a message is lost, there is no result, and the
+    /// [`RaftEffect::ReadReady`] or a [`RaftEffect::ReadDropped`]. If a message is lost, there is no result, and the
     /// caller must retry. `context` must be unique across all reads of all members, because a late response to one
     /// read would count for another.
     ///

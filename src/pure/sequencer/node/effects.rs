@@ -22,7 +22,7 @@ use etchd_store::mvcc::RetiredMemory;
 /// An event that the loop reports with `SequencerNode::handle_event`. Requests, messages and disk completions have their
 /// own methods.
 pub enum NodeEvent {
-    /// Another member has responded to an [`NodeEffect::Query`], or the query failed.
+    /// Another member has responded to a [`NodeEffect::Query`], or the query failed.
     Responded {
         /// The member that was queried.
         member: MemberId,

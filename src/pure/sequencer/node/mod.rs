@@ -404,7 +404,7 @@ impl SequencerNode {
         Ok(())
     }
 
-    /// Responds to another member's query. Returns `None` if the response follows later as an [`NodeEffect::Response`]
+    /// Responds to another member's query. Returns `None` if the response follows later as a [`NodeEffect::Response`]
     /// for `request`. `signed_for` is the user of the signed token that came with the query.
     pub fn respond_to_member(
         &mut self,

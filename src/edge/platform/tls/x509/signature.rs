@@ -157,16 +157,18 @@ impl PublicKey {
     /// The caller has checked that the key's type [verifies](KeyType::verifies) this algorithm.
     pub(super) fn verify(&self, algorithm: SignatureAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         let digest = match algorithm {
-            // SAFETY: each call returns a constant.
             SignatureAlgorithm::RsaPkcs1(hash)
             | SignatureAlgorithm::RsaPss(hash)
-            | SignatureAlgorithm::Ecdsa(hash) => unsafe {
-                match hash {
-                    HashAlgorithm::Sha256 => lc::EVP_sha256(),
-                    HashAlgorithm::Sha384 => lc::EVP_sha384(),
-                    HashAlgorithm::Sha512 => lc::EVP_sha512(),
+            | SignatureAlgorithm::Ecdsa(hash) => {
+                // SAFETY: each call returns a constant.
+                unsafe {
+                    match hash {
+                        HashAlgorithm::Sha256 => lc::EVP_sha256(),
+                        HashAlgorithm::Sha384 => lc::EVP_sha384(),
+                        HashAlgorithm::Sha512 => lc::EVP_sha512(),
+                    }
                 }
-            },
+            }
             SignatureAlgorithm::Ed25519 => ptr::null(),
             SignatureAlgorithm::Unsupported => return false,
         };
