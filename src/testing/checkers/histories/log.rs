@@ -49,7 +49,7 @@ const PAIRS: &[(&str, &str, LogEdit, LogEdit)] = &[
     ),
     (
         "a member comes back with another log",
-        "3 has Committed { index: 4",
+        "3 has CommittedEntry { index: 4",
         |all| all.push(RaftStatus { committed: vec![entry(4, 2)], ..all[6].clone() }),
         |all| all[7].committed[0].crc = 1,
     ),
