@@ -69,6 +69,7 @@ fn apply(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// Reads the range of `keys` keys from number `start`, and returns the total size of the records found.
 fn walk(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> usize {
     let mut walk = RangeWalk::new(RangeQuery {
         limit,

@@ -71,6 +71,7 @@ fn whole(criterion: &mut Criterion) {
     for (name, keys) in [
         ("put one key, budget 1700 ns each", 1),
         ("put existing of 1 M keys, budget 1700 ns each", 1_000_000),
+        // A key count of 0 selects gets of a single key.
         ("get", 0),
     ] {
         let mut server = InProcessServer::new();

@@ -25,6 +25,7 @@ impl WatchFixture {
         WatchFixture { store: Store::new(1), hub, streams }
     }
 
+    /// Creates a watcher on stream `at` (modulo the number of streams), and discards the response.
     fn watch(&mut self, at: usize, key: String, range_end: String) {
         let view = self.store.view();
         let request = WatchCreate { key: key.into(), range_end: range_end.into(), ..WatchCreate::default() };
@@ -33,7 +34,7 @@ impl WatchFixture {
         self.take();
     }
 
-    /// Takes and encodes all messages.
+    /// Takes and encodes all messages, and returns the number of events in them.
     fn take(&mut self) -> u64 {
         let (mut encoder, mut taken) = (WatchEncoder::new(HeaderIds::default()), 0);
         while let Some(key) = self.hub.poll_ready().map(|ready| ready.stream) {
@@ -58,6 +59,7 @@ impl WatchFixture {
     }
 }
 
+/// The start and end of the key range of a namespace.
 fn prefix(number: u64) -> (String, String) {
     (format!("/registry/pods/namespace-{number:06}/"), format!("/registry/pods/namespace-{number:06}0"))
 }

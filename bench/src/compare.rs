@@ -125,6 +125,7 @@ impl ServerReports {
         self.reports.iter().filter(is_incorrect).count()
     }
 
+    /// True if no round failed a check, and no load exceeds `FAILED_PERCENT_MAX`.
     fn is_comparable(&self) -> bool {
         let mut loads = 0..self.reports[0].requests.len();
         self.incorrect_rounds() == 0 && loads.all(|load| self.failed_percent(load) <= FAILED_PERCENT_MAX)
@@ -144,7 +145,7 @@ impl ServerReports {
         failures.iter().map(|failure| format!("{}: {failure}", self.name)).collect()
     }
 
-    /// A quantity's value in each round; `None` if any round lacks it.
+    /// A quantity's value in each round; `None` if it is missing or not positive in any round.
     fn values(&self, name: &str) -> Option<Vec<f64>> {
         let value = |report| quantities(report).into_iter().find(|(own, ..)| own == name);
         self.reports.iter().map(|report| Some(value(report)?.2).filter(|value| *value > 0.0)).collect()
@@ -152,6 +153,7 @@ impl ServerReports {
 }
 
 /// Runs a scenario against each server in turn, `rounds` times. After an interrupt, only completed rounds count.
+/// `look` receives the round, the server's name and the report of each run.
 ///
 /// # Errors
 /// Fails if a run fails, or if an interrupt leaves too few rounds.
@@ -190,7 +192,8 @@ pub fn compare(
     Ok(measured)
 }
 
-/// Compares a server with the first one. Failures come first.
+/// Compares a server with the first one. Failures come first. If either server is not comparable, no line has a
+/// ratio.
 pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> Vec<ComparisonLine> {
     let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| {
         ComparisonLine {
@@ -309,6 +312,7 @@ pub fn quantile(values: &[f64], part: f64) -> f64 {
 
 /// The middle value, or the mean of the two middle values.
 pub fn median(values: &[f64]) -> f64 {
+    // The second quantile is a quarter of a rank higher, which selects the next value only for an even count.
     (quantile(values, 0.5) + quantile(values, (0.5 + 0.25 / values.len() as f64).min(1.0))) / 2.0
 }
 

@@ -93,7 +93,8 @@ fn is_local(address: IpAddr) -> bool {
 pub struct MemberProcesses(BTreeMap<u32, ServerEndpoint>);
 
 impl MemberProcesses {
-    /// Searches all processes visible to this user. This can take a second on a busy machine.
+    /// Searches all processes visible to this user for listeners on the ports of the local endpoints. This can take
+    /// a second on a busy machine.
     pub fn find(endpoints: &[ServerEndpoint]) -> MemberProcesses {
         let mut sockets = HashMap::new();
         for file in ["/proc/net/tcp", "/proc/net/tcp6"] {
@@ -156,6 +157,7 @@ fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
     shown.collect::<Vec<_>>().join(" ")
 }
 
+/// Reads a process's usage from `/proc`, without `syncs`; `None` if it has exited.
 fn used(pid: u32) -> Option<ProcessUsage> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     Some(ProcessUsage {

@@ -26,6 +26,7 @@ pub fn measure(directory: &Path, times: &mut Histogram<u64>) -> io::Result<()> {
     result.and(remove_file(&path))
 }
 
+/// Prewrites the file, and then overwrites and syncs one block after another for `TIME`.
 fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
     file.write_all_at(&vec![1; FILE_BYTES as usize], 0)?;
     file.sync_all()?;

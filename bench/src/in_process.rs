@@ -1,7 +1,8 @@
 //! Shared code of the microbenchmarks: encoded client requests, a server without sockets or disk, and filled
 //! stores.
 //!
-//! Owns: [`RepeatingClient`] (the bytes of HTTP/2 requests), [`InProcessServer`] (a shard and the sequencer on one thread).
+//! Owns: [`RepeatingClient`] (the bytes of HTTP/2 requests), [`InProcessServer`] (a shard and the sequencer on one
+//! thread).
 //! Takes: bytes. Gives: bytes. Always true: a WAL write completes immediately, so that only our own work is
 //! measured.
 //! Not here: measuring.
@@ -81,10 +82,12 @@ impl RepeatingClient {
     pub fn request(&mut self, message: &[u8], out: &mut Vec<u8>) {
         let stream = self.stream;
         self.stream += 2;
+        // HEADERS (type 1) with END_HEADERS. After the first request, every field is an HPACK index.
         match stream {
             1 => put_frame(out, 1, 4, stream, &[&self.first_block()]),
             _ => put_frame(out, 1, 4, stream, &[&[0x83, 0x86, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe]]),
         }
+        // DATA (type 0) with END_STREAM.
         put_frame(out, 0, 1, stream, &[&message_head(message), message]);
     }
 
@@ -110,6 +113,7 @@ impl RepeatingClient {
     }
 }
 
+/// The gRPC prefix of an uncompressed message.
 fn message_head(message: &[u8]) -> [u8; 5] {
     let [a, b, c, d] = (message.len() as u32).to_be_bytes();
     [0, a, b, c, d]
@@ -262,6 +266,7 @@ impl InProcessServer {
         write.or_else(|| self.node.poll_log_write(&mut self.memory, later))
     }
 
+    /// Performs the node's effects. File operations succeed without any I/O.
     fn carry_out(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
             match effect {

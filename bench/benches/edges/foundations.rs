@@ -55,6 +55,7 @@ impl EchoParameters<'_> {
     }
 }
 
+/// The file offset of a block. The log wraps around at the end of its only segment.
 fn place(block: u64) -> u64 {
     block * BLOCK as u64 % SEGMENT_BYTES
 }
@@ -92,6 +93,7 @@ fn cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> VariantCost 
     })
 }
 
+/// Runs the echo server on one of etchd's I/O backends, until all clients have disconnected.
 fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
     let data = job.directory.map(|directory| {
         let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: SyncPolicy::On };
@@ -162,7 +164,7 @@ impl WriteQueue {
         Rc::new(WriteQueue { is_used: job.directory.is_some(), ..WriteQueue::default() })
     }
 
-    /// Waits until a message is durable.
+    /// Queues a message for the log and waits until it is durable. Returns immediately if there is no log.
     async fn append(&self, message: &[u8]) {
         if !self.is_used {
             return;
@@ -174,6 +176,7 @@ impl WriteQueue {
             if self.durable.get() >= block {
                 return Poll::Ready(());
             }
+            // Once the block's write has started, the writer already holds this task's waker.
             if self.begun.get() < block {
                 self.clients.borrow_mut().push(context.waker().clone());
             }

@@ -41,6 +41,7 @@ fn thread_cpu() -> u64 {
     on_cpu("/proc/thread-self/schedstat")
 }
 
+/// The CPU time of all running threads, in nanoseconds.
 fn process_cpu() -> u64 {
     let tasks = fs::read_dir("/proc/self/task").expect("this process is there");
     tasks.map(|task| on_cpu(&format!("{}/schedstat", task.expect("a thread").path().display()))).sum()
@@ -125,6 +126,7 @@ fn echo<I: HostIo>(io: &mut I) {
     }
 }
 
+/// Measures an echo server's cost per message of `bytes` bytes. Each client sends `depth` messages at a time.
 fn echo_cost<I: HostIo>(
     make: impl Fn(HostOptions) -> I + Send + Copy,
     bytes: usize,
@@ -234,6 +236,7 @@ struct WalWriteMode<'a> {
     flag: bool,
 }
 
+/// Measures the cost of a durable one-block WAL write. The CPU time covers all threads.
 fn log_cost<I: HostIo + FaultInjection>(
     make: impl Fn(HostOptions) -> I,
     disk: WalWriteMode<'_>,
@@ -249,6 +252,7 @@ fn log_cost<I: HostIo + FaultInjection>(
         data.log().create_segment(1, SEGMENT_BYTES).expect("creates");
     }
     let mut io = make(HostOptions::new(Vec::new(), Some(data)));
+    // Failing the first write as unsupported makes the backend fall back to fdatasync.
     let mut reject = !disk.flag;
     io.set_fault_hook(Some(Box::new(move |operation, result| {
         let rejected = operation == IoOperation::LogWrite && std::mem::take(&mut reject);

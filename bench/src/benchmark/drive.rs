@@ -42,7 +42,7 @@ pub struct LoadDriver {
 }
 
 impl LoadDriver {
-    /// Checks that at least one server is usable.
+    /// Checks that at least one server is usable, and logs in there if there is a user.
     ///
     /// # Errors
     /// Fails if no server is usable.
@@ -75,7 +75,8 @@ impl LoadDriver {
         (now.as_nanos() as u64).saturating_sub(self.clock.now())
     }
 
-    /// Sends the requests that `make` builds for each thread, and returns the total elapsed time.
+    /// Sends the requests that `make` builds for each thread, and returns the total elapsed time. Shows progress if
+    /// stderr is a terminal.
     ///
     /// # Errors
     /// Fails if a server is unreachable.

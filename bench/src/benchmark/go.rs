@@ -29,7 +29,8 @@ pub fn bytes(count: u64) -> String {
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
-/// Writes `number` at the start of `key` as a zigzag varint, like Go's `binary.PutVarint`.
+/// Writes `number` at the start of `key` as a zigzag varint, like Go's `binary.PutVarint`. Truncates it if `key` is
+/// too short.
 pub fn put_varint(key: &mut [u8], number: i64) {
     let mut rest = ((number << 1) ^ (number >> 63)).cast_unsigned();
     for place in key {

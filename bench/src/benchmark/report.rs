@@ -52,6 +52,7 @@ impl RunSamples {
         let mut found = PERCENTILES.map(|percentile| (percentile, 0.0));
         let (count, mut next) = (self.latencies.len() as f64, 0);
         for (number, latency) in self.latencies.iter().enumerate() {
+            // As in the original, each latency serves at most one percentile.
             if next < found.len() && number as f64 * 100.0 / count >= found[next].0 {
                 found[next].1 = *latency;
                 next += 1;
@@ -120,7 +121,8 @@ impl RunSamples {
         bounds.into_iter().zip(counts).map(|(bound, count)| (bound, count, count * BAR_MAX / most)).collect()
     }
 
-    /// Statistics of the requests started in each second, as CSV.
+    /// Statistics of the requests started in each second, as CSV. `epoch` is the Unix time of the run clock's zero,
+    /// in nanoseconds.
     fn seconds(&self, epoch: u64) -> String {
         let mut all: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for sample in &self.samples {
@@ -130,6 +132,7 @@ impl RunSamples {
                         UNIX-SECOND,MIN-LATENCY-MS,AVG-LATENCY-MS,MAX-LATENCY-MS,AVG-THROUGHPUT\n"
             .to_owned();
         let (first, last) = (all.keys().next().copied(), all.keys().next_back().copied());
+        // Without samples, the range is empty.
         for second in first.unwrap_or(1)..=last.unwrap_or(0) {
             let took = all.get(&second).map(Vec::as_slice).unwrap_or_default();
             let average = took.iter().sum::<u64>() / (took.len() as u64).max(1);

@@ -195,6 +195,7 @@ pub struct PagedRangeLoad {
 
 struct PagedListState {
     revision: i64,
+    /// The start of the next page; empty after the last page.
     next_key: Vec<u8>,
     times: Option<CallTimes>,
 }
@@ -224,6 +225,7 @@ impl RequestKind for PagedRangeLoad {
             list.revision = revision(message);
         }
         list.next_key.clear();
+        // If `more` is set, the next page starts right after this page's last key.
         if int_field(message, 3) != 0 {
             let mut last: &[u8] = &[];
             for_each_field(message, |number, value| {

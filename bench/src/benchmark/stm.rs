@@ -298,18 +298,22 @@ impl RequestKind for StmLoad {
         match running.step {
             StmStep::Lock => running.owner = bytes_field(message, 2).to_vec(),
             StmStep::Enter => {
+                // The first response is the put of this client's key or, if the key existed, its read. The second
+                // is the oldest waiter.
                 let has_made = int_field(message, 2) != 0;
                 let responses = operations(message);
                 let own = responses.first().map(|response| bytes_field(response, 2)).unwrap_or_default();
                 running.created = if has_made { revision(message) } else { int_field(own, 2) };
                 let first = responses.get(1).map(|response| bytes_field(response, 2)).unwrap_or_default();
                 let is_first = int_field(first, 2) == 0 || int_field(first, 2) == running.created;
+                // The placeholder leads to `Look`, which finds the actual predecessor.
                 running.before = (!is_first).then(Default::default);
             }
             StmStep::Look => {
                 let other = bytes_field(bytes_field(message, 2), 1).to_vec();
                 running.before = (!other.is_empty()).then(|| (other, revision(message)));
             }
+            // A delete event (type 1) ends the wait.
             StmStep::Wait => for_each_field(message, |number, value| {
                 if let (11, FieldValue::Bytes(event)) = (number, value)
                     && int_field(event, 1) == 1
@@ -331,6 +335,7 @@ impl RequestKind for StmLoad {
                 running.has_succeeded = int_field(message, 2) != 0;
                 let known: Vec<Vec<u8>> = std::mem::take(&mut running.reads).into_keys().collect();
                 running.base = 0;
+                // The failure branch has read the keys again, in the same order.
                 if !running.has_succeeded && self.settings.isolation.is_serializable() {
                     for (key, response) in known.into_iter().zip(operations(message)) {
                         running.note_read(key, response);

@@ -95,12 +95,14 @@ impl WatchLoad {
         }
     }
 
+    /// Records a failure, unless there is an earlier one.
     fn fail(&self, why: String) {
         self.progress.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(why);
     }
 }
 
 impl WatchStreamSpec {
+    /// Removes the next key and returns the request that creates its watcher; `None` if no key is left.
     fn create(&mut self) -> Option<Vec<u8>> {
         let (mut create, mut message) = (Vec::new(), Vec::new());
         put_bytes_field(&mut create, 1, &self.keys.pop_front()?);
@@ -131,6 +133,7 @@ impl RequestKind for WatchLoad {
         let running = self.running.get(note);
         let watcher = (running.number, int_field(message, 2));
         let (mut is_canceled, mut reason) = (false, String::new());
+        // The fields are `created` (3), `canceled` (4), `cancel_reason` (6) and `events` (11).
         for_each_field(message, |number, value| match (number, value) {
             (3, FieldValue::Varint(1)) => {
                 self.report.add(running.requested.unwrap_or(times.began), times.ended);
@@ -148,6 +151,7 @@ impl RequestKind for WatchLoad {
         }
     }
 
+    /// Requests the next watcher once the previous one exists, and cancels the stream after its last event.
     fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
         if std::mem::take(&mut running.is_next)

@@ -25,13 +25,13 @@ pub struct KeyObservation {
 }
 
 impl KeyObservation {
-    /// An operation with these times.
+    /// A read or write of key number `key`. `revision` and `stamp` identify the put that was written or observed.
     pub fn new(key: u64, times: CallTimes, revision: i64, stamp: Nanos, is_write: bool) -> KeyObservation {
         KeyObservation { key, began: times.began, ended: times.ended, revision, stamp, is_write }
     }
 }
 
-/// Checks the operations on the keys under one prefix.
+/// Checks the operations on the keys under one prefix. Sorts `seen`, and adds any contradictions to `verdict`.
 pub fn evaluate(prefix: &str, seen: &mut [KeyObservation], verdict: &mut ConsistencyVerdict) {
     seen.sort_by_key(|one| (one.key, one.began));
     verdict.operations += seen.len() as u64;

@@ -129,7 +129,8 @@ impl ObservationLog {
         &self.events
     }
 
-    /// Records a put for the watch checks only. It is not read back at the end.
+    /// Records a put for the watch checks only. It is not read back at the end. Does nothing unless the log keeps
+    /// events and has fewer than `EVENTS_MAX`.
     pub fn event(&mut self, event: ExpectedEvent) {
         if self.keeps_events && self.events.len() < EVENTS_MAX {
             self.events.push(event);
@@ -151,14 +152,15 @@ impl ObservationLog {
         }
     }
 
-    /// Records a read that observed the put at `revision`, which was due at `stamp`.
+    /// Records a read that observed the put at `revision`, which was due at `stamp`. Ignores keys that are not
+    /// sampled.
     pub fn got(&mut self, key: u64, times: CallTimes, revision: i64, stamp: Nanos) {
         if self.is_sampled(key) {
             self.seen.push(KeyObservation::new(key, times, revision, stamp, false));
         }
     }
 
-    /// Records that a lock was held.
+    /// Records that a lock was held, up to `SEEN_MAX` times.
     pub fn held(&mut self, hold: LockHoldInterval) {
         if self.holds.len() < SEEN_MAX {
             self.holds.push(hold);
@@ -193,7 +195,7 @@ pub fn merge(logs: impl IntoIterator<Item = ObservationLog>) -> BTreeMap<String,
 }
 
 impl ObservationLog {
-    /// Runs all checks except the read-back of writes.
+    /// Checks that the sampled operations are linearizable and that no two clients held the same lock.
     pub fn evaluate(&mut self, verdict: &mut ConsistencyVerdict) {
         history::evaluate(&self.prefix, &mut self.seen, verdict);
         self.holds.sort_by_key(|hold| (hold.lock, hold.from));

@@ -58,6 +58,7 @@ fn line(row: &CostRow) -> String {
     (name + &cells.collect::<String>()).trim_end().to_owned()
 }
 
+/// Prints the rows, and how many of them miss their target.
 fn print(programs: &[ServerProgram; 2], rows: &[CostRow]) {
     let [first, second] = programs.each_ref().map(|program| &program.name);
     println!("{:39} {:>19}  {:40} {:>19}", "", "CPU time", "", "wall time");

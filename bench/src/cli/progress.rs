@@ -39,6 +39,7 @@ pub fn with_progress<R>(shown: Verbosity, work: impl FnOnce(&Sender<RunEvent>) -
     })
 }
 
+/// Prints progress until the channel closes. Also acknowledges an interrupt, once.
 fn show(heard: &Receiver<RunEvent>, shown: Verbosity) {
     let (began, mut progress) = (Instant::now(), ProgressFormatter::default());
     let mut is_interrupted = false;
@@ -75,6 +76,8 @@ struct ProgressFormatter {
 }
 
 impl ProgressFormatter {
+    /// Returns the line to print for an event, if any. Every event but a tick starts a new step and resets the
+    /// reminders.
     fn hear(&mut self, events: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match events {
             RunEvent::Tick(tick) => return Some(self.interval(&tick)),
@@ -92,6 +95,7 @@ impl ProgressFormatter {
         is_shown.then(|| self.step.clone())
     }
 
+    /// Formats each load's response count and p99 in an interval, and the number of requests in flight.
     fn interval(&self, tick: &IntervalStats) -> String {
         let loads = self.names.iter().zip(&tick.latencies).map(|(name, times)| match times.len() {
             0 => format!("{name} 0 p99 -"),

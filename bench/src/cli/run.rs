@@ -57,8 +57,9 @@ pub fn scenario_options() -> [Arg; 3] {
     ]
 }
 
-/// Checks that the scenario may write to these targets, and prints how to remove its keys. It prints that before
-/// the run, because a failed or interrupted run also leaves keys behind.
+/// Checks that the scenario may write to these targets, and drops its compactions if one holds foreign keys.
+/// `--allow-foreign-keys` skips both. Prints how to remove the scenario's keys before the run, because a failed or
+/// interrupted run also leaves keys behind.
 ///
 /// # Errors
 /// As [`footprint::check`].
@@ -81,7 +82,7 @@ pub fn admit<'a>(
     Ok(())
 }
 
-/// Returns the parsed scenario and its source text.
+/// Returns the parsed scenario and its source text. With `--size`, scales the scenario and notes that in the text.
 ///
 /// # Errors
 /// Fails if the file is unreadable or invalid. The error gives the location.

@@ -82,6 +82,7 @@ fn load_time(text: &str) -> Result<Duration, String> {
     allowed.contains(&time).then_some(time).ok_or_else(|| "must be between 50ms and 10m".to_owned())
 }
 
+/// Parses `NAME=COMMAND`.
 fn program(text: &str) -> Result<ServerProgram, String> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(|one: char| one.is_control() || one == ' ');
     match text.split_once('=') {
@@ -126,6 +127,7 @@ fn without_dir(command: &str) -> &str {
     command[..end].rfind('/').map_or(command, |at| &command[at + 1..])
 }
 
+/// Prints the name and meaning of every row, for a large store of `keys` keys.
 fn list(keys: u64) {
     for group in GROUPS {
         for measurement in group.measurements {
@@ -229,6 +231,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     }
 }
 
+/// Writes the output files that the options name. After an interrupt, writes only the JSON.
 fn save(results: &SuiteResults, arguments: &ArgMatches) -> Result<(), String> {
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let write = |name: &str, text: &dyn Fn(&Path) -> Result<String, String>| match file(name) {

@@ -1,7 +1,8 @@
 //! The blocking control client used before and after a run. It authenticates, queries versions and members, and
 //! reads keys.
 //!
-//! Owns: how servers are reached ([`ServerEndpoint`], [`ClientCredentials`]), and a connection that makes one call at a time.
+//! Owns: how servers are reached ([`ServerEndpoint`], [`ClientCredentials`]), and a connection that makes one call
+//! at a time.
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
 //! Not here: loads with many requests in flight.
 
@@ -263,6 +264,7 @@ impl ControlConnection {
         }
     }
 
+    /// Connects without logging in. All calls will carry `token`.
     fn dial(
         endpoint: &ServerEndpoint,
         access: &ClientCredentials,
@@ -366,7 +368,7 @@ impl ControlConnection {
         }
     }
 
-    /// Flushes pending output and reads once. Returns false on a timeout.
+    /// Flushes pending output, and reads once into `response`. Returns false on a timeout.
     fn exchange(&mut self, response: &mut ResponseCollector<'_>) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
@@ -378,6 +380,7 @@ impl ControlConnection {
         let received = self.connection.receive(&self.buffer[..count], response);
         self.has_responded |= response.messages > 0 || response.end.is_some();
         match received {
+            // If the call has ended, its own result takes precedence over the connection's error.
             Err(why) if response.end.is_none() => Err(self.loss(why)),
             _ => Ok(true),
         }
@@ -388,6 +391,7 @@ impl ControlConnection {
         self.receive_into(ResponseCollector::default(), messages)
     }
 
+    /// Like `receive`, but also stops once the collector's callback returns true. A read timeout is an error.
     fn receive_into<'a>(
         &mut self,
         mut response: ResponseCollector<'a>,
@@ -402,6 +406,7 @@ impl ControlConnection {
         Ok(response)
     }
 
+    /// Makes a unary call. The outer error is a failed connection or a timeout, and the inner one is a rejection.
     fn try_call(&mut self, path: &'static str, message: &[u8]) -> Result<Result<Vec<u8>, GrpcError>, String> {
         self.connection.call(path, message, true, ());
         let ResponseCollector { message, end, .. } = self.receive(usize::MAX)?;
@@ -501,7 +506,7 @@ impl ControlConnection {
             .map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
-    /// Waits for watch messages, and returns the newest. It is empty if the watch has ended.
+    /// Waits for messages on any open stream, and returns the newest. It is empty if a stream ended without one.
     ///
     /// # Errors
     /// The server does not respond.
@@ -571,8 +576,8 @@ impl ControlConnection {
         Ok(urls)
     }
 
-    /// The first key under `prefix` that satisfies `fits`. Finds nothing if the user may not read the whole
-    /// prefix.
+    /// The first key under `prefix` that satisfies `fits`. Finds nothing if the user may not read the whole prefix.
+    /// Switches to the long read timeout.
     ///
     /// # Errors
     /// The server does not respond, or rejects the call for another reason.
@@ -606,7 +611,7 @@ impl ControlConnection {
     }
 
     /// Reads the versions of all numbered keys under `prefix`, and passes each key to `look`. Values are read only
-    /// if `value_bytes`, their size, is given.
+    /// if `value_bytes`, their size, is given. Switches to the long read timeout.
     ///
     /// # Errors
     /// The server does not respond, or rejects the call.

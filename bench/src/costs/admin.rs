@@ -19,6 +19,7 @@ fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) ->
     TimedOperation::unary(name, rpc, count, move |_, _| request.clone())
 }
 
+/// Like `fixed`, for an RPC that only etchd has, and only over gRPC.
 fn own(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only(CostSetup::GRPC) }
 }
@@ -64,6 +65,7 @@ fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
     })
 }
 
+/// Times `count` calls with an empty request, after an untimed physical compaction.
 fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> TimedOperation {
     TimedOperation::new(name, rpc, move |session| {
         let request = obsolete(session, true)?;
@@ -126,6 +128,7 @@ fn auth_calls<const N: usize>(
     })
 }
 
+/// Reconnects the timed client as `user`, or without credentials. Every user's password is `root`.
 fn log_in(session: &mut CostSession, user: Option<&str>) -> Result<(), String> {
     session.cluster.log_in(user.map(|user| LoginCredentials { user: user.into(), password: "root".into() }));
     session.client = session.connect()?;

@@ -23,6 +23,7 @@ fn command(session: &CostSession, tool: &str) -> Result<Command, String> {
     Ok(command)
 }
 
+/// An etchd or `etcdctl` command with the flags that connect it to the session's member.
 fn client(session: &CostSession, arguments: &str) -> Result<Command, String> {
     let mut command = command(session, "etcdctl")?;
     command.args(arguments.split(' ')).args(session.cluster.client_flags(session.member));
@@ -40,6 +41,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     output.status.success().then_some(()).ok_or_else(failed)
 }
 
+/// Times `count` runs of a client command against the server.
 fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = client(session, &arguments)?;
@@ -48,6 +50,7 @@ fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
     .only(CostSetup::GRPC)
 }
 
+/// Times a command that needs no server.
 fn offline(name: &'static str, arguments: &'static str) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = command(session, "etcdctl")?;
@@ -65,7 +68,8 @@ fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf,
     Ok(file)
 }
 
-/// Times a command that reads a snapshot. `words` holds the arguments for etchd and for `etcdutl`.
+/// Times a command that reads a snapshot. `words` holds the arguments for etchd and for `etcdutl`. With
+/// `has_target`, the command also gets a new `--data-dir`.
 fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let directory = TempDirectory::new(session.cluster.directory.path())?;

@@ -16,7 +16,7 @@ const RANGE: u32 = 1;
 const PUT: u32 = 2;
 const DELETE: u32 = 3;
 
-/// The request for one of the small values.
+/// The request for one of the small values. Each turn starts at a different key.
 fn get(session: &CostSession, number: u64) -> Vec<u8> {
     message! { 1: key(PODS, (session.turn * 1_009 + number) % session.keys) }
 }
@@ -26,6 +26,7 @@ fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
 }
 
+/// Times RangeStream calls, and checks that each returns as many keys as `keys` says.
 fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSession) -> u64) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         session.time(count, |session, _| {
@@ -45,6 +46,7 @@ pub fn reads() -> Vec<TimedOperation> {
     let txn = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
         TimedOperation::unary(name, "Txn", count, request)
     };
+    /// The field that makes a range request read at the session's old revision.
     fn old(session: &CostSession) -> Vec<u8> {
         message! { 4: session.old_revision }
     }
@@ -79,7 +81,7 @@ pub fn reads() -> Vec<TimedOperation> {
     ]
 }
 
-/// Deletes `keys` keys, one at a time or as one range.
+/// Creates `keys` keys, and times their deletion, one at a time or as one range.
 fn delete(
     name: &'static str,
     keys: fn(&CostSession) -> u64,

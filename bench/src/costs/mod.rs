@@ -193,7 +193,8 @@ pub struct CostSettings<'a> {
     pub directory: &'a Path,
 }
 
-/// Measures operations in one setup, and passes each row to `look` as soon as it is complete.
+/// Measures operations in one setup, and passes each row to `look` as soon as it is complete. If an operation
+/// fails, its row holds the error, and the next one starts with new servers.
 ///
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
@@ -229,6 +230,8 @@ pub fn run(
     Ok(())
 }
 
+/// Measures an operation `rounds` times on both servers, alternating which goes first. Skips a server that lacks
+/// the operation, and fails if the sizes of their responses differ.
 fn in_turns(
     operation: &TimedOperation,
     programs: &[ServerProgram; 2],

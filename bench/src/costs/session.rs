@@ -75,7 +75,8 @@ pub fn path(rpc: &str) -> &'static str {
 }
 
 impl CostSession {
-    /// Starts the members and fills the store. Settings and small values get two versions each.
+    /// Starts the members and fills the store. Settings and small values get two versions each. Then measures the
+    /// members' idle CPU usage.
     pub fn start(
         program: &ServerProgram,
         setup: CostSetup,
@@ -139,7 +140,8 @@ impl CostSession {
         self.client.call(path(rpc), request)
     }
 
-    /// Puts keys, with a lease unless that is 0.
+    /// Puts the first `keys` keys under `prefix`, untimed, with values of `bytes` bytes and a lease unless that is
+    /// 0.
     pub fn fill(&mut self, prefix: &str, keys: u64, bytes: usize, lease: i64) -> Result<(), String> {
         let (mut control, lease) = (self.cluster.control(self.member)?, message! { 3: lease });
         self.is_quiet = false;
@@ -181,6 +183,8 @@ impl CostSession {
         self.client.download(path, request, look)
     }
 
+    /// Measures one round of an operation. Fails if a member has exited, and panics unless the round timed exactly
+    /// the RPCs that the operation lists.
     pub fn take_turn(&mut self, operation: &TimedOperation) -> Result<OperationCost, String> {
         self.timed_rpcs.clear();
         let cost = (operation.turn)(self);
@@ -191,7 +195,8 @@ impl CostSession {
         Ok(cost)
     }
 
-    /// Runs `operation` with each number below `count`, and returns the mean cost.
+    /// Runs `operation` with each number below `count`, and returns the mean cost. Waits for the members to be idle
+    /// before and after, so that the CPU time includes deferred work.
     pub fn time<T>(
         &mut self,
         count: u64,
@@ -231,6 +236,7 @@ impl CostSession {
         Ok(self.cpu_since(&before)? / began.elapsed().as_secs_f64())
     }
 
+    /// Waits until the members' CPU usage is near their idle level, or at most `QUIET_WAIT_MAX`.
     fn wait_until_quiet(&mut self) -> Result<(), String> {
         let began = Instant::now();
         while self.busy_cores()? > 2.0 * self.idle_cores + QUIET_CORES && began.elapsed() < QUIET_WAIT_MAX {}

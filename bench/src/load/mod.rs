@@ -204,8 +204,8 @@ impl LoadWorker {
         self.state.loads.iter_mut().for_each(|load| load.source.pace.end_at(end));
     }
 
-    /// Starts the requests that are due. Returns when the next one is due; `None` if that depends on a response,
-    /// or if there is none.
+    /// Retries lost watchers, and starts the requests that are due, up to `TURN_REQUESTS_MAX`. Returns the time of
+    /// the next turn; `None` if that depends on a response, or if nothing is left.
     pub fn turn(&mut self, now: Nanos) -> Option<Nanos> {
         self.state.now = now;
         while let Some(at) = self.state.watchers.retries.iter().position(|(due, _)| *due <= now) {
@@ -238,7 +238,8 @@ impl LoadWorker {
         if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
     }
 
-    /// Starts a request on `link`, or else on the next connection in round-robin order.
+    /// Starts a request on `link`, or else on the next shared connection in round-robin order, preferring one that
+    /// can take a call. A load with fresh connections always takes a free slot.
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
@@ -269,6 +270,7 @@ impl LoadWorker {
         self.note_output(link);
     }
 
+    /// Queues a connection for `poll_ready` if it has output.
     fn note_output(&mut self, link: usize) {
         let one = &mut self.links[link];
         // Don't open a connection just to send the preface.
@@ -302,10 +304,12 @@ impl LoadWorker {
         }
     }
 
-    /// Handles received bytes. `unread` is how long they waited in the socket buffer, if measured.
+    /// Handles received bytes. `unread` is how long they waited in the socket buffer, if measured. Then starts the
+    /// calls that the responses have unblocked.
     ///
     /// # Errors
-    /// The connection is no longer usable, and the caller must call [`LoadWorker::handle_lost`].
+    /// The connection is no longer usable, or is a fresh one whose request is over. The caller must call
+    /// [`LoadWorker::handle_lost`].
     pub fn handle_bytes(
         &mut self,
         link: usize,
@@ -324,13 +328,15 @@ impl LoadWorker {
         result
     }
 
-    /// Handles a lost connection. From now on, the link's bytes belong to a new connection.
+    /// Handles a lost connection. From now on, the link's bytes belong to a new connection. Its calls in flight
+    /// fail with `why`.
     pub fn handle_lost(&mut self, link: usize, why: &str, now: Nanos) {
         self.state.now = now;
         self.state.unread = None;
         self.links[link].departing.clear();
         self.links[link].connection.restart(why, &mut self.state);
         if self.links[link].role == ConnectionUse::Fresh {
+            // Requests have been waiting for this slot, which is not the tool's own delay.
             if self.free.is_empty() {
                 self.state.held_at = now;
             }
@@ -389,7 +395,8 @@ impl LoadWorker {
         self.state.watchers.count_unread(&self.state.window, now, logs);
     }
 
-    /// Ends the run and returns the records. `ends` holds the final key versions, by prefix.
+    /// Ends the run and returns the records. `ends` holds the final key versions, by prefix. Requests in flight,
+    /// and those that an open loop never started, count as having no response.
     pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> WorkerOutcome {
         let window = self.state.window;
         let watches = self.state.watchers.finish(ends);
@@ -432,6 +439,7 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
     }
 
+    /// Queues the operation's next call, or else records its outcome and frees its place in the schedule.
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,

@@ -72,16 +72,19 @@ impl EventOrderChecker {
         self.revision + 1
     }
 
+    /// The last version seen of a key, or else its baseline version; 0 if it does not exist.
     fn version(&self, key: u64) -> i64 {
         let known = self.versions.get(&key).or_else(|| self.baseline.versions.get(&key));
         known.copied().unwrap_or(0)
     }
 
-    /// Handles an event. The version of a deleted key is 0.
+    /// Advances to an event, and counts the gap, duplicate or reordering that it reveals. The version of a deleted
+    /// key is 0.
     pub fn event(&mut self, key: u64, version: i64, revision: i64) {
         let last = self.version(key);
         let (is_late, is_new) = (revision < self.revision, revision > self.revision);
         self.revision = self.revision.max(revision);
+        // An event that was counted as missing has arrived after all.
         if is_late && self.gaps.remove(&(key, version)) {
             self.faults.missing -= 1;
             self.faults.disordered += 1;
@@ -112,7 +115,7 @@ impl EventOrderChecker {
         self.versions.insert(key, version);
     }
 
-    /// Compares the last version seen of a key with its final version.
+    /// Counts the events between the last version seen of a key and its final `version` as missing.
     pub fn finish(&mut self, key: u64, version: i64) {
         self.faults.missing += (version - self.version(key)).max(0) as u64;
     }

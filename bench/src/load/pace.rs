@@ -86,7 +86,8 @@ impl RequestSchedule {
         RequestSchedule { limit: Some(RateLimit { interval: interval as Nanos, burst, next: 0 }), ..self }
     }
 
-    /// The earliest time at which the rate limit, if any, allows another request.
+    /// The earliest time at which the rate limit allows another request; `None` without a limit or remaining
+    /// requests.
     pub fn allowed(&self) -> Option<Nanos> {
         if self.left > 0 { self.limit.as_ref().map(RateLimit::allowed) } else { None }
     }
@@ -129,6 +130,7 @@ impl RequestSchedule {
         match &mut self.how {
             ScheduleKind::Open { number, .. } => *number += 1,
             ScheduleKind::Random { due, interval, prng } => {
+                // Draw an exponential gap. Adding 1 avoids the logarithm of 0.
                 let uniform = (prng.next_u64() as f64 + 1.0) / u64::MAX as f64;
                 *due += (-uniform.ln() * *interval) as Nanos;
             }

@@ -42,6 +42,7 @@ impl ThreadShare {
         count / self.threads + u32::from(self.thread < count % self.threads)
     }
 
+    /// This thread's key picker for load number `load`, with a seed that differs by thread and load.
     fn picker(self, keys: &KeySet, pick: KeyChoice, load: usize) -> KeyPicker {
         let seed = self.run ^ u64::from(self.thread) << 32 ^ (load as u64) << 48;
         KeyPicker::new(keys, pick, self.thread.into(), self.threads.into(), seed)
@@ -169,7 +170,8 @@ fn gets(
     Box::new(GetLoad { picker, run: share.run, is_serializable, log })
 }
 
-/// The roles of a thread's connections, with the shared ones first.
+/// The roles of a thread's connections, with the shared ones first. Over gRPC, each slow watch group adds one
+/// connection. Over the gateway, each watcher adds one. The slots for single-request connections come last.
 pub fn roles(scenario: &Scenario, share: ThreadShare) -> Vec<ConnectionUse> {
     let mut roles = vec![ConnectionUse::Shared; share.of(scenario.connections) as usize];
     for watch in &scenario.watch {
@@ -224,6 +226,7 @@ pub fn worker(
         let prefix: Arc<str> = keys.prefix.as_str().into();
         for number in (share.thread..watch.watchers).step_by(share.threads as usize) {
             let key = watch.one_key.then(|| u64::from(number) % keys.count);
+            // This follows the order of the connections in `roles`.
             let link = match watch.slow {
                 _ if scenario.gateway => shared + watchers.len(),
                 Some(_) => slow,

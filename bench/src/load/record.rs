@@ -72,6 +72,8 @@ impl LoadStats {
         }
     }
 
+    /// Records `count` latencies from `due` to `now`, overall and in `due`'s interval, unless `due` precedes the
+    /// window.
     #[inline]
     fn add_times(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         let Some(since) = due.checked_sub(window.begin) else { return };
@@ -102,7 +104,8 @@ impl LoadStats {
         }
     }
 
-    /// Records a failed request, if it was due within the window.
+    /// Records a failed request, if it was due within the window. New texts beyond `ERROR_TEXTS_MAX` count as
+    /// "other errors".
     pub fn failed(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         add_at(&mut self.failures, (since / window.interval) as usize, 1);

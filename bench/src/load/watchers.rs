@@ -100,7 +100,8 @@ impl ThreadWatchers {
         message
     }
 
-    /// Handles a response on a watcher's stream.
+    /// Handles a response on a watcher's stream: notes its creation, checks the order of its events and records
+    /// their delays. A cancellation counts as a failure.
     pub fn handle(&mut self, watcher: usize, message: &[u8], window: &MeasuredWindow, now: Nanos) {
         let LoadWatcher { group, prefix, order, is_ready, is_slow, .. } = &mut self.watchers[watcher];
         let record = &mut self.records[*group];
@@ -128,7 +129,7 @@ impl ThreadWatchers {
         }
     }
 
-    /// Handles the end of a watcher's stream.
+    /// Records the end of a watcher's stream as a failure. Schedules a retry after a clean end or `UNAVAILABLE`.
     pub fn ended(
         &mut self,
         watcher: usize,
@@ -171,6 +172,7 @@ impl ThreadWatchers {
     }
 
     /// Compares what the watchers saw with the final versions in `ends`, by prefix. Returns each group's faults.
+    /// Slow watchers skip the comparison, because they may still be behind.
     pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> Vec<WatchViolations> {
         let mut faults = vec![WatchViolations::default(); self.records.len()];
         for watcher in &mut self.watchers {

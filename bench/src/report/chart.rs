@@ -22,11 +22,13 @@ pub struct ChartAxis {
 }
 
 impl ChartAxis {
-    /// A logarithmic axis of times in microseconds that covers all `values`.
+    /// A logarithmic axis of times in microseconds that covers all `values`. It is widened until it has at least
+    /// two ticks.
     pub fn times(values: impl Iterator<Item = f64>) -> ChartAxis {
         let positive = values.filter(|value| *value > 0.0);
         let (mut from, mut to) =
             positive.fold((f64::MAX, 0.0_f64), |(from, to), value| (from.min(value), to.max(value)));
+        // There is no positive value, so use a default range.
         if from > to {
             from = 100.0;
             to = 10_000.0;

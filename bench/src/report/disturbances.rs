@@ -51,6 +51,7 @@ pub struct PhaseLatencies {
 }
 
 impl PhaseLatencies {
+    /// Merges the intervals `from..to`. `to` may lie past the end of the run.
     fn of(record: &LoadStats, from: usize, to: usize) -> PhaseLatencies {
         let to_of = |length: usize| to.min(length);
         let times = record.series.get(from..to_of(record.series.len())).unwrap_or_default();

@@ -149,6 +149,7 @@ pub fn date(seconds: u64) -> String {
     timestamp(std::time::Duration::from_secs(seconds)).strftime("%F %H:%M UTC").to_string()
 }
 
+/// The section that lists the warnings; empty if there are none.
 fn warnings(warnings: &[String]) -> String {
     if warnings.is_empty() {
         return String::new();
@@ -160,6 +161,7 @@ fn warnings(warnings: &[String]) -> String {
     )
 }
 
+/// Builds a table whose first column holds row headers. `names` and the cells must already be escaped.
 fn table(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut html = "<div class=\"wide\"><table><thead><tr>".to_owned();
     names.iter().for_each(|name| write!(html, "<th>{name}</th>").expect("a string takes all"));
@@ -175,6 +177,7 @@ fn table(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     html + "</tbody></table></div>"
 }
 
+/// Formats the time at each of `QUANTILES`, or dashes if there are no samples.
 fn times(times: &LatencyDistribution) -> impl Iterator<Item = String> {
     QUANTILES.map(|(_, at)| if times.count() == 0 { "–".to_owned() } else { time(times.at(at)) }).into_iter()
 }
@@ -211,6 +214,7 @@ fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistributi
     key(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
+/// Charts of each part's latency and rate by interval, and of the servers' memory if it was sampled.
 fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();
     let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
@@ -379,6 +383,7 @@ fn lateness(report: &ScenarioReport) -> String {
     )
 }
 
+/// Describes the tool, its machine, the servers, their resource usage, the disk and the scenario.
 fn what_was_run(heading: &str, report: &ScenarioReport) -> String {
     let environment = &report.environment;
     let mut rows = vec![

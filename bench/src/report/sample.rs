@@ -10,6 +10,7 @@ use super::{
 /// An XSS payload.
 pub const EVIL: &str = "</pre><script>alert(1)</script>\" onload=\"x";
 
+/// A distribution with one sample at each of 1 to `count` milliseconds.
 fn times(count: u64) -> LatencyDistribution {
     let mut times = Histogram::<u64>::new(3).expect("three digits are valid");
     (1..=count).for_each(|number| times.record(number * 1_000_000).expect("it grows"));

@@ -86,6 +86,7 @@ fn common() -> [Arg; 15] {
     all.map(|argument| argument.global(true))
 }
 
+/// A flag that takes a value. An empty `default` means that it has none.
 fn text(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     let argument = Arg::new(name).long(name).help(help);
     if default.is_empty() { argument } else { argument.default_value(default) }
@@ -191,7 +192,8 @@ fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     Ok(Some(directory))
 }
 
-/// Writes the perfdash file if it was requested, and returns the report's text.
+/// Writes the perfdash file if it was requested, and returns the report's text. `total` is the run's duration in
+/// nanoseconds.
 fn report(
     arguments: &ArgMatches,
     driver: &LoadDriver,

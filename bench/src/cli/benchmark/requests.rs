@@ -56,6 +56,7 @@ fn is_serializable(arguments: &ArgMatches) -> Result<bool, String> {
     Ok(is_serializable)
 }
 
+/// Reads the size flags, for sequential puts. Fails if the key space is empty.
 fn writes(arguments: &ArgMatches) -> Result<PutSpec, String> {
     let keys = number(arguments, "key-space-size");
     if keys == 0 {
@@ -81,6 +82,7 @@ pub fn put_command() -> Command {
         ])
 }
 
+/// Runs and reports the puts. If the flags say so, compacts periodically meanwhile and prints the hash at the end.
 pub fn put(arguments: &ArgMatches) -> Result<(), String> {
     let writes = PutSpec { is_sequential: is_on(arguments, "sequential-keys"), ..writes(arguments)? };
     let load = load(arguments, Some("rate"), number(arguments, "total"))?;
@@ -115,6 +117,7 @@ pub fn put(arguments: &ArgMatches) -> Result<(), String> {
     if is_on(arguments, "check-hashkv") { print(&hash(&driver)?) } else { Ok(()) }
 }
 
+/// Compacts all but the latest `kept` revisions.
 fn compact(driver: &LoadDriver, kept: i64) -> Result<(), String> {
     let mut control = driver.control()?;
     let (mut read, mut message) = (Vec::new(), Vec::new());
@@ -124,6 +127,7 @@ fn compact(driver: &LoadDriver, kept: i64) -> Result<(), String> {
     control.call(COMPACT, &message).map(drop)
 }
 
+/// Calls HashKV and Status, and formats the summary for `--check-hashkv`.
 fn hash(driver: &LoadDriver) -> Result<String, String> {
     let (mut control, begin) = (driver.control()?, Instant::now());
     let hash = int_field(&control.call(HASH, &[])?, 2);
@@ -174,6 +178,7 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
     let mut first = key("first").unwrap_or_default();
     let end = if is_prefix { range_end(&first) } else { key("last").unwrap_or_default() };
     if is_prefix && first.is_empty() {
+        // Servers reject an empty start key, and no key is empty.
         first.push(0);
     }
     let read = RangeSpec { key: first, end, limit, is_serializable, keys_only, count_only };
@@ -244,6 +249,8 @@ pub fn txn_mixed_command() -> Command {
         ])
 }
 
+/// Runs transactions that each hold either a read of all keys or a put, chosen at random, and reports the two kinds
+/// separately.
 pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
     const FRACTION: u64 = 1 << 53;
     let (writes, is_serializable) = (writes(arguments)?, is_serializable(arguments)?);
@@ -345,6 +352,7 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
     let free = Mutex::new(leases.clone());
     let took = driver.send(load, |share| {
         let mut free = free.lock().expect("nobody panics with it");
+        // Each thread takes one lease for each of its clients.
         let kept = free.len().saturating_sub(share.of(load.clients) as usize);
         let seed = share.run ^ u64::from(share.thread) << 32;
         Box::new(StmLoad::new(settings, ThreadSamples::new(&all), free.split_off(kept), seed))

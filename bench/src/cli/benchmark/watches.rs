@@ -78,7 +78,8 @@ impl BackgroundWatchers {
         Ok(())
     }
 
-    /// Waits until all events have arrived.
+    /// Waits until all events have arrived or a watcher fails. Returns the progress, which holds the events, and
+    /// the latencies of watch creation.
     fn finish(self) -> Result<(Arc<WatchProgress>, RequestSamples), String> {
         while !self.run.is_finished() {
             if let Some(why) = self.progress.failure() {
@@ -91,6 +92,8 @@ impl BackgroundWatchers {
     }
 }
 
+/// Creates the watchers, and then puts the watched keys round-robin. Reports the creation latencies and the event
+/// throughput.
 pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     let [streams, each, watched] =
         ["streams", "watch-per-stream", "watched-key-total"].map(|name| number(arguments, name) as usize);
@@ -157,6 +160,7 @@ pub fn watch_get_command() -> Command {
         ])
 }
 
+/// Writes a key's history, and then reports the latency of serializable reads while the watchers replay it.
 pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
     const KEY: &[u8] = b"watchkey";
     let [count, streams, events] =
@@ -222,6 +226,8 @@ pub fn watch_latency_command() -> Command {
         ])
 }
 
+/// Puts one watched key repeatedly, one request at a time. Reports the put latencies, and the delays from each
+/// put's response to its events.
 pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     let [streams, each, puts, rate] = ["streams", "watchers-per-stream", "put-total", "put-rate"]
         .map(|name| number(arguments, name) as usize);

@@ -38,7 +38,8 @@ enum RegistrationStep {
 }
 
 impl LeaseLoad {
-    /// Creates a load whose leases have a TTL of `ttl_seconds`.
+    /// Creates a load whose leases have a TTL of `ttl_seconds`. `is_kept` turns on keepalives. Each new lease
+    /// serves `keys_per_lease` puts, which must be at least 1.
     pub fn new(put: PutLoad, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> LeaseLoad {
         LeaseLoad {
             put,
@@ -69,6 +70,8 @@ impl LeaseLoad {
 }
 
 impl RequestKind for LeaseLoad {
+    /// Puts the next key with the newest lease while that has keys left. Otherwise renews the key's lease, or
+    /// grants one.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         if let (lease, left @ 1..) = self.shared {

@@ -112,6 +112,7 @@ impl RequestKind for LockLoad {
             put_bytes_field(message, 1, &call.owner);
             return Some(PendingCall { path: path::UNLOCK, note });
         }
+        // After an error the lease is dropped, and its expiry releases any lock that it holds.
         if is_ok {
             self.leases.push((call.lease, call.granted));
         }

@@ -42,6 +42,7 @@ impl RangeLoad {
         RangeLoad { picker, limit, is_serializable, reads, lists: OperationSlots::default() }
     }
 
+    /// Appends a request for the keys from `key` to the end of the prefix. A `revision` of 0 reads the latest.
     fn write(&self, key: &[u8], revision: i64, message: &mut Vec<u8>) {
         put_bytes_field(message, 1, key);
         put_bytes_field(message, 2, &range_end(self.picker.prefix.as_bytes()));

@@ -79,6 +79,7 @@ impl RequestKind for GetLoad {
     }
 
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
+        // A serializable read may be stale, so it is not checked.
         if !self.is_serializable && self.log.is_sampled(note) {
             let (revision, stamp) = read_get(self.run, message);
             self.log.got(note, times, revision, stamp);

@@ -132,6 +132,7 @@ impl RequestKind for UpdateLoad {
             update.is_done = true;
             self.put.log.put(update.key, times, revision(message));
         } else {
+            // Another client changed the key, so read it again.
             update.has_read = false;
         }
     }
