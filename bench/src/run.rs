@@ -63,7 +63,7 @@ pub enum RunEvent {
     Checking,
 }
 
-/// Snapshots of key versions, by prefix.
+/// The versions of the keys under each prefix.
 type KeyspaceSnapshot = BTreeMap<Arc<str>, Arc<WatchBaseline>>;
 
 /// The context shared by all phases of a run.
@@ -91,6 +91,8 @@ pub fn run(
     run_until(scenario, text, target, events, crate::system::is_interrupted)
 }
 
+/// Like [`run`], with the interrupt check as a parameter. Queries the servers, fills the keys, runs the loads,
+/// verifies the writes and builds the report.
 fn run_until(
     scenario: &Scenario,
     text: &str,
@@ -246,6 +248,7 @@ impl RunContext<'_> {
         }
     }
 
+    /// The settings for the load threads, and the channel that receives their start time.
     fn orders(
         &self,
         warmup: Duration,
@@ -290,7 +293,8 @@ impl RunContext<'_> {
         })
     }
 
-    /// Sends the requests, runs the commands, and samples the servers' processes.
+    /// Sends the requests, runs the commands, and samples the servers' processes. `before` holds the watchers'
+    /// baselines, and `members` the endpoints whose local processes are sampled.
     fn measure(
         &self,
         before: &KeyspaceSnapshot,
@@ -343,7 +347,7 @@ impl RunContext<'_> {
     }
 
     /// The resident bytes of the servers on this machine at the end of each interval, until the loads end or
-    /// `has_failed` is set.
+    /// `has_failed` is set. An interval in which a process's memory can't be read yields 0.
     fn watch_memory(
         &self,
         mut found: MemberProcesses,
@@ -378,7 +382,8 @@ impl RunContext<'_> {
         self.target.endpoints.iter().find_map(|one| open(one).map_err(|why| last = why).ok()).ok_or(last)
     }
 
-    /// Reads the versions of all keys that are watched or written.
+    /// Reads the versions of all keys that are watched or written, except those that only lease and churn loads
+    /// write.
     fn read_before(&self) -> Result<KeyspaceSnapshot, String> {
         let Scenario { put, txn, update, lock, watch, keys, .. } = self.scenario;
         let names = (put.iter().map(|load| &load.keys))
@@ -439,6 +444,7 @@ impl RunContext<'_> {
     }
 }
 
+/// The servers' usage, in total and per request; `None` if no request succeeded.
 fn cost_of(used: UsageDelta, requests: u64) -> Option<ResourceUsage> {
     let each = |all: f64| rounded(all / requests as f64);
     (requests > 0).then(|| ResourceUsage {

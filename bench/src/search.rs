@@ -64,7 +64,7 @@ pub struct SearchStep {
 }
 
 /// Searches for the highest rate of the target's load, leaving the other loads unchanged. Calls `look` after each
-/// run.
+/// run. Returns `None` if even very low rates miss the target.
 ///
 /// # Errors
 /// Fails if a run fails or is interrupted, or if the tool was the bottleneck.
@@ -96,7 +96,7 @@ pub fn search(
     highest(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
 }
 
-/// Checks a run against the target.
+/// Checks a run against the target. Fails if it missed the target while the tool was the bottleneck.
 fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Result<SearchStep, String> {
     let load = report.requests.iter().find(|load| load.name == promise.load).expect("the scenario has it");
     let RequestReport { latency, errors, unanswered, .. } = load;
@@ -116,7 +116,8 @@ fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Resu
     Ok(SearchStep { rate, time_us, failed, is_kept })
 }
 
-/// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it.
+/// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it. From
+/// `begin`, it doubles or quarters the rate until it has both bounds, and then bisects.
 fn highest(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Result<Option<f64>, String> {
     let (mut kept, mut broken, mut rate) = (None, None, begin);
     for _ in 0..STEPS_MAX {

@@ -63,6 +63,7 @@ pub fn run(
     })
 }
 
+/// Runs a command in the shell, and waits for it for as long as `is_awaited` returns true.
 fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> CommandRun {
     let began = clock.now();
     // The table goes to stdout, so send the command's output to stderr with the progress.
@@ -80,6 +81,7 @@ fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> Com
     CommandRun { began, ended: clock.now(), result }
 }
 
+/// Describes how the child ended. Once `is_awaited` returns false, the child is left running.
 fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
     loop {
         match child.try_wait() {

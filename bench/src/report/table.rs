@@ -128,6 +128,7 @@ fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
     line
 }
 
+/// Formats the time at each of `QUANTILES`, or dashes if there are no samples.
 fn times(times: &LatencyDistribution) -> [String; 5] {
     QUANTILES.map(|(_, quantile)| if times.count() == 0 { "-".to_owned() } else { time(times.at(quantile)) })
 }

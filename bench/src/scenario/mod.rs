@@ -83,6 +83,7 @@ pub struct Scenario {
     pub fault: Vec<FaultCommand>,
 }
 
+/// The default for [`Scenario::connections`].
 fn connections() -> u32 {
     8
 }
@@ -103,10 +104,12 @@ pub struct KeySet {
     pub fill: bool,
 }
 
+/// The default for [`KeySet::value_size`].
 fn value_size() -> ByteSize {
     ByteSize(256)
 }
 
+/// The default for [`KeySet::fill`].
 fn yes() -> bool {
     true
 }
@@ -242,10 +245,12 @@ loads! {
     Compact {}
 }
 
+/// The default for [`Txn::puts`] and [`Lease::keys_per_lease`].
 fn one() -> u32 {
     1
 }
 
+/// The default for [`Lease::ttl`] and [`Lock::ttl`].
 fn ttl() -> TimeSpan {
     TimeSpan(Duration::from_secs(60))
 }
@@ -263,6 +268,7 @@ pub struct FaultCommand {
     pub lasts: TimeSpan,
 }
 
+/// The default for [`FaultCommand::lasts`].
 fn lasts() -> TimeSpan {
     TimeSpan(Duration::from_secs(5))
 }
@@ -331,7 +337,8 @@ impl Scenario {
         self.check()
     }
 
-    /// The rate of the load with this name; `None` if there is no such load.
+    /// The rate of the load with this name, which is `None` for a closed loop. Returns `None` if there is no such
+    /// load.
     pub fn rate_mut(&mut self, name: &str) -> Option<&mut Option<f64>> {
         let Scenario { put, get, range, txn, update, lease, lock, connect, churn, compact, .. } = self;
         let all = (put.iter_mut().map(|load| ("put", &load.name, &mut load.rate)))
@@ -416,6 +423,8 @@ impl Scenario {
         Ok(())
     }
 
+    /// Checks the rules of the individual request kinds, including what the gateway supports. The loads' key sets
+    /// must exist.
     fn check_loads(&self) -> Result<(), String> {
         if self.gateway && self.range.iter().any(|range| range.stream) {
             return Err("the gateway has no RangeStream, so [[range]] can't use `stream`".into());
@@ -474,6 +483,7 @@ impl Scenario {
         Ok(())
     }
 
+    /// Checks that every command starts within the measured window.
     fn check_faults(&self) -> Result<(), String> {
         for fault in &self.fault {
             if fault.at < self.warmup || fault.at >= self.duration {
@@ -485,6 +495,7 @@ impl Scenario {
         Ok(())
     }
 
+    /// Looks up a key set. `kind` is the section that refers to it, for the error.
     fn keys_of(&self, kind: &str, name: &str) -> Result<&KeySet, String> {
         self.keys.get(name).ok_or_else(|| {
             let known: Vec<String> = self.keys.keys().map(|name| format!("`{name}`")).collect();

@@ -32,7 +32,7 @@ const SIZES: [(&str, f64); 12] = [
     ("", 1.0),
 ];
 
-/// Reads a number with one of these units.
+/// Parses a number followed by one of these units, and multiplies it by the unit's factor.
 fn read(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     let at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(at);

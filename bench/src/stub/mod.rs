@@ -121,7 +121,8 @@ fn bytes_field(message: &[u8], wanted: u32) -> Vec<u8> {
 }
 
 impl StubServer {
-    /// A server that responds to each request after `delay`, or at the end of a pause.
+    /// A server that responds to each request after `delay`, or at the end of a pause. `wrong` is the bug to
+    /// inject.
     pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<StubBug>) -> StubServer {
         StubServer {
             delay,
@@ -158,7 +159,7 @@ impl StubServer {
         self.waiting.iter().map(|one| one.at).min()
     }
 
-    /// Receives bytes of a connection.
+    /// Receives bytes of a connection, and schedules each request's response after the delay and any pause.
     pub fn receive(&mut self, link: usize, bytes: &[u8], now: Nanos) {
         let mut at = now + self.delay;
         for (from, to) in &self.pauses {
@@ -212,6 +213,7 @@ impl StubServer {
         }
     }
 
+    /// Applies a request and sends its response. A lock request that has to wait gets its response from an unlock.
     fn respond(&mut self, request: DelayedRequest) {
         let DelayedRequest { link, stream, route, message, .. } = request;
         let response = match route {
@@ -330,7 +332,8 @@ impl StubServer {
         kv
     }
 
-    /// Puts a key at the current revision.
+    /// Puts a key at the current revision, and sends the event to its watchers. Applies the injected bug, if it is
+    /// this put's or event's turn.
     fn put(&mut self, message: &[u8]) {
         self.puts += 1;
         if self.wrong == Some(StubBug::Lost(self.puts)) {
@@ -380,6 +383,7 @@ impl StubServer {
         }
     }
 
+    /// Builds a range response from the latest state. With [`StubBug::Stale`], a single key has its previous value.
     fn range(&self, message: &[u8]) -> Vec<u8> {
         let (first, end, limit) = (bytes_field(message, 1), bytes_field(message, 2), int_field(message, 3));
         let mut response = self.header();

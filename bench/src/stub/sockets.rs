@@ -50,6 +50,7 @@ pub fn listen_secure(stub: StubServer, config: Arc<ServerConfig>) -> StubListene
     })
 }
 
+/// Starts a thread that serves a stub on a free loopback port. `open` wraps each accepted socket.
 fn listen_with(
     mut stub: StubServer,
     open: impl Fn(TcpStream) -> Box<dyn ReadWrite> + Send + 'static,
@@ -97,6 +98,7 @@ fn listen_with(
 }
 
 impl StubClient {
+    /// Passes all available bytes to the stub. Marks the client as gone on EOF or an error.
     fn receive(&mut self, stub: &mut StubServer, buffer: &mut [u8], clock: RunClock) {
         loop {
             match self.stream.read(buffer) {

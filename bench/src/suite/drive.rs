@@ -113,7 +113,7 @@ impl RequestKind for NumberedRequests {
 }
 
 /// Waits until the processes have finished deferred work, such as checkpoints and garbage collection, and samples
-/// them.
+/// them. Gives up waiting after `REST_WAIT_MAX`.
 pub fn at_rest(pids: &[u32]) -> UsageSample {
     let (began, mut last) = (Instant::now(), UsageSample::of(pids));
     loop {
@@ -127,10 +127,11 @@ pub fn at_rest(pids: &[u32]) -> UsageSample {
     }
 }
 
-/// Sends requests in a closed loop to the first endpoint. `pids` are the processes of the servers.
+/// Sends requests in a closed loop to the first endpoint, and waits until the servers are idle again. `pids` are
+/// the processes of the servers.
 ///
 /// # Errors
-/// Fails if a request fails, or a response is incorrect.
+/// Fails if a request fails, a response is incorrect, or the writes did not create one revision each.
 pub fn send(
     target: &RunTarget,
     pids: &[u32],
@@ -150,8 +151,8 @@ pub fn send(
     Ok(LoadCost { requests: responded as f64, seconds, used })
 }
 
-/// Like [`send`], but returns at the last response. Returns the number of requests, the elapsed seconds, and the
-/// processes' sample from before the load.
+/// Like [`send`], but returns at the last response, and does not count revisions. Returns the number of requests,
+/// the elapsed seconds, and the processes' sample from before the load.
 ///
 /// # Errors
 /// As [`send`].
@@ -216,7 +217,8 @@ struct LoadOutcome {
     record: LoadStats,
 }
 
-/// Sends requests at the pace of each thread, until `total` were sent or `duration` is over.
+/// Sends requests at the pace of each thread, until `total` were sent or `duration` is over. Fails unless every
+/// request got a correct response or a permitted timeout.
 fn run(
     target: &RunTarget,
     pids: &[u32],

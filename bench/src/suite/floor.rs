@@ -102,6 +102,8 @@ struct FloorLeader {
 }
 
 impl FloorLeader {
+    /// Until `is_over` is set, accepts clients, replicates each turn's calls as one batch, and responds to the
+    /// confirmed ones.
     fn serve(mut self, listener: &TcpListener, is_over: &AtomicBool) -> io::Result<()> {
         let (mut buffer, mut transmit) = (vec![0; 1 << 20], Transmit::new(1 << 20, 1 << 10));
         while !is_over.load(Ordering::Relaxed) {
@@ -170,6 +172,7 @@ impl FloorLeader {
         self.file.write_bytes(bytes)
     }
 
+    /// Responds to the calls of confirmed batches, and flushes every client's output.
     fn respond(&mut self, transmit: &mut Transmit) {
         let done = self.calls.iter().take_while(|(batch, ..)| *batch <= self.confirmed).count();
         for (_, place, stream) in self.calls.drain(..done) {

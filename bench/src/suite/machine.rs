@@ -26,7 +26,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Inspects the machine, and measures the disk that holds `directory`.
+    /// Inspects the machine, samples its CPU load for half a second, and measures the disk that holds `directory`.
     ///
     /// # Errors
     /// The directory is not writable.

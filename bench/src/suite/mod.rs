@@ -100,6 +100,7 @@ fn check_interrupt() -> Result<(), String> {
     if system::is_interrupted() { Err("interrupted".to_owned()) } else { Ok(()) }
 }
 
+/// Starts a group's cluster with one program, and fills it.
 fn start<'a>(
     program: &ServerProgram,
     group: &MeasurementGroup,
@@ -122,6 +123,8 @@ struct MeasurementResult {
     floor: RoundValues,
 }
 
+/// Takes every round of a measurement on each server, rotating which goes first, and then on the floor if there is
+/// one. Stops at the first failure.
 fn in_turns(
     group: &MeasurementGroup,
     measurement: &Measurement,

@@ -75,7 +75,8 @@ impl Gain {
         })
     }
 
-    /// Formats the gain. With `has_bounds`, the confidence interval follows in parentheses.
+    /// Formats the gain. With `has_bounds`, the confidence interval follows in parentheses. An uncertain gain is
+    /// prefixed with `about`, and from 2 up is rounded down to one digit.
     pub fn text(&self, has_bounds: bool) -> String {
         let two_digits = |value| number(with_digits(value, 2, f64::round));
         // One digit would turn 1.9 into 1, and hide a real difference.

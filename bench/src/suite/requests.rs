@@ -79,6 +79,7 @@ pub enum KeyOrder {
 }
 
 impl KeyOrder {
+    /// The number of the key that a request uses.
     fn number(self, request: u64) -> u64 {
         match self {
             KeyOrder::Hot => 0,
@@ -88,6 +89,7 @@ impl KeyOrder {
     }
 }
 
+/// The namespace of the key with this number.
 fn namespace(number: u64) -> u64 {
     number % NAMESPACES * NAMESPACE_STEP % NAMESPACES
 }
@@ -105,6 +107,7 @@ fn write_key_field(number: u64, message: &mut Vec<u8>) {
     write_key("/pod-", number % PODS * POD_STEP % PODS, message);
 }
 
+/// Appends a put of a key. The value's stamp holds the key's number, so that [`gets`] can check it.
 fn write_put(number: u64, values: &ValueGenerator, value_bytes: usize, message: &mut Vec<u8>) {
     write_key_field(number, message);
     put_message_head(message, 2, value_bytes);

@@ -60,7 +60,8 @@ pub struct ServerProgram {
 }
 
 impl ServerProgram {
-    /// The command, to which arguments can be added. The shell `exec`s the server, so that signals reach it.
+    /// The command, to which arguments can be added. The shell `exec`s the server, so that signals reach it. With
+    /// `group`, the shell first joins that cgroup. The process is killed when the thread that spawns it exits.
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
         let (enter, name) =
@@ -290,7 +291,7 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Starts another, independent server of the same program.
+    /// Starts an independent single member of the same program, without TLS or a memory limit.
     ///
     /// # Errors
     /// Fails if it does not start or serve.
@@ -298,6 +299,8 @@ impl LocalCluster {
         LocalCluster::start(&self.program, ClusterLayout::ALONE, parent, None)
     }
 
+    /// Starts a member's process in its own process group, with its output in a file. Does not wait for it to
+    /// serve.
     fn spawn(&mut self, member: usize) -> Result<(), String> {
         let member = &mut self.members[member];
         let child = File::create(&member.output).and_then(|output| {
@@ -406,7 +409,7 @@ impl LocalCluster {
         self.directory.path().join(format!("m{member}"))
     }
 
-    /// Removes a killed member with this ID, deletes its data, and adds it again.
+    /// Removes a killed member with this ID, deletes its data, and adds it again. Does not start it.
     ///
     /// # Errors
     /// The leader keeps rejecting that.
@@ -421,7 +424,8 @@ impl LocalCluster {
         self.retry(|cluster| cluster.control(leader)?.call("/etcdserverpb.Cluster/MemberAdd", &add)).map(drop)
     }
 
-    /// Starts a member that needs a snapshot, and returns the time until `serves` succeeds against it.
+    /// Starts a member that needs a snapshot, and returns the time until `serves` succeeds against it. Meanwhile,
+    /// puts a key through `leader` periodically.
     ///
     /// # Errors
     /// Fails if it does not start or serve.
@@ -446,7 +450,8 @@ impl LocalCluster {
         self.members[0].group.as_ref().map(|group| group.bytes)
     }
 
-    /// If a member was OOM-killed, doubles the first member's limit and restarts it. Returns true if it did so.
+    /// If a member was OOM-killed, drops all members but the first, doubles its limit and restarts it. Returns
+    /// false if none was, or if the limit can't grow further.
     ///
     /// # Errors
     /// It does not serve even with much more memory.

@@ -127,6 +127,7 @@ pub fn run(
             threads.into_iter().map(|thread| thread.join().expect("a thread of the load generator panicked"));
         let (done, failed): (Vec<_>, Vec<_>) = done.collect::<Vec<_>>().into_iter().partition(Result::is_ok);
         let mut reasons: Vec<String> = failed.into_iter().filter_map(Result::err).collect();
+        // Report the original error, not that of a thread which only gave up because of it.
         reasons.sort_by_key(|why| why == OTHER_FAILED);
         match reasons.into_iter().next() {
             Some(why) => Err(why),
@@ -196,6 +197,7 @@ struct ThreadState {
 }
 
 impl ThreadState {
+    /// Runs `act` on the worker. Panics once the run is over.
     fn worker<R>(&self, act: impl FnOnce(&mut LoadWorker) -> R) -> R {
         act(self.worker.borrow_mut().as_mut().expect("tasks ask whether the run is over"))
     }
@@ -290,6 +292,8 @@ fn runtime() -> Result<FusionRuntime<IoUringDriver, LegacyDriver>, String> {
     runtime.map(Into::into).map_err(|error| format!("neither io_uring nor epoll can be used: {error}"))
 }
 
+/// The body of load thread `number`: connects, creates the watchers, waits for the other threads, runs the loads
+/// and closes the connections.
 fn drive(
     worker: LoadWorker,
     number: usize,
@@ -346,8 +350,9 @@ fn drive(
     })
 }
 
-/// Starts requests as they become due, until all have responses or the grace period ends. Returns the time at
-/// which requests stopped being due, and the end time.
+/// Starts requests as they become due, until all have responses or the grace period ends. Returns the time at which
+/// requests stopped being due, and the end time. Sends each finished interval to `ticks`. Ends the loads early on
+/// an interrupt, and stops at a lost connection if the settings say so.
 async fn pace(
     shared: &ThreadState,
     alarm: &AsyncTimer,
@@ -388,7 +393,7 @@ async fn pace(
     }
 }
 
-/// Connects, with a timeout of [`CONNECT_TIMEOUT`].
+/// Connects for `link`, with a timeout of [`CONNECT_TIMEOUT`]. `endpoint` is an index that wraps around.
 async fn connect(shared: &ThreadState, link: usize, endpoint: usize) -> std::io::Result<SplitSocket> {
     let endpoint = &shared.endpoints[endpoint % shared.endpoints.len()];
     let bytes_per_second = match shared.roles[link] {

@@ -44,7 +44,7 @@ pub struct ConnectOptions<'a> {
     pub is_uring: bool,
 }
 
-/// Connects to a server.
+/// Connects to a server, and completes any TLS handshake.
 pub async fn connect(options: ConnectOptions<'_>) -> io::Result<SplitSocket> {
     let ConnectOptions { endpoint, session, bytes_per_second, is_uring } = options;
     let new = endpoint.socket()?;
@@ -162,6 +162,8 @@ struct RawReader {
 }
 
 impl RawReader {
+    /// Receives some bytes, after a pause for a slow reader. One receive in `SAMPLED` also returns how long they
+    /// waited.
     async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         if let Some(alarm) = &self.pause {
             alarm.sleep(Duration::from_secs(1) / SLOW_READS).await;
@@ -176,6 +178,7 @@ impl RawReader {
         Ok((&self.buffer[..count], None))
     }
 
+    /// Receives with a kernel timestamp, and returns how long the newest bytes waited in the socket buffer.
     async fn read_sample(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         let (count, arrived) = loop {
             self.socket.readable(false).await?;

@@ -113,6 +113,7 @@ impl FieldSink for Trailers {
             b"grpc-message" => TEXT,
             b"grpc-status" => {
                 let code = std::str::from_utf8(value).ok().and_then(|digits| digits.parse::<u16>().ok());
+                // A malformed status counts as `UNKNOWN` (2).
                 CODE + u32::from(code.unwrap_or(2))
             }
             _ => 0,
@@ -155,6 +156,7 @@ impl<T: Copy> GrpcConnection<T> {
         connection
     }
 
+    /// Replaces the pending output with the preface, and with settings that open the receive windows fully.
     fn greet(&mut self) {
         let window = u32::try_from(WINDOW_MAX).expect("31 bits");
         self.output.clear();
@@ -412,6 +414,8 @@ impl<T: Copy> GrpcConnection<T> {
         }
     }
 
+    /// Passes a DATA frame's complete messages to `receiver`, and carries out its follow-up. Replenishes the
+    /// receive windows. A stream that ends here fails, because it has no status.
     fn handle_data(
         &mut self,
         head: FrameHead,
@@ -468,6 +472,7 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
+    /// Collects and decodes a header block. If the block ends the stream, the call ends with its gRPC status.
     fn handle_headers(
         &mut self,
         head: FrameHead,
@@ -513,6 +518,8 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
+    /// Ends a stream's call, if it still exists, and starts queued calls. Resets the stream if its request side is
+    /// open.
     fn end(&mut self, id: u32, result: Result<(), (u32, String)>, receiver: &mut impl ResponseHandler<T>) {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {

@@ -117,7 +117,8 @@ impl<T: Copy> GatewayConnection<T> {
         self.start_waiting();
     }
 
-    /// Handles received bytes.
+    /// Handles received bytes. Passes complete messages to `receiver`. At the end of a response, ends its call and
+    /// starts the next one.
     ///
     /// # Errors
     /// The server violated the protocol, or is closing the connection. Call [`GatewayConnection::restart`] before reuse.

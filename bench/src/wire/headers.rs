@@ -98,6 +98,8 @@ impl HeaderEncoder {
         &self.known[self.known.len() - 1].1
     }
 
+    /// Appends a field: as an index if it is in the table, and otherwise as a literal, which enters the table if it
+    /// fits. `name_index` is the name's static index, or 0 if it has none.
     fn field(&mut self, block: &mut Vec<u8>, name_index: usize, name: &'static str, value: &str) {
         if let Some(at) = self.table.iter().position(|entry| entry.0 == name && entry.1 == value) {
             return integer(block, 0x80, 7, STATIC_ENTRIES + self.table.len() - at);

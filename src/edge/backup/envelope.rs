@@ -87,7 +87,7 @@ impl AgeRecipients {
         !self.0.is_empty()
     }
 
-    /// Begins to write an object.
+    /// Begins an object by writing its header line to `output`, compressed and, if there are keys, encrypted.
     pub(crate) fn seal<W: Write>(&self, object: &BackupObject, output: W) -> io::Result<ObjectWriter<W>> {
         let output = if self.encrypt() {
             ObjectOutput::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
@@ -114,6 +114,7 @@ impl<W: Write> Write for ObjectOutput<W> {
         }
     }
 
+    /// Does nothing. Only [`ObjectWriter::finish`] completes the output.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -131,6 +132,7 @@ impl<W: Write> ObjectWriter<W> {
         self.output.write_all(contents)
     }
 
+    /// Appends the checksum, ends the gzip and age streams, and returns the underlying writer.
     pub(crate) fn finish(mut self) -> io::Result<W> {
         self.output.write_all(self.sum.finish().as_ref())?;
         match self.output.finish()? {
@@ -164,6 +166,7 @@ impl AgeIdentities {
         Ok(AgeIdentities(keys))
     }
 
+    /// Reads one identity file. Rejects a secret key that was given in place of the path.
     fn read(path: &OsStr) -> Result<AgeIdentities, String> {
         if is_key_itself(path) {
             return Err("--identity takes the name of a file, not the secret key itself".to_owned());
@@ -211,6 +214,8 @@ fn corrupt(why: impl ToString) -> ObjectReadError {
     ObjectReadError::Corrupt(format!("is corrupt or truncated: {}", visible(why.to_string())))
 }
 
+/// Decompresses a decrypted object, checks its header line and checksum, and writes its contents to `output`.
+/// Returns their length. The checksum is verified only after they are written.
 fn unpack(object: &BackupObject, input: impl Read, output: &mut impl Write) -> Result<u64, ObjectReadError> {
     let (mut input, expected, mut first) =
         (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());

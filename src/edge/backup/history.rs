@@ -158,6 +158,8 @@ impl HistoryPrinter<'_> {
         self.events(chain, base, changes).map(drop)
     }
 
+    /// Shows a chain's changes in the requested period, and the holes between its objects. Stops if an object shows
+    /// that the whole chain is unreadable.
     fn chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
         let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
@@ -189,7 +191,8 @@ impl HistoryPrinter<'_> {
         }
     }
 
-    /// Shows the events of an object. Returns false if no object of its chain can be read.
+    /// Shows the events of an object, or reports that it is unreadable, which sets `has_failed`. Returns false if
+    /// no object of its chain can be read.
     fn events(
         &mut self,
         chain: BackupChain<'_>,
@@ -208,6 +211,8 @@ impl HistoryPrinter<'_> {
         }
     }
 
+    /// Formats the selected events in the requested period. With `is_unsure`, their times are only upper bounds, so
+    /// the period is ignored.
     fn lines(
         &self,
         chain: BackupChain<'_>,
@@ -236,7 +241,8 @@ impl HistoryPrinter<'_> {
         Ok(text)
     }
 
-    /// Shows the hole between two objects of a chain, if there is one.
+    /// Shows the hole between two objects of a chain and sets `has_failed`, if there is one in the requested
+    /// period.
     fn loss(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
         if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
             return Ok(());
@@ -265,7 +271,7 @@ impl HistoryPrinter<'_> {
         self.remark(&text, Some(json!({"type": "HOLE", "after": end(last), "before": before})))
     }
 
-    /// Reports where the backup begins or ends.
+    /// Reports where the backup begins or ends. `kind` is the JSON type, and `side` is `before` or `after`.
     fn limit(
         &mut self,
         kind: &str,
@@ -282,6 +288,7 @@ impl HistoryPrinter<'_> {
         self.show(&line.unwrap_or_default())
     }
 
+    /// Ends the progress display and prints `lines`. Exits with code 0 if the reader has closed the pipe.
     fn show(&mut self, lines: &str) -> Result<(), CommandFailure> {
         if !lines.is_empty() {
             self.progress.end();

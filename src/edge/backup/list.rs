@@ -32,6 +32,7 @@ fn with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, Restorabl
     catalogue.spans().into_iter().map(with_gap).collect()
 }
 
+/// True if revisions of the gap are missing, or the cluster rolled back during it.
 fn is_hole(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
     !gap.is_filled() || is_rollback(catalogue, gap)
 }
@@ -41,6 +42,7 @@ fn is_rollback(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
         == Lineage::Different(DivergenceEvidence::Rollback)
 }
 
+/// Warnings about missing objects, chains that `--keep` retains, and clock changes.
 fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {
     let mut warnings = Vec::new();
     for chain in catalogue.chains() {
@@ -61,6 +63,7 @@ fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {
     warnings
 }
 
+/// Formats a table for each cluster, with a row for each span and each hole, followed by the warnings.
 fn table(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableSpan)]) -> String {
     let row = |first: &str, revisions: &str, from: &str, until: &str| {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")

@@ -42,7 +42,7 @@ pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
     chain.missing().into_iter().map(missing).chain(baseless).collect()
 }
 
-/// The point that `--revision` or `--time` names.
+/// The point that `--revision` or `--time` names, or else the newest.
 pub(crate) fn point(line: &CommandLine) -> Result<RestorePoint, String> {
     Ok(point_of(line, "revision", "time")?.unwrap_or(RestorePoint::Newest))
 }
@@ -71,7 +71,8 @@ pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revis
 }
 
 impl OpenBackup {
-    /// Opens and lists the storage that `--from` names.
+    /// Opens and lists the storage that `--from` names, keeping only the chain of `--chain`, if given. Fails if
+    /// there is no backup or no such chain.
     pub(crate) fn of(line: &CommandLine) -> Result<OpenBackup, CommandFailure> {
         let (identities, storage) = (AgeIdentities::of(line)?, BackupStorage::of(line, "from")?);
         let mut objects = Vec::new();
@@ -164,7 +165,8 @@ impl OpenBackup {
         self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(defects).collect()
     }
 
-    /// Explains why a point can't be restored, and what can be instead.
+    /// Explains why a point can't be restored, and what can be instead. `cause` is the read error, if there was
+    /// one. Otherwise missing objects or the point's position in the backup explain it.
     fn absence(&self, point: RestorePoint, cause: Option<String>) -> String {
         let what = match point {
             RestorePoint::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
@@ -206,6 +208,7 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String
     )
 }
 
+/// Explains why no chain was chosen, and lists the `--chain` option for each candidate.
 fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
     let why = match doubt {
         LineageProblem::Clusters => "the backup storage contains chains from several clusters",

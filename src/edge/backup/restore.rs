@@ -25,7 +25,8 @@ use etchd_tool::units;
 const UNSEEN_MIN: u64 = 1_000_000_000;
 const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 
-/// Runs the command.
+/// Replays the chosen state, writes it as a snapshot with a bumped revision, and prints the next steps. Fails if
+/// the file exists, or if the users are stale and `--allow-stale-auth` is not set.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let path = Path::new(
         *line.words().first().ok_or_else(|| "specify an output file, such as restored.db".to_owned())?,
@@ -110,8 +111,8 @@ fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUser
     )
 }
 
-/// Writes the snapshot at `revision`, and returns its length. The file is renamed into place only once it is
-/// complete.
+/// Writes the snapshot at `revision` and its SHA-256, and returns the length without the checksum. The file is
+/// renamed into place only once it is complete, and never replaces another.
 fn write(table: &ReplayTable, revision: Revision, path: &Path) -> io::Result<u64> {
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(".".as_ref());

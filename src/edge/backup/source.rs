@@ -46,6 +46,7 @@ impl ObjectReader {
         };
         let read = self.identities.open(object, counted, output);
         progress.end();
+        // A failed download looks like a truncated object, so its error takes precedence.
         read.map_err(|unreadable| {
             download.failure.map_or_else(|| problem(object, unreadable), unfetched(object))
         })
@@ -68,7 +69,8 @@ impl ObjectReader {
 }
 
 impl ObjectSource for ObjectReader {
-    /// Reads the objects into a temporary file, and maps that.
+    /// Reads the objects into a temporary file, and maps that. Returns the base's verified database without its
+    /// checksum, and the encoded contents of each change object.
     fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
         let no_space = |error| ReadError::Other(scratch_failed(error));
         let mut file =

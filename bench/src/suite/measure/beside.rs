@@ -66,6 +66,7 @@ fn p99_during(
     Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
 }
 
+/// The p99 ratio of `requests` while other clients list. With `is_nice`, those clients run at nice 19.
 fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice: bool) -> RowValues {
     // A tenth of the keys, because etcd holds several copies of each response in memory.
     let lists = requests::lists(ListKind::Last(NAMESPACES / 10), subject.keys, 0);
@@ -111,6 +112,7 @@ pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
 }
 
+/// The p99 ratio of puts to `subject` while `sender` sends a snapshot.
 fn beside_snapshot(subject: &ServerUnderTest<'_>, sender: &ServerUnderTest<'_>) -> RowValues {
     let mut control = sender.cluster.control(0)?;
     let receive = || control.call("/etcdserverpb.Maintenance/Snapshot", &[]).map(drop);
@@ -135,6 +137,8 @@ pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (runs, count, value_bytes) = CHECKPOINT_RUNS;
     let (mut before, requests) = (names(), puts(KeyOrder::Hot, value_bytes));
     let (mut control, mut quiet, mut loud) = (warm(subject, &requests)?, Vec::new(), Vec::new());
+    // A server without such files gets no runs, so its value is NaN. A run overlaps a checkpoint if the set of
+    // files changed during it.
     for _ in 0..if before.is_empty() { 0 } else { runs } {
         let took = (0..count).map(|_| drive::call(&mut control, &requests, 0)).collect::<RowValues>()?;
         let after = names();
@@ -156,6 +160,8 @@ pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_stalled(subject, STALLED, true)
 }
 
+/// The p50 ratio of puts with `STALLED` watchers that read nothing, spread over `connections`. With `are_narrow`,
+/// their streams have 64 KiB windows.
 fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_narrow: bool) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     drive::at_rest(&subject.cluster.pids());

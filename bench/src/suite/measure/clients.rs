@@ -44,7 +44,7 @@ pub(super) fn repeat<T>(
     Ok(all)
 }
 
-/// The latencies, in microseconds, of one client's sequential requests.
+/// The latencies, in microseconds, of one client that repeats request 0 for half of `--time`.
 pub(super) fn alone(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> RowValues {
     let mut control = warm(subject, requests)?;
     repeat(subject.settings.time / 2, || drive::call(&mut control, requests, 0))

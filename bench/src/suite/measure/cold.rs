@@ -85,7 +85,7 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// The rate of gets of random keys.
+/// The rate and CPU cost of gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
         let spent =
@@ -95,7 +95,7 @@ pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// Lists namespaces that no recent list has read, and returns the total time in microseconds.
+/// Lists `LISTED_NAMESPACES` namespaces from number `first` on, and returns the total time in microseconds.
 fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
     let (mut control, requests) = (subject.cluster.control(0)?, lists(ListKind::Namespace, subject.keys, 0));
     let began = Instant::now();
@@ -108,6 +108,7 @@ fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
 /// without and with a list.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
+        // Each list reads namespaces that no recent list has brought into memory.
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
         let mut times = vec![list_some(subject, first(0))?];
         let mut tails = Vec::new();
@@ -150,7 +151,7 @@ pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// The startup time after a kill.
+/// The startup time after a kill. Also checks that all keys are still there.
 pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
     surviving(subject, |subject| {
         subject.cluster.kill(0);

@@ -51,7 +51,7 @@ impl FanOutClients {
         Ok(began.elapsed().as_secs_f64() * 1e6)
     }
 
-    /// Reads the events of the last put.
+    /// Reads each watcher's event, and checks that it has the revision of the last put.
     fn check(&mut self) -> Result<(), String> {
         let revision = self.writer.revision()?;
         for watcher in &mut self.watchers {

@@ -58,6 +58,7 @@ fn p99s_during(
     work: LoadThread<'_, ()>,
 ) -> RowValues {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
+    // The recursion nests the clients, so that all of them run during `work`.
     let others = || p99s_during(subject, rest, time, work);
     let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
     // A client that has fallen behind has made fewer requests.
@@ -88,6 +89,7 @@ fn give_way() -> Result<(), String> {
     system::give_way().map_err(|error| format!("nice 19: {error}"))
 }
 
+/// For `time`, repeatedly opens a connection with many watchers and closes it again, as `CHURN` specifies.
 fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
     let (began, (count, every)) = (Instant::now(), CHURN);
     let creates: Vec<_> = (1..=count).map(requests::watch).collect();

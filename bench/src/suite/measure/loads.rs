@@ -27,6 +27,7 @@ fn cpu_and_rate(spent: LoadCost) -> Vec<f64> {
 }
 
 impl ServerUnderTest<'_> {
+    /// Random existing keys, in a different order each turn.
     pub(super) fn random(&self) -> KeyOrder {
         KeyOrder::Random { keys: self.keys, seed: self.turns }
     }
@@ -126,7 +127,8 @@ pub fn page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
 }
 
-/// CPU of a page at a revision after which keys were created.
+/// CPU of a page at a revision after which keys were created. The first round creates those keys, and later ones
+/// reuse the revision.
 pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (revision, keys) = match subject.past {
         Some(past) => past,
@@ -154,6 +156,8 @@ pub fn slow_watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(watch_with(subject, "slow = '1MiB'")?[..1].to_vec())
 }
 
+/// Runs a scenario with 100 puts per second and 1,000 watchers of one key. `setting` is extra TOML for the
+/// watchers. Returns the CPU per event and the p99 of the delay.
 fn watch_with(subject: &mut ServerUnderTest<'_>, setting: &str) -> RowValues {
     let text = format!(
         "duration = {:.3}\nconnections = 10\n[keys.watched]\nprefix = '/watched/'\ncount = 1\n\

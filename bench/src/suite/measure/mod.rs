@@ -68,6 +68,7 @@ impl<'a> ServerUnderTest<'a> {
         Ok(subject)
     }
 
+    /// Puts the keys with these numbers in transactions. Does not update `self.keys`.
     fn fill(&mut self, keys: Range<u64>) -> Result<(), String> {
         let (requests, count) = transactions(keys, VALUE_BYTES);
         self.send(&requests, FILLING, LoadEnd::Count(count)).map(drop)

@@ -29,6 +29,7 @@ etchd_scrub_last_completed_timestamp_seconds";
 const SCRUB_POLL: Duration = Duration::from_millis(200);
 const SCRUB_TIME: Duration = Duration::from_secs(600);
 
+/// Writes `keys` large values unless the server already has that many keys, and waits until it is idle.
 fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
     if subject.keys < keys {
         let (requests, count) = transactions(0..keys, LARGE_VALUE_BYTES);

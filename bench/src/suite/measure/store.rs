@@ -18,6 +18,7 @@ const PUT_EVERY: Duration = Duration::from_millis(2);
 const JOIN_KEYS: u64 = 50_000;
 const JOIN_VALUE_BYTES: usize = 4_000;
 
+/// The idle server's resident bytes beyond those of the empty server, per key.
 fn memory_per_key(subject: &ServerUnderTest<'_>) -> f64 {
     let bytes = drive::at_rest(&subject.cluster.pids()).memory_bytes();
     bytes.saturating_sub(subject.empty_bytes) as f64 / subject.keys as f64
@@ -75,6 +76,8 @@ pub fn silent_failover(subject: &mut ServerUnderTest<'_>) -> RowValues {
     without_leader(subject, |cluster, leader| cluster.freeze(leader))
 }
 
+/// Applies `fail` to the leader, and measures the time until another member accepts a put. Then restarts the old
+/// leader.
 fn without_leader(subject: &mut ServerUnderTest<'_>, fail: fn(&mut LocalCluster, usize)) -> RowValues {
     let cluster = &mut subject.cluster;
     let (requests, mut put) = (puts(KeyOrder::Hot, VALUE_BYTES), Vec::new());

@@ -84,7 +84,8 @@ impl<'a> ClusterClient<'a> {
     }
 }
 
-/// Makes a linearizable read.
+/// Reads the cluster's ID and revision linearizably. With `with_users`, first reads the auth version, if the server
+/// reports it.
 pub(super) fn probe(
     connection: &mut AuthenticatedConnection,
     with_users: bool,
@@ -98,6 +99,7 @@ pub(super) fn probe(
     Ok(ProbeResult { cluster: header.cluster_id, revision: header.revision, users })
 }
 
+/// Makes a minimal linearizable read at `revision`, or at the latest if it is 0, and returns its header.
 fn read_at(
     connection: &mut AuthenticatedConnection,
     revision: Revision,
@@ -122,7 +124,7 @@ fn oldest(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Re
     Ok(oldest)
 }
 
-/// The leases among `ids` that still exist.
+/// The granted TTLs of the leases among `ids` that still exist.
 pub(super) fn leases(
     connection: &mut AuthenticatedConnection,
     ids: &[LeaseId],
@@ -133,7 +135,8 @@ pub(super) fn leases(
         .collect()
 }
 
-/// Watches all keys, and passes each message to `take` until that returns false or the watch fails.
+/// Watches all keys, and passes each message to `take` until that returns false or the watch fails. Splits long
+/// messages into fragments of about `FRAGMENT_BYTES`.
 pub(super) fn watch(
     connection: &mut AuthenticatedConnection,
     WatchSpec { from, is_fragmented, .. }: WatchSpec,
@@ -173,8 +176,9 @@ pub(super) fn watch(
     }
 }
 
-/// Downloads a snapshot into a temporary file. etcd can't grow its database while it sends one, so the download
-/// must never wait for backup storage.
+/// Downloads a snapshot, verifies its checksum, and seals it into a temporary file. Its revision lies between those
+/// of two probes, made just before and after it starts. etcd can't grow its database while it sends one, so the
+/// download must never wait for backup storage.
 pub(super) fn take_base(
     servers: &RemoteServers,
     endpoint: usize,
@@ -184,6 +188,7 @@ pub(super) fn take_base(
 ) -> Result<(BaseSnapshot, File), String> {
     let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
     let mut second = ClusterClient::new(servers);
+    // Connect in advance, so that the second probe closely follows the start of the snapshot.
     second.with(endpoint, |_| Ok(()))?;
     let mut connection = servers.connect(&servers.endpoints[endpoint])?;
     let before = probe(&mut connection, true).map_err(failed)?;

@@ -41,6 +41,7 @@ pub(super) fn serve(listener: &TcpListener, status: &Mutex<RunStatus>) {
     }
 }
 
+/// Serves one request: the metrics for `/metrics`, and otherwise 404. A malformed request gets no response.
 fn respond(mut stream: DeadlineStream, status: &Mutex<RunStatus>) -> io::Result<()> {
     let (mut input, mut part) = (Vec::new(), [0; 4_096]);
     let path = loop {

@@ -129,6 +129,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     })
 }
 
+/// The main loop: feeds outcomes to `run`, publishes its status, and dispatches its effects to the threads. After a
+/// signal, returns the exit code once the run has stopped or `STOP_TIME` has passed.
 fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a, '_>) -> i32 {
     let (outcomes, received) = sync_channel(OUTCOMES_MAX);
     let [probes, leases, bases, changes, checks, pruning] =
@@ -211,7 +213,8 @@ fn read_clocks() -> ClockReading {
     }
 }
 
-/// Starts a thread that executes effects one at a time.
+/// Starts a thread that executes effects one at a time. It keeps a downloaded snapshot until that is stored, so
+/// `TakeBase` and `StoreBase` must go to the same thread.
 fn worker<'a>(
     shared: &'a SharedRunState,
     outcomes: SyncSender<EffectOutcome>,
@@ -274,6 +277,8 @@ impl SharedRunState {
         stored.inspect_err(|_| *sealed = Some(bytes))
     }
 
+    /// Removes the expired objects of `own`'s cluster. Stores a note, and logs a warning, for each chain whose last
+    /// state must be retained.
     fn prune(&self, retention: &mut Retention, own: ChainId) -> Result<(), String> {
         let (storage, mut whole, mut empty) = (&self.reader.storage, Vec::new(), Vec::new());
         storage.each(Some(own.cluster), |object, bytes| {
@@ -296,7 +301,8 @@ impl SharedRunState {
         removed
     }
 
-    /// Makes `number` the current watch. Shuts down the previous one's socket, on which its thread may be blocked.
+    /// Makes `number` the current watch; 0 for none. Shuts down the previous one's socket, on which its thread may
+    /// be blocked.
     fn want_watch(&self, number: u64) {
         let (_, socket) = std::mem::replace(
             &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner),
@@ -306,6 +312,8 @@ impl SharedRunState {
         drop(socket.map(|socket| socket.shutdown(Shutdown::Both)));
     }
 
+    /// Connects and forwards a watch's messages to `outcomes`, and finally its error. Does not start a watch that
+    /// was replaced while connecting.
     fn watch(&self, endpoint: usize, watch: WatchSpec, outcomes: &SyncSender<EffectOutcome>) {
         let number = watch.number;
         let watched = self.servers.connect(&self.servers.endpoints[endpoint]).and_then(|mut connection| {
@@ -333,6 +341,7 @@ fn seal(recipients: &AgeRecipients, object: &BackupObject, contents: &[u8]) -> R
     sealed.map(Bytes::from).map_err(|error| error.to_string())
 }
 
+/// Logs a report. Repeated failures are rate-limited.
 fn notify(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarnings) {
     match report {
         RunReport::Began(chain, revision) => {

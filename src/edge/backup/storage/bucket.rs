@@ -34,7 +34,7 @@ pub(super) struct BucketStorage {
 }
 
 impl BucketStorage {
-    /// Makes no request yet.
+    /// Configures the clients for a bucket. Makes no request yet.
     pub(crate) fn open(settings: BucketSettings) -> Result<BucketStorage> {
         let BucketSettings { builder, prefix, description, timeout } = settings;
         let retry =
@@ -54,6 +54,7 @@ impl BucketStorage {
         Ok(BucketStorage { description, store, fallback, needs_checksums: AtomicBool::new(false) })
     }
 
+    /// Passes `take` every backup object and its size, optionally of one cluster only.
     pub(crate) async fn each(
         &self,
         cluster: Option<u64>,
@@ -69,6 +70,8 @@ impl BucketStorage {
         Ok(())
     }
 
+    /// The size of each object, from a HEAD, a listing, and further HEADs for what the listing lacks. The objects
+    /// must belong to one chain. After one is found missing, the remaining unlisted ones are `None` unchecked.
     pub(crate) async fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>> {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
@@ -115,6 +118,7 @@ impl BucketStorage {
         self.upload(async |store| store.put(&path(object), contents.clone()).await.map(drop)).await
     }
 
+    /// Uploads a file, with a multipart upload if it exceeds the part size. Aborts such an upload if it fails.
     pub(crate) async fn put_file(&self, object: &BackupObject, file: &File) -> Result<()> {
         let length = file.metadata().map_err(store_error)?.len();
         let part_bytes = PART_BYTES.max(length.div_ceil(PARTS_MAX));
@@ -155,6 +159,7 @@ impl BucketStorage {
         send(&self.fallback).await.inspect(|()| self.needs_checksums.store(true, Relaxed))
     }
 
+    /// Deletes objects in batches. A batch that fails is retried with one request per object.
     pub(crate) async fn remove(&self, objects: &[BackupObject]) -> Result<()> {
         for batch in objects.chunks(REMOVALS_MAX) {
             if remove_with(&self.store, batch).await.is_err() {
@@ -187,6 +192,7 @@ fn is_denied(error: &Error) -> bool {
     matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
 }
 
+/// Deletes objects through `store`. A missing object counts as removed.
 async fn remove_with(store: &dyn ObjectStore, objects: &[BackupObject]) -> Result<()> {
     let paths: Vec<_> = objects.iter().map(|object| Ok(path(object))).collect();
     let mut results = store.delete_stream(stream::iter(paths).boxed());

@@ -23,7 +23,8 @@ pub(super) struct DirectoryStorage {
     pub store: LocalFileSystem,
 }
 
-/// Resolves a directory argument. An existing directory is always accepted, because it may hold a backup.
+/// Checks a directory argument. An existing directory is always accepted as is, because it may hold a backup. Any
+/// other path is trimmed of whitespace.
 ///
 /// # Errors
 /// The argument looks like a typo.
@@ -69,6 +70,8 @@ impl DirectoryStorage {
         Ok(directory)
     }
 
+    /// Passes `take` every backup object and its size, optionally of one cluster only. Fails if the root is missing
+    /// before or after the listing.
     pub(crate) fn each(
         &self,
         cluster: Option<u64>,
@@ -94,7 +97,8 @@ impl DirectoryStorage {
         self.check_presence().and(sizes)
     }
 
-    /// A missing root is not recreated, because its disk may have been unmounted.
+    /// Writes an object durably and atomically, creating its cluster's and its chain's directories. A missing root
+    /// is not recreated, because its disk may have been unmounted.
     pub(crate) fn put(&self, object: &BackupObject, contents: impl Read) -> Result<(), String> {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
@@ -105,6 +109,7 @@ impl DirectoryStorage {
             .map_err(at(&chain))
     }
 
+    /// Durably removes objects in order, and any directories that this empties. A missing object counts as removed.
     pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
@@ -120,6 +125,7 @@ impl DirectoryStorage {
         self.root.metadata().map(drop).map_err(at(&self.root))
     }
 
+    /// The length of the file at a root-relative path; `None` if it is missing or not a regular file.
     fn size(&self, name: &str) -> Result<Option<u64>, String> {
         let path = self.root.join(name);
         let found = unless_gone(path.metadata()).map_err(at(&path))?;
@@ -179,6 +185,7 @@ fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
     sync_parent(path)
 }
 
+/// Creates a directory and syncs its parent, unless it exists.
 fn make(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
@@ -194,6 +201,7 @@ fn is_number(name: &str, digits: usize) -> bool {
     name.len() == digits && name.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
+/// Turns the error for a missing path into `None`.
 fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
