@@ -49,7 +49,7 @@ pub(crate) fn in_words(span: Duration) -> String {
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The positive duration that a flag gives.
+/// The positive duration that a flag gives. For `--keep` only, the unit `M` is read as months, with a warning.
 ///
 /// # Errors
 /// The value is not a positive duration.
@@ -99,6 +99,8 @@ const UNKNOWN_ZONE: &str = "is a local time, but the time zone in TZ or /etc/loc
 const NO_TIME: &str = "is not a valid time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" \
     or \"10m ago\"; a time zone must be UTC or an offset such as +02:00";
 
+/// Parses `now`, `DURATION ago`, or a time with an optional zone suffix. `local` is `None` if the local zone is
+/// unknown. The error is worded to follow the input.
 fn parse(text: &str, local: Option<&TimeZone>, now: BackupTime) -> Result<BackupTime, &'static str> {
     // A pasted time may contain a line break.
     let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -123,6 +125,7 @@ fn parse(text: &str, local: Option<&TimeZone>, now: BackupTime) -> Result<Backup
     }
 }
 
+/// Parses a lowercase date, time of day, or both. A date alone means its midnight.
 fn in_zone(text: &str, zone: &TimeZone, now: BackupTime) -> Result<BackupTime, &'static str> {
     let present = zone.to_datetime(instant(now));
     let (today, text) = (present.date(), text.trim());

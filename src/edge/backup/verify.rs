@@ -40,6 +40,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     verify(&mut backup)
 }
 
+/// Checks the chains, reads every object, and replays every span. Prints the findings, drops bad objects from the
+/// catalogue, and returns the exit code.
 fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
     let (mut is_good, catalogue) = (true, &backup.catalogue);
     let start = |chain: BackupChain<'_>| chain.extent().map(|it| it.first.time);
@@ -105,7 +107,8 @@ fn say(label: &str, text: &str) {
     print(&wrapped(&format!("{label:<9}{text}\n"), 9));
 }
 
-/// Reads every object once, and returns the bad ones. Fails on a storage error.
+/// Reads every object once, and returns the bad ones. Fails on a storage error. The rest of a chain is skipped
+/// after a problem that affects all of it.
 fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
     let (mut problems, mut progress, mut done) =
         (Vec::new(), ProgressDisplay::on_terminal(ProgressUnit::Objects), 0);

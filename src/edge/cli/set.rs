@@ -43,7 +43,8 @@ fn send(
     decode(&response.into()).map_err(|error| format!("failed to decode the response: {error}"))
 }
 
-/// Parses settings such as `log-level=debug` as server flags, so that values and errors are the same.
+/// Parses settings such as `log-level=debug` as server flags, so that values and errors are the same. Settings that
+/// were not given are zero or empty, which leaves them unchanged.
 fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     let mut names = Vec::new();
     for setting in settings {

@@ -7,7 +7,8 @@ use http::StatusCode;
 use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
 use object_store::path::Path;
 
-/// Strips foreign keys from a listing, and secrets from an error response. Other bodies pass through unread.
+/// Strips foreign keys from a listing, and secrets from an error response. Other bodies pass through unread. A
+/// successful response to a range request always gets status 206.
 ///
 /// # Errors
 /// The bucket is in another region, a listing can't be continued, or the body does not arrive.
@@ -33,8 +34,8 @@ pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Resul
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
-/// Drops keys that the library mishandles: it fails a whole page on a key such as `logs//x`, and reads `x/` as
-/// `x`. No backup object has such a key.
+/// Drops keys that the library mishandles: it fails a whole page on a key such as `logs//x`, and reads `x/` as `x`.
+/// No backup object has such a key. Fails if the page is truncated and has no continuation token.
 fn listing(page: &str) -> Result<String, &'static str> {
     if element(page, "IsTruncated") == Some("true")
         && element(page, "NextContinuationToken").is_none_or(str::is_empty)
@@ -53,7 +54,8 @@ fn listing(page: &str) -> Result<String, &'static str> {
     Ok(kept.collect())
 }
 
-/// Keeps only an error's code and message. Other elements echo the request, including its session token.
+/// Keeps only an error's code and message. Other elements echo the request, including its session token. A body
+/// without a code is returned unchanged.
 fn rejection(text: &str) -> String {
     let Some(code) = element(text, "Code") else { return text.to_owned() };
     let advice =
@@ -61,6 +63,7 @@ fn rejection(text: &str) -> String {
     format!("{code}: {}{advice}", element(text, "Message").unwrap_or_default())
 }
 
+/// The text of the first XML element with this name, still escaped.
 fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0)
 }

@@ -115,10 +115,12 @@ pub(super) fn variable(name: &str) -> Option<String> {
     env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
+/// True if `text` is not empty, and has only ASCII letters, digits and the characters in `signs`.
 fn is_name(text: &str, signs: &str) -> bool {
     !text.is_empty() && text.chars().all(|letter| letter.is_ascii_alphanumeric() || signs.contains(letter))
 }
 
+/// Splits and validates `BUCKET/PATH`.
 fn bucket_and_path(location: &str) -> Result<(&str, Path), String> {
     if location.len() > URL_PART_BYTES_MAX {
         return Err("s3://BUCKET/PATH is too long".to_owned());
@@ -136,7 +138,8 @@ fn bucket_and_path(location: &str) -> Result<(&str, Path), String> {
     Ok((name.trim(), path.map_err(|error| explain(&error))?))
 }
 
-/// Validates a URL, and strips its user and password, which S3 does not use and every error would echo.
+/// Validates a URL, and strips its user and password, which S3 does not use and every error would echo. `setting`
+/// names the flag or variable in the error.
 fn endpoint(setting: &str, text: &str) -> Result<String, String> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.and_then(|mut url| {
@@ -147,6 +150,8 @@ fn endpoint(setting: &str, text: &str) -> Result<String, String> {
         .ok_or_else(|| format!("{setting} must be a URL such as https://storage.example:9000"))
 }
 
+/// A builder with the `AWS_*` environment variables that the library knows. Fails if a value is invalid in a
+/// request.
 fn from_variables() -> Result<AmazonS3Builder, String> {
     let mut builder = AmazonS3Builder::new();
     for (name, value) in env::vars_os() {
@@ -170,6 +175,7 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
     Ok(builder)
 }
 
+/// Validates the URLs, the region and the token file that the library uses to fetch a role's credentials.
 fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
     for (name, key, origin) in [
         ("AWS_METADATA_ENDPOINT", Key::MetadataEndpoint, ""),
@@ -193,6 +199,7 @@ fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
     Ok(())
 }
 
+/// Adds the keys and any session token of `AWS_PROFILE` from the AWS credentials file.
 fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
     let path = variable("AWS_SHARED_CREDENTIALS_FILE")
         .map(PathBuf::from)

@@ -57,12 +57,14 @@ impl AdaptiveTimeout {
         AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }
 
+    /// The fixed timeout if there is one, or else the learnt one. Completing a multipart upload gets the longest.
     pub(crate) fn with(&self, sort: &RequestClass) -> Duration {
         let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
-    /// Records a request's longest idle period, whether a response or a timeout ended it.
+    /// Records a request's longest idle period, whether a response or a timeout ended it. The next timeout is
+    /// `GROWTH` times that period, but at least half of the previous timeout.
     pub(crate) fn note(&self, sort: &RequestClass, silence: Duration) {
         let mut learnt = self.learnt();
         let timeout = learnt.entry(sort.clone()).or_default();

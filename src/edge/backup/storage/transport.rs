@@ -107,6 +107,7 @@ struct HttpExchange {
 }
 
 impl HttpExchange {
+    /// Sends the request, and waits for the response's headers. Upload progress resets the idle timeout.
     async fn send(&mut self, client: &Client, request: HttpRequest) -> Result<reqwest::Response, HttpError> {
         let ((mut head, body), moved) = (request.into_parts(), Arc::new(Notify::new()));
         // Redirects are followed only if the body is not a stream, so stream only object contents, the only large
@@ -128,7 +129,7 @@ impl HttpExchange {
         }
     }
 
-    /// Waits for progress, up to the idle timeout.
+    /// Waits for `sign`, and records the idle period. On a timeout, fails over to the next address.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
         let began = Clock.now();
         let arrived = timeout(self.timeout, sign).await;
@@ -151,6 +152,7 @@ impl HttpExchange {
         })
     }
 
+    /// Fails over to the next address, and converts the error to one that the library retries.
     fn broken(&self, error: reqwest::Error) -> HttpError {
         self.leave_address();
         // The library retries every request after this kind, which is safe for all of a backup's requests.
@@ -202,7 +204,8 @@ impl Resolve for RotatingResolver {
     }
 }
 
-/// Builds a client that honours the library's environment variables, such as `AWS_PROXY_URL`.
+/// Builds a client that honours the library's environment variables, such as `AWS_PROXY_URL`. It tries a host's
+/// addresses from index `turn` on.
 fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_store::Result<Client> {
     let text = |key| options.get_config_value(&key);
     let wrong = |key: Key| store_error(format!("AWS_{} has an invalid value", key.as_ref().to_uppercase()));

@@ -58,7 +58,8 @@ pub(super) struct LiveCluster<'a> {
 }
 
 impl<'a> LiveCluster<'a> {
-    /// Identifies the cluster. Fails if it can't be read.
+    /// Reads the cluster's ID and revision, and checks a first page of keys against the backup's history. Fails if
+    /// the cluster can't be read.
     pub(crate) fn open(
         mut connection: AuthenticatedConnection,
         past: &'a BackedUpState,
@@ -105,8 +106,8 @@ impl<'a> LiveCluster<'a> {
         }
     }
 
-    /// The disposition of each of these sorted keys at `revision`. With [`NOW`], pages may be read at different
-    /// revisions.
+    /// How each of these sorted keys compares with the cluster at `revision`. With [`NOW`], pages may be read at
+    /// different revisions.
     pub(crate) fn outcomes(
         &mut self,
         former: &[&KeyValue],
@@ -141,6 +142,7 @@ impl<'a> LiveCluster<'a> {
         Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
     }
 
+    /// Reads up to `PAGE_KEYS` keys of a range, and records the first that contradicts the backup's history.
     fn page(
         &mut self,
         (key, end): (Vec<u8>, Vec<u8>),

@@ -39,7 +39,8 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{complain, print};
 use etchd_tool::remote::{CallError, ConnectAttempt, RemoteServers, call};
 
-/// Runs the command. The exit code is 1 if the user confirmed the plan and one of its keys was not written.
+/// Runs the command. The exit code is 1 if the user confirmed the plan and one of its keys was not written. Without
+/// `--yes`, it shows the plan, records the preview, and writes only after a confirmation on the terminal.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let options = UndoOptions::of(line)?;
     let servers = RemoteServers::of(line, Duration::from_secs(30))?;
@@ -98,6 +99,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     Ok(code)
 }
 
+/// Writes the plan's keys, and returns the exit code: 1 if any was skipped. Fails afterwards if the plan left out
+/// keys that changed since the preview.
 fn carry_out(servers: &RemoteServers, plan: &UndoPlan<'_>) -> Result<i32, CommandFailure> {
     let mut code = 0;
     if !plan.steps.is_empty() {
@@ -125,6 +128,7 @@ fn note(text: &str) -> String {
     wrapped(&format!("note       {text}\n"), 11)
 }
 
+/// Connects to the first server that responds and is not a learner.
 fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFailure> {
     let mut failures = String::new();
     for ConnectAttempt { endpoint, connection } in servers.attempts() {
@@ -145,6 +149,7 @@ fn unless_learner(mut connection: AuthenticatedConnection) -> Result<Authenticat
     }
 }
 
+/// Prompts whether to apply the plan. False if standard input is not a terminal.
 fn confirm() -> bool {
     if !stdin().is_terminal() {
         return false;

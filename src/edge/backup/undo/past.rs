@@ -89,6 +89,7 @@ impl RevisionKeys {
         self.first_from(prefix).is_some_and(|pair| pair.key.starts_with(prefix))
     }
 
+    /// The first pair whose key is at or after `key`.
     fn first_from(&self, key: &[u8]) -> Option<&KeyValue> {
         self.pairs.get(self.pairs.partition_point(|pair| pair.key < key))
     }

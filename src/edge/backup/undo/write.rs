@@ -30,6 +30,7 @@ pub(super) fn write(connection: &mut AuthenticatedConnection, steps: &[KeyRestor
     while !rest.is_empty() && written.failure.is_none() {
         progress.note("writing keys", (steps.len() - rest.len()) as u64, steps.len() as u64);
         let sizes = rest.iter().take(BATCH_MAX.0).scan(0, |bytes, (pair, _)| {
+            // The key is sent twice, in the comparison and in the put.
             *bytes += 2 * pair.key.len() + pair.value.len();
             Some(*bytes)
         });
@@ -41,7 +42,8 @@ pub(super) fn write(connection: &mut AuthenticatedConnection, steps: &[KeyRestor
     written
 }
 
-/// Writes keys in one transaction. If that is rejected or a key has changed, retries each half separately.
+/// Writes keys in one transaction. If that is rejected or a key has changed, retries each half separately. A single
+/// key that fails this way is reported and skipped. Any other error sets `written.failure`.
 fn write_batch(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>], written: &mut UndoResult) {
     /// The compare target for the mod revision.
     const MOD: i32 = 2;

@@ -40,6 +40,7 @@ pub fn get(line: &CommandLine) -> Result<i32, String> {
         keys_only: line.is_set("keys-only")?,
         ..RangeRequest::default()
     };
+    // The index of the first of `[key, value]` to print.
     let first = usize::from(line.is_set("print-value-only")?);
     send_request(line, Rpc::Range, &request, |response: RangeResponse| {
         let lines = response.kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]].into_iter().skip(first));
@@ -119,7 +120,7 @@ fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
     number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: expected a non-negative integer"))
 }
 
-/// Keys and values as lines for the standard output.
+/// Keys and values as lines for the standard output. They are escaped only for a terminal.
 fn shown<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let (is_terminal, mut output) = (stdout().is_terminal(), Vec::new());
     for line in lines {

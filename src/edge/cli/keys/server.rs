@@ -50,7 +50,7 @@ pub(super) fn send_request<A: Message + Default>(
     Ok(client.send_request(rpc, &request, show))
 }
 
-/// The size limit that an etcdctl environment variable sets.
+/// The size limit that an etcdctl environment variable sets. `None` if it is unset or 0.
 fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
     match setting(line, name)?.as_str() {
         "" | "0" => Ok(None),
@@ -98,7 +98,8 @@ impl CommandClient {
         Ok(CommandClient { servers: RemoteServers::of(&joined, TIMEOUT)?, response_bytes_max })
     }
 
-    /// Makes one call, and prints its response. Returns the exit code.
+    /// Makes one call, and prints its response. Returns the exit code. After a failure with an unknown outcome,
+    /// only a read is tried on the next server.
     pub(super) fn send_request<A: Message + Default>(
         &self,
         rpc: Rpc,
@@ -120,7 +121,8 @@ impl CommandClient {
         })
     }
 
-    /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1.
+    /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1. While all
+    /// of them reject the connection, the round is repeated, up to `CONNECT_ROUNDS_MAX` times.
     pub(super) fn with_any(
         &self,
         mut work: impl FnMut(&mut AuthenticatedConnection) -> Result<i32, RequestFailure>,

@@ -63,6 +63,7 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
         words.iter().find(|word| word.name.strip_prefix("--") == Some(name))
     };
+    // The flag whose value is being typed, if any.
     let mut waits: Option<&CommandWord> = None;
     for word in before {
         waits =

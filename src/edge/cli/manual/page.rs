@@ -112,6 +112,7 @@ impl ManPage {
         self.0.text(text);
     }
 
+    /// An item for a flag or setting, headed by its name and its value's placeholder.
     fn word(&mut self, name: &str, value: &ValueHint, help: Vec<Inline>) {
         let value = value.shown();
         let sign = sign(name, &value);

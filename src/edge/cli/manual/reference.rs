@@ -4,6 +4,7 @@ use super::words::ValueHint;
 use etchd_member::config::flags::{FLAGS, Flag, FlagSupport, GATES, HelpGroup};
 use etchd_stdx::generated_docs::{assert_current, cell};
 
+/// Formats text as inline code for a Markdown table cell. Empty text stays empty.
 fn code(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', r"\|")) }
 }

@@ -72,6 +72,8 @@ pub(super) struct MigrationAdvice {
 }
 
 impl MigrationAdvice {
+    /// Finds the stage and the next step. A member that is catching up replaces the step with a wait, and any
+    /// obstacle removes both.
     pub(crate) fn new(facts: &ClusterSurvey, options: &MigrateOptions) -> MigrationAdvice {
         let steps = StepBuilder::new(facts, &options.etcdctl_flags);
         let (mut advice, awaited) =
@@ -111,6 +113,7 @@ impl MigrationAdvice {
         MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
 
+    /// 1 if there is an obstacle, 3 if the operator has to wait, and otherwise 0.
     pub(crate) fn exit_code(&self) -> i32 {
         match (self.obstacles.is_empty(), &self.wait) {
             (false, _) => 1,
@@ -120,7 +123,8 @@ impl MigrationAdvice {
     }
 }
 
-/// The voter to replace next. The leader comes last, so that leadership changes only once.
+/// The voter to replace next, among those that run etchd if `is_etchd`, and otherwise among the rest. The leader
+/// comes last, so that leadership changes only once.
 fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> {
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
@@ -205,6 +209,7 @@ fn back<'a>(
 ) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
     let voters = facts.voters().count();
     // A voter is missing midway through its replacement. Starting on the next one would shrink the cluster.
+    // By default, an odd number of voters is expected, except in place, where none is ever removed.
     let is_short = voters < options.voters.unwrap_or(if options.is_in_place { voters } else { voters | 1 });
     let stage = if facts.voters().all(SurveyedMember::is_etchd) && !is_short {
         MigrationStage::Ready

@@ -57,6 +57,7 @@ impl SurveyedMember {
         if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
     }
 
+    /// True if it has ever started, which is when it publishes its name.
     pub(crate) fn has_run(&self) -> bool {
         !self.listed.name.is_empty()
     }
@@ -69,6 +70,7 @@ impl SurveyedMember {
         self.response.as_ref().ok()?.report.as_ref()
     }
 
+    /// False also if it did not respond.
     pub(crate) fn is_etchd(&self) -> bool {
         self.report().is_some()
     }

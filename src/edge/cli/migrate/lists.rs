@@ -39,6 +39,7 @@ pub(super) fn disagreement(facts: &ClusterSurvey) -> Option<String> {
     })
 }
 
+/// Describes a member list entry by its role and peer URLs, or as "unknown" if the list lacks it.
 fn role(listed: Option<&ListedMember>) -> String {
     let Some(listed) = listed else { return "unknown".to_owned() };
     format!(

@@ -70,6 +70,7 @@ pub(super) fn obstacles(
     found
 }
 
+/// An obstacle for each kind of alarm that a voter reports, with its remedy.
 fn of_alarms(facts: &ClusterSurvey) -> Vec<String> {
     let remedies = [
         (
@@ -115,12 +116,14 @@ fn of_urls(member: &SurveyedMember) -> impl Iterator<Item = String> {
     })
 }
 
+/// An obstacle if the voter failed the survey's client read.
 fn of_rejection(voter: &SurveyedMember) -> Option<String> {
     let why = voter.rejection()?;
     let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
     Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
 }
 
+/// True if exactly one voter is not known to run etchd.
 fn is_last_etcd_left(facts: &ClusterSurvey) -> bool {
     facts.voters().filter(|voter| !voter.is_etchd()).count() == 1
 }
@@ -207,6 +210,7 @@ fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) ->
     found
 }
 
+/// An obstacle for each difference that the shadow or the survey has found in the data, leases or users.
 fn of_shadow(facts: &ClusterSurvey) -> Vec<String> {
     let Some((shadow, verdict)) = facts.shadow() else { return Vec::new() };
     let (mut found, name) = (Vec::new(), shadow.name());

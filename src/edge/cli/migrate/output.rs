@@ -62,9 +62,11 @@ pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
 }
 
+/// What the members run, and for etchd how to roll back and what the cluster version means for that.
 fn done(facts: &ClusterSurvey) -> &'static str {
     match facts
         .voters()
+        // The maximum is `None` if no voter runs etchd, and `Some(true)` if any keeps the cluster version.
         .map(|voter| voter.report().map(|report| report.keeps_cluster_version))
         .max()
         .flatten()
@@ -83,11 +85,13 @@ fn done(facts: &ClusterSurvey) -> &'static str {
     }
 }
 
+/// `etchd`, or `etcd` with its version. `None` if the member did not respond.
 fn program(member: &SurveyedMember) -> Option<String> {
     let version = &member.status()?.version;
     Some(if member.is_etchd() { "etchd".to_owned() } else { format!("etcd {}", visible(version)) })
 }
 
+/// The number of voters that run each program, and the size of the data.
 fn cluster(facts: &ClusterSurvey) -> String {
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
     for voter in facts.voters() {
@@ -100,6 +104,7 @@ fn cluster(facts: &ClusterSurvey) -> String {
     format!("{}; {} of data", voters.collect::<Vec<_>>().join(", "), bytes(facts.data_bytes() as f64))
 }
 
+/// A number with its noun, such as `1 voter` or `3 voters`.
 fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
 }

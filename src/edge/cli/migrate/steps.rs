@@ -70,6 +70,8 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// `learner` is the shadow's entry in the member list, if it has been added. `urls` are its shell-quoted peer
+    /// URLs.
     fn shadow_at(&self, learner: Option<&SurveyedMember>, urls: &[String]) -> StepAction {
         let mut command = words("etchd $FLAGS --shadow --name=shadow --data-dir=shadow.etcd");
         command.extend(
@@ -90,6 +92,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// Stops a voter's etcd, checks its data, and starts etchd on it.
     pub(crate) fn take_over(&self, voter: &SurveyedMember) -> MigrationStep {
         // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
@@ -111,6 +114,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// Stops a voter's etchd, converts its data in place, and starts etcd on it.
     pub(crate) fn roll_back(&self, voter: &SurveyedMember) -> MigrationStep {
         // With authentication, the command needs the patch release.
         let version = self
@@ -137,6 +141,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// Removes a voter, and adds it again as a learner that runs etcd with an empty data directory.
     pub(crate) fn replace_by_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = on(voter, [ActionKind::Stop, ActionKind::Run(words(MOVE_DATA_AWAY))]);
@@ -176,6 +181,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// Promotes a learner, after a restart if its etcd release needs one.
     pub(crate) fn promote(&self, learner: &SurveyedMember) -> MigrationStep {
         let mut step = MigrationStep {
             text: format!(
@@ -203,6 +209,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// Rolls back the only voter by saving a snapshot and restoring it with etcdutl.
     pub(crate) fn restore_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         // The index in the name keeps a failed save from restoring the file of an earlier attempt.
@@ -268,14 +275,15 @@ impl<'a> StepBuilder<'a> {
         StepAction { machine: None, what: ActionKind::Run(self.etcdctl_words(leaving, command)) }
     }
 
-    /// An etcdctl command addressed to the leader, or to another voter if the leader is `leaving`. A follower
-    /// would forward a promotion without the client's certificate. The endpoint is passed in the environment,
-    /// because etcdctl rejects a flag whose environment variable is also set.
+    /// An etcdctl command addressed to the leader, or to another voter if the leader is `leaving`. A follower would
+    /// forward a promotion without the client's certificate. The endpoint is passed in the environment, because
+    /// etcdctl rejects a flag whose environment variable is also set. It is empty if no such voter responded.
     fn etcdctl_words(&self, leaving: Option<&SurveyedMember>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
         let responding = staying
             .filter_map(|voter| Some((!self.facts.leads(voter), &voter.response.as_ref().ok()?.endpoint)));
+        // `false` sorts first, so the leader wins.
         let endpoint = responding.min().map_or("", |(_, endpoint)| endpoint);
         let mut all = vec![format!("ETCDCTL_ENDPOINTS={}", quoted(endpoint)), "etcdctl".to_owned()];
         all.extend(self.etcdctl_flags.iter().map(|(flag, value)| format!("--{flag}={}", quoted(value))));
@@ -287,6 +295,7 @@ impl<'a> StepBuilder<'a> {
 /// Only `member` is moved, because the data directory may be a mount point.
 const MOVE_DATA_AWAY: &str = "mv -T --backup=numbered \"$DATA_DIR/member\" \"$DATA_DIR/member.old\"";
 
+/// Actions on a member's machine, which is identified by its peer URLs if the member has never run.
 fn on(member: &SurveyedMember, whats: impl IntoIterator<Item = ActionKind>) -> Vec<StepAction> {
     let name = || if member.has_run() { member.name() } else { visible(member.listed.peer_urls.join(",")) };
     whats.into_iter().map(|what| StepAction { machine: Some(name()), what }).collect()

@@ -34,7 +34,8 @@ struct FirstVoter<'a> {
     status: StatusResponse,
 }
 
-/// Gets the member list from the first endpoint that is a voter, then queries each member.
+/// Gets the member list from the first endpoint that is a voter, then queries each member. If a shadow has caught
+/// up, its leases and users are compared with that voter's.
 ///
 /// # Errors
 /// One line per endpoint, saying why it returned no list.
@@ -89,6 +90,7 @@ pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<Strin
     Ok(facts)
 }
 
+/// Reads an endpoint's status and member list.
 fn query_first<'a>(servers: &RemoteServers, endpoint: &'a str) -> Result<FirstVoter<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
@@ -124,6 +126,7 @@ impl SurveyClient<'_> {
         Err(failure.unwrap_or_default())
     }
 
+    /// Surveys the member `id`, after waiting briefly for it to catch up. Fails if another member responds there.
     fn query_endpoint(&self, endpoint: &str, id: u64) -> Result<MemberReport, CallError> {
         let mut connection = self.connect(endpoint).map_err(CallError::Failed)?;
         let mut status = || call::<StatusResponse>(&mut connection, Rpc::Status, &[]);
@@ -172,6 +175,7 @@ fn report(connection: &mut AuthenticatedConnection) -> Result<ShadowReport, Call
     call(connection, Rpc::ShadowReport, &[])
 }
 
+/// False also if the read fails.
 fn has_key(connection: &mut AuthenticatedConnection, key: &'static str) -> bool {
     let request =
         RangeRequest { key: key.into(), serializable: true, keys_only: true, ..RangeRequest::default() };

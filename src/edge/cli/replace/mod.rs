@@ -78,6 +78,8 @@ fn options(line: &CommandLine) -> Result<ReplaceOptions, String> {
     })
 }
 
+/// Surveys the cluster and executes the next step until the run is over, and returns the exit code. Gives up after
+/// `RETRY_TIMEOUT` without progress.
 fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, String> {
     let mut facts = survey_cluster(&servers)?;
     let cluster_id = cluster_id(&facts).ok_or("no member reported its status")?;
@@ -143,6 +145,7 @@ fn survey_cluster(servers: &RemoteServers) -> Result<ClusterSurvey, String> {
     }
 }
 
+/// Retries the survey until `deadline`. Fails at once if another cluster responds.
 fn survey_again(
     servers: &RemoteServers,
     expected_cluster: u64,
@@ -163,6 +166,7 @@ fn cluster_id(facts: &ClusterSurvey) -> Option<u64> {
     facts.members.iter().find_map(SurveyedMember::status).map(|status| status.header.cluster_id)
 }
 
+/// The endpoint at which the member responded, or why it did not.
 fn endpoint(member: &SurveyedMember) -> Result<&String, &String> {
     member.response.as_ref().map(|response| &response.endpoint)
 }
@@ -179,7 +183,8 @@ struct Replacer<'a> {
 }
 
 impl Replacer<'_> {
-    /// Returns the exit code if this run has nothing more to do.
+    /// Sends the step's request, updates the state file, and reports the step. Returns the exit code if this run
+    /// has nothing more to do.
     fn execute(&mut self, step: ReplaceStep, facts: &ClusterSurvey) -> Result<Option<i32>, ReplaceBlocker> {
         let name = visible(&self.options.name);
         match step {

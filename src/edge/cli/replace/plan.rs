@@ -43,6 +43,7 @@ pub(super) enum ReplaceBlocker {
     CatchingUp,
 }
 
+/// Sorts the URLs, and removes duplicates.
 pub(super) fn sorted(mut urls: Vec<String>) -> Vec<String> {
     urls.sort_unstable();
     urls.dedup();
@@ -53,7 +54,8 @@ fn fatal<T>(text: String) -> Result<T, ReplaceBlocker> {
     Err(ReplaceBlocker::Fatal(text))
 }
 
-/// `saved` is the latest replacement in the state file.
+/// Begins, resumes or finishes a replacement, depending on how far the member list shows it to be. `saved` is the
+/// latest replacement in the state file.
 pub(super) fn next_step(
     facts: &ClusterSurvey,
     saved: Option<&MemberReplacement>,
@@ -93,7 +95,8 @@ pub(super) fn next_step(
     }
 }
 
-/// Checks that the old member can be removed, and that the new one can be added afterwards.
+/// Checks that the old member can be removed, and that the new one can be added afterwards. Returns the removal, or
+/// first a leadership transfer if the old member leads.
 fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
     let old = find_voter(facts, options)?;
     let (name, old_id) = (old.name(), old.listed.id);
@@ -124,6 +127,7 @@ fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep,
     }))
 }
 
+/// The voter with the given name. Fails if the name is unknown or ambiguous, or does not match `--id`.
 fn find_voter<'a>(
     facts: &'a ClusterSurvey,
     options: &ReplaceOptions,
@@ -189,6 +193,7 @@ fn check_urls_are_free<'a>(
     }
 }
 
+/// Fails, and requests `--id`, if the old member is running or the cluster already has a learner.
 fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let mut reasons = Vec::new();
     // It may be the result of a replacement that this machine has no record of.

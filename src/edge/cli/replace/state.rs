@@ -42,6 +42,7 @@ pub(super) struct StateFile {
 }
 
 impl StateFile {
+    /// Reads the cluster's file in `$XDG_STATE_HOME/etchd`. A missing file means that there is no replacement.
     pub(super) fn open(cluster_id: u64) -> Result<StateFile, String> {
         let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let base = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));

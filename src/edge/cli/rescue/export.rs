@@ -135,6 +135,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
     written
 }
 
+/// Writes the database and its SHA-256 checksum, and returns their total length.
 fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
     let (mut database, mut sum) = (MeasuredDatabase::measure(view), Context::new(&SHA256));
     database.write(file, |part| sum.update(part), on_progress)?;

@@ -41,7 +41,8 @@ struct OfflineDataDir {
 }
 
 impl OfflineDataDir {
-    /// Opens a data directory. `log` is its WAL directory, if that is separate.
+    /// Opens a data directory, and locks servers out. `log` is its WAL directory, if that is separate. Fails if it
+    /// has no etchd data, is in use, or has an unfinished rollback or snapshot install.
     fn open(directory: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
         let shown = directory.display();
         if is_rolling_back(directory) {
@@ -128,7 +129,8 @@ fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
     result
 }
 
-/// Reads the data as startup does, and falls back to salvaging it.
+/// Reads the data as startup does, and falls back to salvaging it. The whole WAL is applied, including entries that
+/// are not known to be committed.
 fn read(data: &DataDirectory) -> Result<OfflineState, String> {
     let found = with_progress(|on_progress| {
         recovery::read(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)

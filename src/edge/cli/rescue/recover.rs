@@ -36,6 +36,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
 }
 
+/// The directories on the command line, each with the `--wal-dir` that follows it.
 fn places(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
     let mut directories: Vec<DataLocation> = Vec::new();
     for (flag, value) in &line.0 {
@@ -54,6 +55,8 @@ fn places(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
     Ok(directories)
 }
 
+/// Picks the directory with the newest data, reports what may be lost, and makes it a single-member cluster. It
+/// prompts for confirmation unless `is_agreed`.
 fn recover(
     directories: &[DataLocation],
     safeguards: &RecoverySafeguards,
@@ -164,7 +167,7 @@ struct MemberSummary {
     is_outdated_copy: bool,
 }
 
-/// Reads the data of a member.
+/// Reads the data of a member. Fails if it is corrupt, even if that could be repaired.
 fn look(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
     let mut contents = read(&offline.data)?;
     if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
@@ -267,6 +270,7 @@ fn leave_others(
     let removals = others.iter().map(|member| change(ConfChangeKind::RemoveNode, member.id, Vec::new()));
     let edit = |state: &mut Applier| {
         for change in promotion.into_iter().chain(removals) {
+            // `usize::MAX` lifts the limit on learners.
             state.change_members(&change, usize::MAX).expect("these members were read from the same data");
         }
         plan.apply(state);

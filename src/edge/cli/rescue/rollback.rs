@@ -80,6 +80,8 @@ fn parse_target(text: &str) -> Result<MinorVersion, String> {
     target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
 }
 
+/// Converts the directory or resumes an interrupted conversion, verifies the result, and returns the report. A
+/// directory that already has etcd's data is only verified and cleaned up.
 fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<String, String> {
     let (data_dir, target) = (&*layout.data_dir, successor.version);
     let directory = RollbackDirectory::lock(layout).map_err(disk_problem)?;
@@ -109,7 +111,8 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
     Ok(rows.iter().map(|(label, text)| format!("{label:<12} {text}\n")).collect())
 }
 
-/// Reads etcd's files back. An earlier run may have written them with other flags.
+/// Reads etcd's files back. An earlier run may have written them with other flags. Fails if they are unreadable, or
+/// if their cluster version is newer than `target`.
 fn verify(
     DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout,
     target: MinorVersion,
@@ -187,7 +190,8 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
     Ok((log.identity, Applier::new(restored.store, restored.replicated, lease_ttl_min()), start))
 }
 
-/// Writes etcd's files, and returns the rows of the report.
+/// Stages etcd's files, and returns the rows of the report. Fails first if the target release can't run on the
+/// data, or if the data would exceed `quota`, where `None` means unlimited.
 fn convert(
     directory: &RollbackDirectory,
     data: &DataDirectory,

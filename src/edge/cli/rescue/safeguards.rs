@@ -53,7 +53,9 @@ impl RecoverySafeguards {
         })
     }
 
-    /// Decides how to change a state that has this `revision` and `auth`.
+    /// Decides how to change a state that has this `revision` and `auth`. With `may_lack_writes`, the revision is
+    /// bumped by default. With `is_auth_uncertain`, the operator must have chosen to replace or keep the users and
+    /// roles.
     ///
     /// # Errors
     /// The operator has to decide about users and roles, or the bump is too large.

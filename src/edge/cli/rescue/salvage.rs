@@ -91,8 +91,8 @@ pub(super) fn empty() -> Applier {
 }
 
 impl SalvageFindings {
-    /// Decodes a manifest or state file, repairing a flipped bit. Returns `None` if it is missing or beyond
-    /// repair.
+    /// Decodes a manifest or state file, repairing a flipped bit, and returns it with the number in its name.
+    /// Returns `None` if it is missing or beyond repair.
     fn decode<T>(
         &mut self,
         data: &DataDirectory,
@@ -200,6 +200,7 @@ impl SalvageFindings {
         Ok(SalvagedCheckpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_state })
     }
 
+    /// Returns `None`, and records the loss, if the file is missing or beyond repair.
     fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<ReplicatedState>, String> {
         let name = FileName::State(number);
         let state = self.decode(data, name, ReplicatedState::decode)?.map(|(_, state)| state);
@@ -238,7 +239,7 @@ impl SalvageFindings {
         }
     }
 
-    /// Replays the WAL on top of the checkpoint.
+    /// Replays the WAL on top of the checkpoint, and records its gaps and a missing end as losses.
     fn go_on(
         mut self,
         data: &DataDirectory,

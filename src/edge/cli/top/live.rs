@@ -89,6 +89,7 @@ fn poll(
     }
 }
 
+/// Keeps fetching the largest prefixes from the first endpoint that responds, until the view ends.
 fn poll_sizes(servers: &RemoteServers, targets: &[TargetMember], events: &Sender<ScreenEvent>) {
     loop {
         let began = Clock.now();
@@ -102,6 +103,8 @@ fn poll_sizes(servers: &RemoteServers, targets: &[TargetMember], events: &Sender
     }
 }
 
+/// Redraws the screen after each event or resize, and handles keys until the user quits. `windows` passes a new
+/// time window to each member's thread.
 fn show(
     mut responses: Vec<MemberSample>,
     mut choice: DisplayOptions,

@@ -32,6 +32,7 @@ impl TargetMember {
         self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
 
+    /// Replaces the sample's ID and name with those from the member list, if the target came from it.
     fn name(&self, response: MemberSample) -> MemberSample {
         match self.listed.clone() {
             Some((id, name)) => MemberSample { id: Some(id), name: Some(name), ..response },
@@ -56,7 +57,8 @@ pub(super) fn list(servers: &RemoteServers) -> Result<Vec<TargetMember>, String>
     Err(failures.join("\n"))
 }
 
-/// Returns the ID of the queried member, and the member list.
+/// Returns the ID of the queried member, and the member list. A learner rejects `MemberList`, so its list comes
+/// from its usage report.
 fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<ListedMember>), StatsFailure> {
     let other = |why: &str| StatsFailure::Other(why.to_owned());
     match requester.members() {

@@ -53,6 +53,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(if is_live { live::run(servers, targets, choice) } else { once(&servers, &targets, choice, is_json) })
 }
 
+/// Polls all members in parallel, and prints one summary. Returns 1 if a member that should have statistics
+/// returned none.
 fn once(servers: &RemoteServers, targets: &[TargetMember], choice: DisplayOptions, is_json: bool) -> i32 {
     let responses: Vec<_> = std::thread::scope(|scope| {
         let request = |target| scope.spawn(move || MemberPoller::new(servers, target).look(choice.window));

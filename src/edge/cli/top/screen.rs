@@ -46,6 +46,8 @@ pub(super) fn table(summary: &TopSummary<'_>, (width, height): (usize, usize)) -
     members(summary, width, &mut lines);
     notes(summary, width, &mut lines);
     lines.push(largest(summary, width));
+    // Each of the two sections has a blank line and a heading. Clients get half of the remaining rows, or more if
+    // the prefixes need fewer.
     let rows = height.saturating_sub(lines.len() + 4);
     let clients = summary.clients.len().min(rows.saturating_sub(summary.prefixes.len()).max(rows / 2));
     let names = width.saturating_sub(ROW_COLUMNS).clamp(10, 80);
@@ -158,6 +160,7 @@ fn notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     }
 }
 
+/// The cells of a member's row, from `LOG` to `LOGGED/S`.
 fn member_numbers(report: &TopResponse) -> [String; 7] {
     let latency = |latency: Option<LatencySummary>| match latency {
         Some(LatencySummary { p50_nanoseconds: p50, p99_nanoseconds: p99 }) => {
@@ -186,6 +189,7 @@ fn core_loads(report: &TopResponse, width: usize) -> String {
     fit(&loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(), width - 1)
 }
 
+/// Lists as many of the largest prefixes as fit in `width`.
 fn largest(summary: &TopSummary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();

@@ -43,6 +43,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 
 /// The rows in depth-first order with the largest sibling first, each with its full prefix and its depth.
 fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
+    // An empty prefix, or `/` at the top level, stands for keys without a further level, so it has no children.
     let includes = |outer: &SizeRow, inner: &SizeRow| {
         let has_further_levels = !outer.prefix.is_empty() && (outer.prefix != b"/" || !prefix.is_empty());
         outer.prefix == inner.prefix || has_further_levels && inner.prefix.starts_with(&outer.prefix)

@@ -110,6 +110,7 @@ impl<'a> TopSummary<'a> {
     }
 }
 
+/// Sums the reports' rows by name, as per-second rates. The result is sorted by name.
 fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<TopRow> {
     let mut sums: BTreeMap<&[u8], TopRow> = BTreeMap::new();
     for report in reports {

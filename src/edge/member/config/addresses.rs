@@ -193,6 +193,7 @@ fn listeners(
     listens
 }
 
+/// The address or socket file to bind for a URL. A host must be an IP address or `localhost`.
 fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
     if url.scheme.is_unix() {
         let path = url.socket_path();
@@ -219,6 +220,7 @@ fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
     Ok(if any { ListenTarget::TcpAny(port) } else { ListenTarget::Tcp(SocketAddr::new(address, port)) })
 }
 
+/// Rejects advertised TCP URLs that have no host.
 fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
     let empty_host = |urls: &[Url]| {
         urls.iter()
@@ -239,7 +241,7 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
 }
 
 /// Replaces the host of the default advertised URL if the member listens on `0.0.0.0`. Other machines cannot use
-/// `localhost`, so they get the address on the default route.
+/// `localhost`, so they get the address on the default route. Returns true if it was replaced.
 fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };

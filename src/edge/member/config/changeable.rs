@@ -58,7 +58,7 @@ pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged
     etchd_platform::log::set_level(after.log_level);
 }
 
-/// Formats a duration in flag syntax.
+/// Formats a duration in flag syntax. A negative one is shown as `never`.
 fn duration(nanoseconds: i64) -> String {
     match u64::try_from(nanoseconds) {
         Ok(nanoseconds) => format!("{:?}", Duration::from_nanos(nanoseconds)),

@@ -201,7 +201,9 @@ fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
     by_preference.into_iter().find(|flags| !flags.is_empty()).unwrap_or_default()
 }
 
-/// Reads one map of the file. `place` is its path, and is empty for the top level.
+/// Reads one map of the file. `place` is its path, and is empty for the top level. Adds its settings and misplaced
+/// keys to `contents`, and the paths of unknown keys to `unknown`. Keys that start with `x-` are skipped. Fails on
+/// a wrong type, an unsupported Go field name, or two different CRL files for one flag.
 fn section(
     place: &str,
     map: &YamlMap,
