@@ -198,6 +198,7 @@ fn describe_state(restored: &RestoredState, report: &mut String) {
     );
 }
 
+/// Appends the checkpoint's position, its size, and the number of files that it does not reference.
 fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &mut String) {
     let (term, index) = manifest.applied;
     let bytes: u64 = manifest.segments.iter().map(|segment| segment.bytes).sum();

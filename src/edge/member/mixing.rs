@@ -49,10 +49,13 @@ impl<'a> EtcdPeers<'a> {
         EtcdPeers(found)
     }
 
+    /// Describes any requests that one of these peers would apply but etchd rejects.
     fn other_rules(&self, has_users: bool) -> Option<String> {
         other_rules(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
+    /// Fails if authentication or a NOSPACE alarm is on, and a peer's release then applies requests that etchd
+    /// rejects.
     fn check_rules(
         &self,
         DivergenceConditions { has_users, has_no_space }: DivergenceConditions,
@@ -98,7 +101,8 @@ pub(crate) fn check_forced_start<'a>(
     })
 }
 
-/// Checks the cluster of the etcd member `own`, whose database has these tables.
+/// Checks the cluster of the etcd member `own`, whose database has these tables. It fails during a downgrade, if a
+/// peer's release could diverge, or if `--force-new-cluster` would split the cluster.
 ///
 /// # Errors
 /// The reason why the member must stay with etcd.
@@ -135,7 +139,7 @@ pub(crate) fn check_takeover(
 }
 
 /// Checks the cluster that the new member `own` is about to join. Having no data, it queries the cluster as a
-/// client.
+/// client. It fails if v2 keys would be dropped, or if a peer's release could diverge.
 ///
 /// # Errors
 /// The reason why it must not join.
@@ -176,7 +180,8 @@ fn has_v2_keys(client_url: &str, secure: Option<&PeerTls>) -> bool {
     })
 }
 
-/// Returns `None` if the member does not respond to this client.
+/// Finds out, as a client with the certificate and key in `identity`, whether authentication or a NOSPACE alarm is
+/// on. Returns `None` if the member does not respond to this client.
 fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<DivergenceConditions> {
     // Nothing secret is sent, and a forged response can only stop this start or leave it unchecked.
     let security = tls::ClientSettings { identity, authorities: None, trusts_all: true };

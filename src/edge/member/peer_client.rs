@@ -25,7 +25,8 @@ pub(crate) fn get(
     if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
 }
 
-/// Sends a request without a body to a member, and returns the response's headers and body.
+/// Sends a request without a body to a member, and returns the response's headers and body. `timeout` limits the
+/// connection attempt and each wait for data, not the whole request.
 pub(crate) fn request(
     method: &str,
     url: &str,

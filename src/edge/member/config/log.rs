@@ -63,6 +63,7 @@ pub(super) fn read(options: &FlagOptions, found: &mut ConfigFindings) -> LogConf
     LogConfig { level, format, outputs, rotation }
 }
 
+/// Parses the rotation settings. Fails unless exactly one output is a file.
 fn rotation(options: &FlagOptions, outputs: &[LogOutput]) -> Result<LogRotation, ConfigError> {
     if outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
         let text = "--log-outputs requires a single file path when --log-rotate-config-json is defined";

@@ -280,6 +280,7 @@ impl FlagOptions {
         }
     }
 
+    /// The value that was set, or else the default. Panics if there is no such flag.
     fn value(&self, name: &str) -> FlagValue {
         self.set.get(name).cloned().unwrap_or_else(|| {
             let flag = flags::find(name).unwrap_or_else(|| unreachable!("--{name} is not in the table"));
@@ -432,6 +433,7 @@ fn take_beside_file<'a>(
     errors
 }
 
+/// True if this ignored value of a flag would protect the member better than `effective` does.
 fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
     let alone = FlagOptions { set: BTreeMap::from([(flag.name, value)]), from_file: false };
     ignored::is_stricter(flag.name, &alone, effective)
@@ -545,7 +547,8 @@ fn parse_arguments<'a>(
     Ok(ParsedArguments::Rest(rest))
 }
 
-/// Reads environment variables for the flags that no argument has set. Returns errors for invalid values.
+/// Reads environment variables for the flags that no argument has set. Returns errors for invalid values. Fails if
+/// a flag is set both by an argument and by its variable.
 fn read_environment(
     environment: &[(String, String)],
     options: &mut FlagOptions,
@@ -616,7 +619,8 @@ fn resolve_aliases(options: &mut FlagOptions, notices: &mut Vec<ConfigNotice>) {
     }
 }
 
-/// Checks the values that were set against the classes of their flags.
+/// Checks the values that were set against the classes of their flags. Returns the notices with those about ignored
+/// and deprecated flags added, or fails if `errors` is not empty afterwards.
 fn check_all(
     options: &FlagOptions,
     mut notices: Vec<ConfigNotice>,

@@ -177,6 +177,7 @@ impl RequestConfig {
     }
 }
 
+/// Reads the keepalive flags. Unless both the interval and the timeout are positive, both get gRPC's defaults.
 fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
     let pings = options.positive("grpc-keepalive-interval").zip(options.positive("grpc-keepalive-timeout"));
     let (ping_after, ping_timeout) = pings.unwrap_or((GRPC_PING_AFTER, GRPC_PING_TIMEOUT));
@@ -189,6 +190,8 @@ fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
     }
 }
 
+/// Reads `--watch-progress-notify-interval`. Zero or less means the default, and a value below the minimum is
+/// raised with a notice.
 fn progress_interval(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Duration {
     match options.positive("watch-progress-notify-interval") {
         None => PROGRESS_INTERVAL_DEFAULT,

@@ -111,6 +111,8 @@ impl SecurityConfig {
 }
 
 impl TlsFlagNames {
+    /// Reads the TLS flags of the listeners at `urls`. Returns `None` if there is neither a certificate nor auto
+    /// TLS. `common` adds the settings that clients and peers share.
     fn read(
         &self,
         options: &FlagOptions,
@@ -200,6 +202,8 @@ impl TlsFlagNames {
         )))
     }
 
+    /// The settings for a self-signed certificate in the data directory, valid for the hosts of `urls`. Nothing is
+    /// generated yet.
     fn generated(
         &self,
         options: &FlagOptions,
@@ -225,6 +229,7 @@ pub fn spoken(scheme: UrlScheme) -> tls::ListenerSecurity {
     if scheme.is_secure() { tls::ListenerSecurity::Tls } else { tls::ListenerSecurity::Plain }
 }
 
+/// Parses a TLS version flag. `None` if it is empty.
 fn version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersion>, ConfigError> {
     match options.text(flag).as_str() {
         "" => Ok(None),
@@ -236,6 +241,7 @@ fn version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersion>, Conf
     }
 }
 
+/// The trimmed, non-empty items of a comma-separated flag.
 pub(super) fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
     let text = options.text(flag);
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()

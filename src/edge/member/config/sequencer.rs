@@ -175,7 +175,7 @@ impl SequencerSettings {
     }
 }
 
-/// The heartbeat interval and the election timeout in milliseconds.
+/// The heartbeat interval and the election timeout in milliseconds. Rejects values outside etcd's bounds.
 fn timing(options: &FlagOptions, found: &mut ConfigFindings) -> (u64, u64) {
     let heartbeat = options.uint("heartbeat-interval");
     let election = options.uint("election-timeout");
@@ -268,6 +268,8 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
     })
 }
 
+/// The staleness limit, or `None` without `--learner-serves`. 0 becomes `Duration::MAX`. Rejects a limit that is
+/// too low, and the combination with `--shadow`.
 fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<Duration> {
     /// With a lower limit, the learner would spend all its time checking that it is up to date.
     const LEAST: Duration = Duration::from_millis(100);
@@ -283,7 +285,8 @@ fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<
     options.bool("learner-serves").then_some(limit)
 }
 
-/// A shadow's comparison delay and interval. Rejects the flags that would make it a voter.
+/// A shadow's comparison delay and interval, or `None` without `--shadow`. Rejects the flags that would make it a
+/// voter.
 fn shadow(options: &FlagOptions, found: &mut ConfigFindings) -> Option<(Duration, Duration)> {
     if !options.bool("shadow") {
         return None;

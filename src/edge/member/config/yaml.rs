@@ -76,6 +76,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
             EventData::StreamEnd => return Ok(YamlDocument { root: Yaml::Null, is_followed: false }),
             EventData::DocumentEnd { .. } => break,
             mut event => {
+                // Drop the newline that was added above from a block scalar that ends the file.
                 if let EventData::Scalar { value, style: ScalarStyle::Literal | ScalarStyle::Folded, .. } =
                     &mut event
                     && end_mark.index > length
@@ -185,6 +186,7 @@ struct YamlLoader {
 }
 
 impl YamlLoader {
+    /// Adds a parser event to the tree. An alias is expanded to a copy of its anchor's value.
     fn take(&mut self, event: EventData) -> Result<(), String> {
         match event {
             EventData::SequenceStart { anchor, .. } => {
@@ -247,6 +249,7 @@ impl YamlLoader {
         Ok(())
     }
 
+    /// Adds to the total size copied, and fails once that exceeds `COPIES_MAX`.
     fn count_copies(&mut self, size: usize) -> Result<(), String> {
         self.copies = self.copies.saturating_add(size);
         if self.copies > COPIES_MAX { Err(EXCESSIVE.to_owned()) } else { Ok(()) }
@@ -267,7 +270,8 @@ impl YamlLoader {
         }
     }
 
-    /// Adds a complete value to the innermost open sequence or mapping.
+    /// Adds a complete value to the innermost open sequence or mapping, or makes it the root. It is also recorded
+    /// under `anchor`.
     fn add(&mut self, node: YamlNode, anchor: Option<String>) -> Result<(), String> {
         if let Some(anchor) = anchor {
             self.count_copies(node.size)?;

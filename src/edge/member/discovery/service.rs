@@ -113,7 +113,8 @@ impl DiscoveryClient<'_> {
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
     }
 
-    /// Retries a request until its response can be decoded.
+    /// Retries a request, with exponential backoff, until `read` can decode its response. Only a rejected login is
+    /// an error.
     fn send_request<T>(
         &mut self,
         path: &str,

@@ -34,7 +34,8 @@ fn unix_seconds(later: Duration) -> i64 {
 }
 
 impl CopyExpiry {
-    /// Returns `None` if there is no copy.
+    /// Reads the expiry from its note file, or starts one at `revision` and records it. Returns `None`, and removes
+    /// the note, if there is no copy.
     pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
         let note = NoteKind::Expiry.file(&layout.data_dir);
@@ -73,6 +74,7 @@ impl CopyExpiry {
         self.compacted >= self.revision && unix_seconds(Duration::ZERO) >= self.due
     }
 
+    /// Deletes all old copies. One that can't be deleted, or has v2 keys that must be kept, only causes a warning.
     pub(super) fn delete(self) {
         for copy in OldCopy::find(&self.layout) {
             let directory = copy.path.display();
@@ -88,6 +90,7 @@ impl CopyExpiry {
         }
     }
 
+    /// Deletes one copy. If it was never checked for v2 keys, it must have none, unless they may be dropped.
     fn delete_copy(&self, copy: &OldCopy) -> Result<(), String> {
         let Some(member) = &copy.unchecked else { return copy.delete().map_err(|error| error.to_string()) };
         // Earlier releases left etcd's WAL in a separate WAL directory. It belongs to the last takeover.

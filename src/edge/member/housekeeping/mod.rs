@@ -54,7 +54,8 @@ struct HousekeepingWorker {
 }
 
 impl Housekeeping {
-    /// Searches for old copies of the data. `revision` is that of the checkpoint from which the member starts.
+    /// Searches for old copies of the data. `revision` is that of the checkpoint from which the member starts. If
+    /// corrupt data was set aside earlier, the thread starts at once to prune it.
     pub(crate) fn new(config: &ServerConfig, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
         let layout = &config.storage.layout;
@@ -73,6 +74,8 @@ impl Housekeeping {
         housekeeping
     }
 
+    /// Passes an event to the thread, and starts that if necessary. Without old copies, a compaction or a
+    /// defragmentation does not start it.
     pub(crate) fn handle(&mut self, event: MemberEvent) {
         let is_needed = |worker: &mut HousekeepingWorker| {
             worker.expiry.is_some()
@@ -91,6 +94,8 @@ impl Housekeeping {
 }
 
 impl HousekeepingWorker {
+    /// Handles events until the sender is dropped. After each, and at least every `INTERVAL`, deletes the copies
+    /// and the corrupt data that have expired.
     fn run(mut self) {
         loop {
             match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {

@@ -44,8 +44,8 @@ impl QuotaNote {
         limit(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
     }
 
-    /// The quota to serve with, given the data size after WAL replay. A raised quota is kept from 90% of the
-    /// flag's value, because the next few writes could otherwise raise the alarm.
+    /// The quota to serve with, given the data size after WAL replay. A raised quota is kept from 90% of the flag's
+    /// value, because the next few writes could otherwise raise the alarm. The result is recorded.
     pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
         let is_needed = data_bytes >= self.of_flag / 10 * 9;
         let quota = if is_needed { self.at_start() } else { limit(self.of_flag) };
@@ -62,7 +62,8 @@ impl QuotaNote {
         quota
     }
 
-    /// Records the quota that is in effect.
+    /// Records the flag's value and the quota in effect, if either has changed. A quota below the flag's is
+    /// recorded as the flag's.
     pub(super) fn record(&self, quota: Option<u64>) {
         let (of_flag, raised) = (self.of_flag, quota.unwrap_or(UNLIMITED).max(self.of_flag));
         if read(&self.file) != (of_flag, raised)

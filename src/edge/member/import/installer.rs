@@ -37,6 +37,7 @@ impl SnapshotInstaller {
         LockedFiles { data: &self.data, throttle: throttle.clone() }
     }
 
+    /// Writes the database as a checkpoint in the directory for received snapshots, and frees it as it is read.
     /// Returns the converted state if it fits in memory beside the old one.
     fn convert_and_load(
         &self,
@@ -108,6 +109,8 @@ impl SnapshotInstall for SnapshotInstaller {
         Ok(())
     }
 
+    /// Replaces the checkpoint, and loads the new state into `outputs`. With `has_old_state`, it stops without a
+    /// state if the old one holds memory or disk space that is needed.
     fn install(&self, has_old_state: bool, throttle: &JobThrottle) -> io::Result<()> {
         if has_old_state && self.needs_old_space()? {
             return Ok(());

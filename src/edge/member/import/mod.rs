@@ -153,6 +153,8 @@ fn disk_failed(error: DiskError) -> ImportFailure {
 
 const CORRUPTION_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
+/// Imports the source into an unused data directory, and returns the report. Fails if a target directory is inside
+/// the source.
 fn carry_out(request: &ImportRequest) -> Result<String, ImportFailure> {
     let target = target::ImportTarget::prepare(&request.data_dir, request.wal_dir.clone())?;
     let opened = source::open(&request.source, request.log.as_deref())?;

@@ -41,8 +41,8 @@ use etchd_stdx::types::{LogIndex, Term};
 const FREE_POLLS: u32 = 600;
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Finishes any install that the previous process left unfinished. With `may_repair`, a corrupt snapshot is left
-/// to self-repair.
+/// Finishes any install that the previous process left unfinished. With `may_repair`, a corrupt snapshot is left to
+/// self-repair. The files of a snapshot that was never accepted are removed.
 ///
 /// # Errors
 /// The problem, with advice for the operator.
@@ -82,6 +82,7 @@ pub fn has_received(config: &ServerConfig) -> bool {
     matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
 
+/// Reads the marker of an accepted snapshot. `None` if there is none.
 fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFailure> {
     let directory = received.directory();
     let cannot_read = |error| {
@@ -151,7 +152,8 @@ impl LockedFiles<'_> {
         DataDirectory::open_unfinished(&options).map_err(disk_failed)
     }
 
-    /// Deletes the records of the old state if the conversion needs their disk space.
+    /// Deletes the records of the old state if the conversion needs their disk space. It then waits up to a minute
+    /// for that space to become free.
     fn make_space(&self) -> Result<(), ImportFailure> {
         let missing =
             || self.received().missing_bytes().map_err(failed("measure", self.received().directory()));

@@ -112,7 +112,8 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<OpenedSource, Impo
     open_member(&snap_dir(path), &log).map(OpenedSource::Member)
 }
 
-/// Opens the files in etcd's `snap` and WAL directories.
+/// Opens the files in etcd's `snap` and WAL directories. They stay locked against etcd, and this fails if etcd is
+/// running.
 pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, ImportFailure> {
     let database = snap.join("db");
     let lock = File::open(&database).map_err(failed("open", &database))?;
@@ -159,7 +160,8 @@ fn cut_of(name: &str) -> Option<u64> {
     hex16(term).and(hex16(index))
 }
 
-/// Returns the WAL that belongs to a database.
+/// Returns the WAL segments that may have entries after the index `oldest`. Fails if there are none, with advice
+/// that depends on whether the database is a snapshot.
 fn log_of(database: &Path, log: &Path, oldest: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
     let segments = if log.exists() { segments(log, oldest)? } else { Vec::new() };
     if !segments.is_empty() {

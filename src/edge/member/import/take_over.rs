@@ -125,6 +125,7 @@ pub(crate) fn etcd_member_count(layout: &DataDirLayout) -> Option<usize> {
     Some(read(&open_if_due(layout)?)?.tables.membership.members.len())
 }
 
+/// Rejects the takeover if etchd could not safely share a cluster with the other members, which it queries.
 fn check_peers(config: &ServerConfig, opened: &OpenedSource) -> Result<(), StartError> {
     let Some(EtcdSource { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
     mixing::check_takeover(config, own.member.0, &tables, listeners::existing_tls_members(config).as_ref())
@@ -249,7 +250,8 @@ pub(super) fn check_memory(
     Err(ImportFailure::new(after.shortage("the etcd data"), &advice))
 }
 
-/// Detects missing data, and files that were copied next to etchd's or over them.
+/// Detects missing data, and files that were copied next to etchd's or over them. Returns why startup must fail,
+/// which includes an unfinished rollback.
 fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
     let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
@@ -379,6 +381,8 @@ fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> 
     Ok(())
 }
 
+/// Converts etcd's data into the staging directory, replacing any complete data of an earlier attempt. etcd's files
+/// are not touched.
 fn import(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFailure> {
     let (data_dir, flags) = (&config.storage.layout.data_dir, StartFlags::of(config));
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();

@@ -84,7 +84,8 @@ impl ImportTarget {
         ImportTarget::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone())
     }
 
-    /// Imports, and returns a description of what was done.
+    /// Imports into the staging directory, renames the data into place, and returns a description of what was done.
+    /// After a failure, it removes what it has created.
     pub(crate) fn fill(
         &self,
         import: EtcdImport<'_>,
@@ -115,6 +116,7 @@ impl ImportTarget {
         filled
     }
 
+    /// Writes the records, the WAL, the checkpoint and the note files, and renames the data into place.
     fn fill_locked(
         &self,
         import: EtcdImport<'_>,
@@ -137,7 +139,8 @@ impl ImportTarget {
         Ok(format!("{} is {filled}", self.shown.display()))
     }
 
-    /// Copies all records, except for those that an earlier import of the same source has written.
+    /// Copies all records, except for those that an earlier import of the same source has written. Fails first if
+    /// the disk lacks the space.
     fn copy(
         &self,
         mut import: EtcdImport<'_>,

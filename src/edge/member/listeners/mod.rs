@@ -119,7 +119,7 @@ pub fn connections_max(config: &ServerConfig) -> Result<u64, StartError> {
 }
 
 /// Binds addresses, or reuses the listeners that systemd kept open. Retries for a while if an address is in use.
-/// With `shares_ports`, other processes may listen on them too.
+/// With `shares_ports`, other processes may listen on them too. `flags` names the flags that an error refers to.
 pub(crate) fn listen<'a>(
     targets: impl Iterator<Item = &'a ListenTarget>,
     flags: &'static str,
@@ -275,6 +275,7 @@ pub(crate) fn client_addresses(config: &ServerConfig) -> Vec<ListenAddress> {
     config.addresses.listen_client.iter().map(|listen| address_of(&listen.target)).collect()
 }
 
+/// The socket address to bind. The wildcard becomes `[::]`.
 fn address_of(target: &ListenTarget) -> ListenAddress {
     match target {
         ListenTarget::Tcp(address) => ListenAddress::Tcp(*address),
@@ -283,8 +284,8 @@ fn address_of(target: &ListenTarget) -> ListenAddress {
     }
 }
 
-/// Starts the TLS handshake threads for these listeners. `shards` is the number of shards that own the
-/// connections.
+/// Starts the TLS handshake threads for these listeners. `shards` is the number of shards that own the connections.
+/// `endpoint` is `client` or `peer`.
 pub(crate) fn handshakes(
     endpoint: &'static str,
     server: &Arc<tls::TlsServer>,

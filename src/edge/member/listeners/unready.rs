@@ -119,6 +119,8 @@ impl StandIn {
 }
 
 impl Drop for StandIn {
+    /// Stops the thread from accepting, and waits until it has released the listeners, but not for its last
+    /// responses.
     fn drop(&mut self) {
         self.working = None;
         let has_left = self.has_left.recv();
@@ -175,6 +177,7 @@ struct EarlyClient {
 }
 
 impl EarlyClients {
+    /// Adds a client of the listener with this index. Beyond `UNREADY_CLIENTS_MAX` clients, the oldest is dropped.
     fn accept(&mut self, socket: OwnedFd, listener: usize, serves: ListenerRole, now: Monotonic) {
         let session = Session::new(
             serves.session(session::SessionConfig::new(front::resolve), &RemotePeer::default()),
@@ -230,6 +233,7 @@ impl EarlyClients {
         self.carry_out(now);
     }
 
+    /// Reads once without blocking, and passes the bytes to TLS or the session. End of file is an error.
     fn receive(&mut self, key: SlabKey, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         let mut received = [0; 4_096];
@@ -273,6 +277,8 @@ impl EarlyClients {
         }
     }
 
+    /// Responds to the client's pending requests, and sends what the socket takes. Closes the connection if the
+    /// session has ended and all is sent.
     fn send(&mut self, key: SlabKey, why: UnreadyReason, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         client.respond_to_all(&self.rules, self.secure.has(key), why, now);
@@ -312,6 +318,7 @@ impl EarlyClients {
 }
 
 impl EarlyClient {
+    /// Handles the session's timeout if it is due, and queues a response to every request received.
     fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: UnreadyReason, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
@@ -326,6 +333,8 @@ impl EarlyClient {
         }
     }
 
+    /// Rejects an RPC or a gateway request as unavailable, and serves other HTTP requests as a member that is not
+    /// ready.
     fn respond(
         &mut self,
         event: SessionEvent,

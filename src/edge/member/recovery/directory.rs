@@ -330,7 +330,7 @@ pub fn check_learners(restored: &RestoredState, learners_max: usize) -> Result<(
     })
 }
 
-/// The members and the removed members after the WAL's entries up to `last`.
+/// The members and the removed members after the WAL's entries up to `last`. Uncommitted entries count too.
 pub(super) fn members_at(
     restored: &RestoredState,
     start: &raft::StartState,
@@ -385,7 +385,7 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
 }
 
 /// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may merely be on an
-/// unmounted volume, or if no checkpoint identifies the member.
+/// unmounted volume, or if no checkpoint identifies the member. `former` is the WAL's recorded location.
 pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Path) -> bool {
     let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
     let [marker_in_wal, _] = data.evidence().marker_paths();

@@ -55,6 +55,7 @@ pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> b
     diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())
 }
 
+/// The free memory beyond the reserve, or `u64::MAX` if there is no need to spare other processes.
 fn spare_bytes() -> u64 {
     memory::free_if_shared().map_or(u64::MAX, |free| free.saturating_sub(RESERVE_BYTES))
 }

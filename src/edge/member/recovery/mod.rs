@@ -201,6 +201,7 @@ pub fn read_checkpoint<S: DataStore>(
     load(store, restore, &names, &mut |_, _, _| ()).map(Some)
 }
 
+/// Reads a checkpoint's manifest and state file, but not its records.
 fn read_manifest<S: DataStore>(
     store: &S,
     manifest: FileName,
@@ -248,7 +249,8 @@ pub fn read_within_memory<S: DataStore>(
     read_with(config, store, store.memory(), hash_seed, on_progress)
 }
 
-/// If `memory` may not fit both the checkpoint and the WAL, entries that the checkpoint covers are dropped.
+/// Reads the newest checkpoint and the WAL after it, and checks that they match. If `memory` may not fit both the
+/// checkpoint and the WAL, entries that the checkpoint covers are dropped.
 fn read_with<S: DataStore>(
     config: wal::WalConfig,
     store: &S,
@@ -287,6 +289,7 @@ fn read_with<S: DataStore>(
         }
     };
     match log.and_then(|outcome| fits_checkpoint(outcome, &restored)) {
+        // A state file without a manifest suggests that the manifest is lost, not that the WAL is corrupt.
         Err(RecoverError::Rejected(rejected)) if restored.identity.is_none() => {
             let states = names.iter().filter(|name| matches!(name, FileName::State(_)));
             let newest = states.map(|state| FileName::Manifest(state.number())).max();
@@ -374,7 +377,8 @@ pub fn recover<S: DataStore>(
     resume(config, store, restored, outcome, on_progress)
 }
 
-/// Prepares the recovered WAL for its next write.
+/// Prepares the recovered WAL for its next write, in a fresh segment or, on a full disk, in the last one. Without a
+/// WAL, nothing is written.
 fn resume<S: DataStore>(
     config: wal::WalConfig,
     store: &S,
@@ -565,11 +569,14 @@ fn make_segment<S: DataStore>(
     }
 }
 
+/// Writes the batches before the header, so that a segment with a valid header is complete.
 fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     store.write_synced(fresh.number, wal::SEGMENT_HEADER_BYTES as u64, &fresh.batches)?;
     store.write_synced(fresh.number, 0, &fresh.header)
 }
 
+/// True if the checkpoint's members and the membership changes after it number more than one. Every change counts,
+/// whatever its kind.
 fn has_others(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
     let logged = start.iter().flat_map(|start| &start.entries);
     // The WAL also holds entries that the checkpoint already covers.
@@ -604,7 +611,7 @@ impl RecoveredData {
         lasts.flat_map(|(start, last)| directory::members_at(&self.restored, start, last).0)
     }
 
-    /// The other members that the cluster may have.
+    /// The other members that the cluster may have. One that may be a voter is listed as a voter.
     pub(crate) fn other_members(&self) -> Vec<Member> {
         let mut others: Vec<Member> =
             self.possible_members().filter(|it| it.id != self.identity.member_id).collect();
@@ -615,6 +622,7 @@ impl RecoveredData {
 
     /// True if this member is a voter, whether or not the uncommitted entries survive.
     pub(crate) fn is_voter(&self) -> bool {
+        // It must be a voter in both of the possible lists.
         self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2
     }
 

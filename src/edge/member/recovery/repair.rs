@@ -115,13 +115,15 @@ pub fn recover_or_repair<S: RepairStore>(
     }
 }
 
+/// Moves the corrupt data away. The marker is written before and after, so that a crash can resume either stage.
 fn discard<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Error> {
     store.write_marker(&marker)?;
     store.set_aside(&marker)?;
     store.write_marker(&RepairMarker { stage: RepairStage::CreatingWal, ..marker })
 }
 
-/// Resumes with the data that the repair has received so far.
+/// Resumes with the data that the repair has received so far. It creates the WAL if there is none, and rewrites the
+/// marker unless both of its `copies` on disk are current.
 fn rebuild<S: RepairStore>(
     config: wal::WalConfig,
     store: &S,

@@ -54,6 +54,7 @@ pub fn replace_state(
 /// Continues the WAL in a new segment, and returns its number.
 fn begin_segment(data: &DataDirectory, writer: &mut WalWriter) -> Result<u64, DiskError> {
     writer.end_segment();
+    // An empty batch makes the writer begin the segment.
     writer.append(PersistTicket(1), None, Vec::new());
     let (mut batch, mut segment) = (Vec::new(), 0);
     loop {
@@ -71,6 +72,7 @@ fn begin_segment(data: &DataDirectory, writer: &mut WalWriter) -> Result<u64, Di
     }
 }
 
+/// Runs the checkpointer's file jobs synchronously, until none is left.
 fn run_jobs(data: &DataDirectory, checkpointer: &mut Checkpointer) -> Result<(), DiskError> {
     let files = data.files();
     while let Some(job) = checkpointer.poll_job(true) {

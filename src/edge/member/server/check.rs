@@ -47,6 +47,7 @@ impl CheckReport {
         self.lines.push((subject, text.into()));
     }
 
+    /// Adds a success as a line under `subject`, and a failure as a problem.
     fn evaluate(&mut self, subject: &'static str, result: Result<String, String>) {
         match result {
             Ok(text) => self.add(subject, text),
@@ -69,6 +70,8 @@ pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFor
     }
 }
 
+/// Checks the data, the members, memory, TLS, the addresses and the log files. It first applies the memory flags to
+/// this process, as startup does.
 fn evaluate(config: &ServerConfig) -> CheckReport {
     config.storage.memory_bytes.into_iter().for_each(memory::choose);
     if config.storage.memory_lock {
@@ -153,6 +156,7 @@ enum StartupAction {
     Other,
 }
 
+/// Reports TLS settings that would cut the member off. Those that affect only peers are warnings if it has none.
 fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckReport) {
     let begins_alone = |bootstrap: &BootstrapConfig| !bootstrap.joins && bootstrap.members.len() == 1;
     let is_alone = || match data {
@@ -173,7 +177,7 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
     }
 }
 
-/// Checks the data directory.
+/// Checks the data directory, the disks and the peers of a takeover, and returns what startup would do.
 fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let data = DataDirectory::unlocked(directory, log);
@@ -236,7 +240,8 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
     data
 }
 
-/// Checks that the disk is writable, and has space for startup and the reserve.
+/// Checks that the disk is writable, and has space for `needed` bytes and the reserve. If `needed` is 0, any free
+/// space will do.
 fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
     while !existing.exists() && existing.pop() {}
@@ -255,6 +260,7 @@ fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     Ok(text)
 }
 
+/// Lists a new member's initial cluster, or reports why its flags are invalid.
 fn check_members(config: &ServerConfig, report: &mut CheckReport) {
     match (&config.cluster.bootstrap, &config.cluster.discovery) {
         (Ok(bootstrap), _) => {

@@ -44,7 +44,8 @@ impl EarlyListener {
         Some(EarlyListener { since: Clock.now(), running, thread })
     }
 
-    /// Returns the listeners, and for how long they have been open without a connection.
+    /// Returns the listeners, and for how long they have been open without a connection. Returns `None` if a
+    /// connection arrived, which closed them.
     pub(super) fn finish(self) -> Option<(Vec<Listener>, Duration)> {
         let silent_for = Clock.now().since(self.since);
         drop(self.running);

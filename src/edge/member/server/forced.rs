@@ -67,7 +67,8 @@ pub(super) fn record(config: &ServerConfig) {
     }
 }
 
-/// True if the flag is a leftover that this startup must ignore.
+/// True if the flag is a leftover that this startup must ignore. It logs an error then. A repeated flag still
+/// applies if there is no other member, or if this is one of two voters and the other does not respond.
 pub(super) fn is_left_over(config: &ServerConfig, log: &RecoveredData, secure: Option<&PeerTls>) -> bool {
     if !is_repeated(config) {
         return false;

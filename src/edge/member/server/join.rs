@@ -49,7 +49,8 @@ pub(super) fn check_etcd_members(config: &ServerConfig, secure: Option<&PeerTls>
     found.map_or(Ok(()), |(own, members)| mixing::check_join(config, own, &members, secure))
 }
 
-/// Finds the members of the cluster, for a member without data.
+/// Finds the members of the cluster, for a member without data. The result replaces `config.cluster.bootstrap`. It
+/// also checks that a member which has lost its data may rejoin.
 ///
 /// # Errors
 /// Returns an error if they cannot be found, or do not accept this member.

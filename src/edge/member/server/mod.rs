@@ -170,7 +170,8 @@ fn choose_io_and_serve(
     }
 }
 
-/// Serves with one I/O backend. `listeners` is consumed only once the backend has been set up.
+/// Opens the listeners and the data, recovers or repairs it, sets up one I/O backend, and runs the member until it
+/// stops. `listeners` is consumed only once the backend has been set up.
 fn serve_by<I: HostIo>(
     kind: ReactorKind,
     process: &ProcessSettings,
@@ -266,6 +267,8 @@ fn pin_error(error: std::io::Error) -> StartError {
     }
 }
 
+/// Opens and locks the data directory, and writes the placeholder `member/snap/db`. Only a new member fails if the
+/// placeholder can't be written.
 fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
     let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
     let data_dir = &config.storage.layout.data_dir;
@@ -314,6 +317,8 @@ fn start_raft(
     marker: Option<&RepairMarker>,
     listened: Duration,
 ) -> Result<Raft, StartError> {
+    // A new member whose peers can only be on this machine listens for just `LOCAL_PEERS_WAIT` of the election
+    // timeout.
     let is_local = log.is_new() && marker.is_none() && config.addresses.has_only_local_peers();
     let saved =
         if is_local { config.sequencer.election.saturating_sub(raft::LOCAL_PEERS_WAIT) } else { listened };
@@ -392,6 +397,8 @@ fn links(
     Ok(links)
 }
 
+/// Starts Raft and the cores, waits until the member is ready, and serves clients until it stops. This thread
+/// becomes the first core.
 fn run_member<I: HostIo>(
     config: ServerConfig,
     (mut log, marker, early): (RecoveredData, Option<RepairMarker>, Option<EarlyListener>),
@@ -617,7 +624,8 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
                               and start it with initial-cluster-state 'existing', which must be set in the \
                               configuration file if you use one";
 
-/// Decides how the process exits after its first core has stopped.
+/// Decides how the process exits after its first core has stopped. If the data needs a repair, it requests that and
+/// restarts the process where possible.
 fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &files(config), &marker) {
