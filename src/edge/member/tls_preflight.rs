@@ -127,12 +127,14 @@ pub(crate) fn warnings(config: &ServerConfig) -> Vec<String> {
     found
 }
 
+/// The operator's client TLS settings, if any client listener uses TLS.
 fn client_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     let is_used =
         config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     provided(config.security.clients.as_ref()).filter(|_| is_used)
 }
 
+/// The operator's peer TLS settings, if any peer listener uses TLS.
 fn peer_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     let is_used = config.addresses.listen_peer_urls.iter().any(|url| urls::is_secure(url));
     provided(config.security.peers.as_ref()).filter(|_| is_used)

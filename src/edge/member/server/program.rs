@@ -138,7 +138,8 @@ pub fn run_with(
     }
 }
 
-/// Builds the configuration, and logs the errors if the options are invalid.
+/// Builds the configuration, adds its notices to `notices`, and applies its process-wide name lookup and peer
+/// source settings. If the options are invalid, it logs the notices and the errors.
 fn configure(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<ServerConfig, ProcessExit> {
     system::look_names_up_without_modules();
     match ServerConfig::new(options, &HostFacts::of_this_machine()) {
@@ -155,6 +156,8 @@ fn configure(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<S
     }
 }
 
+/// Builds the configuration, sets up logging, and runs `serve`. Logs a failure, and returns how the process must
+/// end.
 fn start(
     options: &FlagOptions,
     mut notices: Vec<ConfigNotice>,
@@ -201,6 +204,7 @@ pub(crate) fn announce_to_init() {
     }
 }
 
+/// Logs each configuration error, and returns exit code 1.
 fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> ProcessExit {
     for error in texts {
         if log::is_for_people() {
@@ -224,6 +228,7 @@ fn print_error(text: &str) {
     drop(std::io::stderr().write_all(text.as_bytes()));
 }
 
+/// Writes to standard output. Returns exit code 0, or 1 if the write fails.
 pub(super) fn print(text: &str) -> ProcessExit {
     let mut output = std::io::stdout().lock();
     // If standard output is closed, only the exit code reports that.

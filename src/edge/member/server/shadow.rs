@@ -29,6 +29,7 @@ pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, Shado
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
 }
 
+/// Reads the stored verdict. A missing file gives an empty verdict.
 fn read(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
     let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(ShadowVerdict::default()) };
     ShadowVerdict::parse(&text).ok_or_else(|| StartError::Other {

@@ -92,6 +92,7 @@ impl CoreThreads {
     }
 }
 
+/// Creates this thread's I/O backend, and pins the thread to `cpu` if one is given.
 fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, CoreSetupError> {
     let options = HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), None) };
     let io = I::set_up(options).map_err(CoreSetupError::SetUp)?;
@@ -100,7 +101,8 @@ fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, Core
     Ok(io)
 }
 
-/// The main function of another core's thread.
+/// The main function of another core's thread. It reports the result of its setup on `say`, waits for its parts on
+/// `received`, and runs the event loop.
 fn run_core<I: HostIo>(
     cpu: Option<usize>,
     receive_buffers: u16,

@@ -45,7 +45,8 @@ struct PendingHttpRequest {
 }
 
 impl HttpRequests {
-    /// Handles the shard's HTTP requests. Those that need metrics, a profile or a read index are queued.
+    /// Handles the shard's HTTP requests. Those that need metrics, a profile or a read index are queued. Also
+    /// responds to queued requests whose result is ready.
     pub(super) fn respond(&mut self, front: &mut ClientFrontend, view: &View, now: Monotonic) {
         while let Some((from, request)) = front.poll_http() {
             let (origin, served) = front.check_http(&request, &from);
@@ -125,6 +126,7 @@ impl HttpRequests {
         });
     }
 
+    /// Sends a response, and counts its health check results.
     fn send(
         &mut self,
         front: &mut ClientFrontend,
@@ -136,12 +138,13 @@ impl HttpRequests {
         send(front, to, now, response);
     }
 
-    /// True if [`HttpRequests::take_want`] would return true.
+    /// True if requests are waiting for metrics, and no gathering round is in progress for this core.
     pub(super) fn has_want(&self) -> bool {
         self.requested.is_empty() && !self.wanting.is_empty()
     }
 
-    /// True if metrics must be gathered now. [`HttpRequests::render`] has to follow.
+    /// Assigns waiting requests to a new gathering round, if one is due. Returns true if so, and
+    /// [`HttpRequests::render`] must then follow.
     pub(super) fn take_want(&mut self) -> bool {
         let is_due = self.has_want();
         if is_due {
@@ -187,6 +190,7 @@ impl HttpRequests {
     }
 }
 
+/// Routes a request with the member status that `view` shows.
 fn respond(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep {
     let status = http::MemberStatus {
         cluster_version: view.cluster_version.as_deref().map(str::to_owned),

@@ -105,6 +105,7 @@ impl PeerLinks {
         }
     }
 
+    /// True if the socket is a peer connection, including one whose TLS handshake is unfinished.
     pub(super) fn has(&self, conn: ConnId) -> bool {
         self.names.contains_key(&conn.0) || self.accepted.has(conn.0)
     }
@@ -159,6 +160,8 @@ impl PeerLinks {
         self.names.insert(conn.0, connection);
     }
 
+    /// Passes received bytes to `peers`, after decrypting them if the connection uses TLS. A TLS failure ends the
+    /// connection.
     pub(super) fn receive(&mut self, io: &mut impl Io, conn: ConnId, bytes: &mut [u8], now: Monotonic) {
         if self.accepted.has(conn.0) {
             self.accepted.receive(conn.0, bytes);
@@ -195,6 +198,7 @@ impl PeerLinks {
                     let repeated = (repeated > 0).then_some(repeated);
                     tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "TLS connection to a peer failed");
                 }
+                // If there is a TLS alert, send it before closing, so that the peer can log the reason.
                 match tunnel.records(false) {
                     None => self.fail(io, conn, now),
                     reason => {
@@ -206,6 +210,8 @@ impl PeerLinks {
         }
     }
 
+    /// Handles a completed send: sends the next TLS records, closes a connection that has sent its alert, and
+    /// notifies `peers` once its own write is complete.
     pub(super) fn sent(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         if self.accepted.has(conn.0) {
             self.accepted.sent(conn.0);
@@ -227,6 +233,7 @@ impl PeerLinks {
 
     /// Closes a socket that has reached EOF or, with `is_broken`, has failed.
     pub(super) fn closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
+        // `peers` knows an incoming TLS connection only after its handshake.
         if !self.accepted.has(conn.0)
             || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)
         {
@@ -235,6 +242,8 @@ impl PeerLinks {
         self.carry_out_accepted(io, now);
     }
 
+    /// Closes a socket, and notifies `peers` of a failed dial if its handshake was unfinished, or else of the
+    /// close.
     fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         let connection = self.close(io, conn);
         let error = "the peer closed the connection without a response; its log may say why";
@@ -369,7 +378,8 @@ impl PeerLinks {
         members.iter().map(contact).for_each(|reported| self.peers.add_reported(&reported));
     }
 
-    /// Runs all due work, and passes received messages to the node. Returns true if that gives the node work.
+    /// Runs all due work, and passes received messages to the node. Returns true if that gives the node work, or an
+    /// outgoing snapshot can continue.
     ///
     /// # Errors
     /// Returns an error if this member was removed from the cluster.
@@ -446,6 +456,7 @@ impl PeerLinks {
         node.handle_event(NodeEvent::Voters(capabilities.collect()), now);
     }
 
+    /// Executes the effects of `peers`, and logs its events. Returns true if that gives the node work.
     fn carry_out(
         &mut self,
         io: &mut impl Io,
@@ -551,6 +562,7 @@ impl PeerLinks {
         }
     }
 
+    /// Sends the pieces, encrypted if the connection uses TLS. Ends an outgoing connection if encryption fails.
     fn write(&mut self, io: &mut impl Io, connection: ConnectionId, plain: Vec<Bytes>, now: Monotonic) {
         // If the connection has just ended, its own completion reports that.
         let Some(conn) = self.sockets.get(&connection).copied() else { return };
@@ -585,6 +597,7 @@ impl PeerLinks {
     }
 }
 
+/// Sends `bytes`, if there are any. `pieces` is a reusable buffer.
 fn send(
     pieces: &mut SendPieces,
     io: &mut impl Io,

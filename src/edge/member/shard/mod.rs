@@ -112,6 +112,7 @@ enum CoreRole<S> {
 }
 
 impl<S> CoreRole<S> {
+    /// The first core's parts. Panics on any other core.
     fn first(&mut self) -> &mut FirstCore<S> {
         let CoreRole::First(first) = self else {
             unreachable!("only the first core has listeners, files and links")
@@ -277,6 +278,8 @@ impl<I: Io> EventLoop<I> {
             self.turn_secure(now);
             self.pass_requests();
         }
+        // This core's own flag is set when its shard has sent a request, and again below when its sequencer has a
+        // reply or a view for the shard.
         agenda.sequencer |= std::mem::take(&mut self.to_wake[self.core]);
         let mut busy = self.turn_sequencer(agenda, now);
         if !agenda.shard && self.to_wake[self.core] {
@@ -305,6 +308,7 @@ impl<I: Io> EventLoop<I> {
         Ok(busy)
     }
 
+    /// Lets the front sample the clocks and the memory left for responses. See [`ClientFrontend::read_machine`].
     fn read_machine(&mut self, now: Monotonic) {
         let (Some(shard), io) = (&mut self.shard, &self.io) else { return };
         shard.front.read_machine(
@@ -367,6 +371,8 @@ impl<I: Io> EventLoop<I> {
         Some(next.since(self.io.now()))
     }
 
+    /// Passes a completion to the peer links, the TLS layer, the shard or the sequencer. A wakeup begins the
+    /// shutdown if one was requested. Fails if a WAL write, a file job or a snapshot install has failed.
     fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
         match completion {
             Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
@@ -445,11 +451,12 @@ impl<I: Io> EventLoop<I> {
         act(self.role.first().sequencer.links(), &mut self.io);
     }
 
+    /// This core's shard. Panics if the core serves no clients.
     fn serving(&mut self) -> &mut Shard {
         self.shard.as_mut().expect("only a serving core has connections")
     }
 
-    /// Accepts a peer connection, or passes a new client to a shard.
+    /// Accepts a peer connection, or passes a new client to a shard. `listener` counts the peer listeners first.
     fn accept(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let first = self.role.first();
         let Some(listener) = listener.checked_sub(first.peer_listeners) else {
@@ -460,6 +467,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// Starts serving a client on this core. With TLS, the front sees the client only after the handshake.
     fn adopt(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let conn = self.io.adopt(socket);
         self.serving().adopted += 1;
@@ -534,6 +542,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// Submits the shard's credential jobs, and sends its requests to the sequencer, which it marks to be woken.
     fn pass_requests(&mut self) {
         let Some(shard) = &mut self.shard else { return };
         while let Some((token, job)) = shard.front.poll_credential_job() {
@@ -552,6 +561,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// Runs the sequencer or only its peer links, as the agenda says. Returns true if more work is ready.
     fn turn_sequencer(&mut self, agenda: TurnAgenda, now: Monotonic) -> bool {
         let CoreRole::First(first) = &mut self.role else { return false };
         if agenda.sequencer {
@@ -620,12 +630,12 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// Sends short responses, and about `budget` bytes of long ones. Returns true if there is more to send in the
-    /// next turn.
+    /// next turn. Also closes, pauses and resumes connections as the front requests.
     fn submit_sends(&mut self, budget: usize) -> bool {
         self.submit_some_sends(usize::MAX, budget)
     }
 
-    /// Like [`EventLoop::submit_sends`], for at most `count` sends.
+    /// Like [`EventLoop::submit_sends`], for at most `count` sends or other actions.
     fn submit_some_sends(&mut self, count: usize, mut budget: usize) -> bool {
         let Some(shard) = &mut self.shard else { return false };
         for _ in 0..count {
@@ -657,6 +667,9 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// Advances a shutdown, and returns true once the clients are gone or the grace period is over. Within that
+    /// period, the first core also waits for the node and its last WAL write. Other cores send their final
+    /// counters.
     fn is_drained(&mut self, now: Monotonic) -> bool {
         let Some(by) = self.stop_by else { return false };
         let (is_late, has_clients) = (now >= by, self.has_clients());
@@ -715,7 +728,8 @@ impl Shard {
         self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
     }
 
-    /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do.
+    /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do. Also
+    /// exports the spans and log lines of requests, and updates the shard's slot.
     fn drain(&mut self, now: Monotonic) -> bool {
         let views = self.views.enter();
         let front = &mut self.front;

@@ -38,6 +38,7 @@ struct ShardLoad {
 }
 
 impl ShardLoad {
+    /// The shard's open connections, plus those in transit to it.
     fn connections(&self) -> u64 {
         let (open, adopted) = self.slot.connections();
         open + (self.given - adopted)
@@ -45,7 +46,7 @@ impl ShardLoad {
 }
 
 impl ShardPicker {
-    /// Creates an acceptor for the cores with these slots.
+    /// Creates a picker for the cores with these slots.
     pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> ShardPicker {
         let load = |slot: &ShardSlot| ShardLoad { slot: slot.clone(), given: 0 };
         let cores = slots.len();
@@ -54,9 +55,9 @@ impl ShardPicker {
         ShardPicker { shards, connections_max, warned: None }
     }
 
-    /// Chooses the core with the fewest clients, or the first such core. At the connection limit it returns
-    /// `None`, and logs a rate-limited warning. `links` is the number of the first core's peer connections, which
-    /// count towards the limit but not for the choice.
+    /// Assigns a connection to the core with the fewest clients, or to the first such core. At the connection limit
+    /// it returns `None`, and logs a rate-limited warning. `links` is the number of the first core's peer
+    /// connections, which count towards the limit if that core serves clients, but not for the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
@@ -91,7 +92,8 @@ impl ShardPicker {
         );
     }
 
-    /// True if there was no warning within the last [`TURNED_AWAY_WARNING_SECONDS`].
+    /// True if there was no warning within the last [`TURNED_AWAY_WARNING_SECONDS`]. If so, it records a warning at
+    /// `now`.
     fn may_warn(&mut self, now: Monotonic) -> bool {
         let pause = Duration::from_secs(TURNED_AWAY_WARNING_SECONDS);
         let may = self.warned.is_none_or(|warned| now.since(warned) >= pause);

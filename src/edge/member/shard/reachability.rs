@@ -24,18 +24,20 @@ pub(super) struct PeerReachability {
 }
 
 impl PeerReachability {
+    /// Records a connection attempt, whose outcome is still unknown.
     pub(super) fn dialled(&mut self, connection: ConnectionId, url: String) {
         self.pending.insert(connection, url);
     }
 
+    /// Records a response, which marks the connection's URL as reachable.
     pub(super) fn responded(&mut self, connection: ConnectionId) {
         if let Some(url) = self.pending.remove(&connection) {
             self.failing.remove(&url);
         }
     }
 
-    /// Records the end of a connection, which is a failure unless it had a response. Only the first call for
-    /// a connection counts.
+    /// Records the end of a connection, which is a failure unless it had a response. Only the first call for a
+    /// connection counts. Logs a rate-limited warning if the URL keeps failing.
     pub(super) fn ended(
         &mut self,
         connection: ConnectionId,
@@ -58,6 +60,7 @@ impl PeerReachability {
         }
     }
 
+    /// Records a failure of the URL. Returns true after [`GRACE`], and then at most once per [`INTERVAL`].
     fn is_warning_due(&mut self, url: &str, now: Monotonic) -> bool {
         let warn_at = self.failing.entry(url.to_owned()).or_insert(now + GRACE);
         let is_due = *warn_at <= now;

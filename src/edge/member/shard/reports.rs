@@ -523,7 +523,8 @@ pub(super) fn log_slow_sync(took: Duration) -> bool {
     is_slow
 }
 
-/// Logs that an HTTP request named a host that `--host-whitelist` does not contain, at most every 10 seconds.
+/// Logs that an HTTP request named a host that `--host-whitelist` does not contain, at most every 10 seconds. All
+/// hosts share that limit.
 pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
     static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
     let Some(repeated) = REPEATS.count(String::new(), now) else { return };
@@ -539,7 +540,8 @@ pub(super) struct ForeignClients {
 }
 
 impl ForeignClients {
-    /// Logs the number of new such clients, at most every 10 seconds, because they keep retrying.
+    /// Logs the number of new such clients, at most every 10 seconds, because they keep retrying. `clients` is the
+    /// total since startup.
     pub(super) fn notify(&mut self, clients: u64, now: Monotonic) {
         const INTERVAL: Duration = Duration::from_secs(10);
         if clients == self.reported || self.reported_at.is_some_and(|at| now.since(at) < INTERVAL) {
@@ -556,7 +558,8 @@ impl ForeignClients {
     }
 }
 
-/// The period of automatic compactions as Go prints a duration, such as `1h0m0s`, `5m0s` or `1.5s`.
+/// The period of automatic compactions as Go prints a duration, such as `1h0m0s`, `5m0s` or `1.5s`. It is empty for
+/// other modes.
 fn period(kept: AutoCompaction) -> String {
     let AutoCompaction::Periodic(period) = kept else { return String::new() };
     go_duration(period)

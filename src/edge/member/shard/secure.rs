@@ -13,7 +13,8 @@ impl<I: Io> EventLoop<I> {
         self.carry_out(now);
     }
 
-    /// Handles the closing of a TLS connection's socket.
+    /// Handles the closing of a TLS connection's socket. `at_once` is true if it broke, and false if the client
+    /// only closed its half.
     pub(super) fn close_secure(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
         if self.secure.ended(conn.0, at_once) && self.serving().handle_closed(conn, at_once, now) {
             self.secure.end(conn.0);

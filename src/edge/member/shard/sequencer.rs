@@ -128,8 +128,8 @@ impl SequencerDriver {
         }
     }
 
-    /// Runs one turn: takes requests, carries out the node's effects, and starts the next WAL write. Marks the
-    /// shards that must be woken. Returns true if more work is ready.
+    /// Runs one turn: takes requests, runs the links and the node, starts the next WAL write, and cleans a slice.
+    /// Marks the shards that must be woken. Returns true if more work is ready.
     pub fn turn(
         &mut self,
         io: &mut impl Io,
@@ -206,7 +206,8 @@ impl SequencerDriver {
         busy
     }
 
-    /// Sends the messages of the node, and passes received ones to it. Returns true if there were any.
+    /// Sends the node's messages, passes received ones to it, and records whether this member was removed. Returns
+    /// true if more work is ready.
     pub(super) fn turn_links(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
         let Some(links) = &mut self.links else { return false };
         links.turn(io, &mut self.node, now).unwrap_or_else(|RemovedFromCluster| {
@@ -338,6 +339,7 @@ impl SequencerDriver {
         is_writing
     }
 
+    /// Submits the node's next WAL batch, if one is ready.
     fn begin_write(&mut self, io: &mut impl Io, now: Monotonic) {
         let mut lend = BufferLender { io, buffer: None };
         let Some(write) = self.node.poll_log_write(&mut lend, now) else { return };
@@ -351,6 +353,7 @@ impl SequencerDriver {
         io.log_write(write.token, write.segment, write.offset, buffer);
     }
 
+    /// Records the duration of a completed WAL write, warns if it was slow, and notifies the node.
     pub(super) fn log_written(&mut self, token: u64, buffer: &AlignedBuffer, now: Monotonic) {
         let took = now.since(self.write_began);
         self.disk.sync_seconds.observe(took.as_secs_f64());
@@ -358,15 +361,19 @@ impl SequencerDriver {
         self.node.handle_log_written(token, buffer.len(), now);
     }
 
+    /// Notifies the node of a failed WAL write, and returns the error that ends the loop.
     pub(super) fn log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), LoopExit> {
         self.node.handle_log_failed(token).map_err(|_| LoopExit::LogFailed(error))
     }
 
-    /// Counts the durable writes of a file job.
+    /// Records the durations of a file job's durable writes for the metrics.
     pub(super) fn files_written(&mut self, writes: &[Duration]) {
         writes.iter().for_each(|took| self.disk.commit_seconds.observe_duration(*took));
     }
 
+    /// Passes a file job's result to the node, or to the snapshot receiver. The node handles a full disk and
+    /// corrupt or missing files. Any other failure ends the loop, as does a failure to install an accepted
+    /// snapshot.
     pub(super) fn file_done(
         &mut self,
         token: JobToken,

@@ -54,6 +54,7 @@ impl ShardSlot {
         self.0.interest.store(interest, Ordering::Relaxed);
     }
 
+    /// Announces the number of open connections, and the number that were ever adopted.
     pub(super) fn announce_connections(&self, open: u64, adopted: u64) {
         self.0.open.store(open, Ordering::Relaxed);
         self.0.adopted.store(adopted, Ordering::Release);

@@ -77,6 +77,7 @@ impl SnapshotTransfers {
                 self.receiver.add(bytes);
             }
             SnapshotEvent::Ends(connection) if comes_by(connection) => {
+                // The term and vote are filled in by `accept`, once Raft has accepted the snapshot.
                 self.receiver.end(&self.mark(node.identity(), HardState::default()));
             }
             SnapshotEvent::Lost(connection) if comes_by(connection) => {
@@ -99,11 +100,12 @@ impl SnapshotTransfers {
         self.receiver.accept(&self.mark(identity, hard_state));
     }
 
+    /// The marker that is stored with the incoming snapshot.
     fn mark(&self, identity: WalIdentity, HardState { term, vote, .. }: HardState) -> InstallMark {
         InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
-    /// Advances the outgoing snapshots. Returns true if more work is ready.
+    /// Starts the requested outgoing snapshots, and advances each by one slice. Returns true if more work is ready.
     pub(super) fn turn(
         &mut self,
         io: &mut impl FileIo,
@@ -132,7 +134,8 @@ impl SnapshotTransfers {
         is_busy
     }
 
-    /// Handles the end of a step in storing a received snapshot.
+    /// Handles the end of a step in storing a received snapshot. A durable snapshot is offered to Raft, and the
+    /// sender gets the verdict or the error. The results of later steps go to the node.
     ///
     /// # Errors
     /// A step failed after Raft had accepted the snapshot, so the member cannot return to its old state.
@@ -168,6 +171,7 @@ impl SnapshotTransfers {
                 }
                 (connection, Err(io::Error::from(error).to_string()))
             }
+            // The sender already has its response, so this is a step of the install.
             (done, None) => {
                 let mut outputs = self.outputs.lock();
                 let event = match done? {
@@ -191,7 +195,8 @@ impl SnapshotTransfers {
     }
 
     /// Starts receiving a snapshot. An incomplete earlier one is abandoned, because its sender is no longer the
-    /// leader, or has lost its connection.
+    /// leader, or has lost its connection. The new one is rejected while another is being saved or installed.
+    /// `store` is the encoded v2 store.
     fn begin_incoming(
         &mut self,
         peers: &mut PeerTransport,
@@ -258,7 +263,8 @@ impl OutgoingSnapshot {
         (self.is_wanted || self.head.is_some()) && self.wait.is_over()
     }
 
-    /// Does one slice of work. Returns false if the transfer can't begin.
+    /// Does one slice of work: first measures the snapshot and begins the transfer, then sends it in parts. Returns
+    /// false if the transfer can't begin.
     fn step(
         &mut self,
         to: MemberId,

@@ -153,7 +153,8 @@ pub fn handle(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     debug::decide(method, path, query).unwrap_or_else(|| handle_path(method, target, status))
 }
 
-/// Routes a request on a metrics-only listener (`--listen-metrics-urls`).
+/// Routes a request on a metrics-only listener (`--listen-metrics-urls`). It serves neither `/version` nor
+/// `/debug/`.
 pub fn handle_monitoring(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     match target {
         "/version" => not_found(),
@@ -162,6 +163,8 @@ pub fn handle_monitoring(method: &str, target: &str, status: &MemberStatus) -> H
     }
 }
 
+/// Routes `/metrics`, `/version`, `/health`, `/livez` and `/readyz`. The last two run all checks that `exclude`
+/// does not name, or only the one in a path such as `/readyz/non_learner`.
 fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (kind, check) = match path {
@@ -255,6 +258,7 @@ fn error(code: u16, text: &str) -> EndpointResponse {
     EndpointResponse::new(code, vec![TEXT, NO_SNIFF], format!("{text}\n").into_bytes())
 }
 
+/// Calls `response` for a GET request, and returns 405 for any other method.
 fn only_get(method: &str, response: impl FnOnce() -> HttpStep) -> HttpStep {
     if method == "GET" {
         return response();
@@ -267,8 +271,9 @@ fn version(status: &MemberStatus) -> EndpointResponse {
     EndpointResponse::new(200, vec![JSON], body.into_bytes())
 }
 
-/// Checks the alarms, then the leader, and then a linearizable read. With `serializable=true` it needs
-/// neither a leader nor other members.
+/// Checks the alarms, then the leader, and then a linearizable read. With `serializable=true` it needs neither a
+/// leader nor other members. An alarm that `exclude` names is ignored. A repair or a split brain fails like a
+/// missing leader.
 fn health(query: &str, status: &MemberStatus) -> HttpStep {
     let excluded = values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
@@ -290,6 +295,7 @@ fn health(query: &str, status: &MemberStatus) -> HttpStep {
     HttpStep::NeedsRead(WaitingRequest(StatusQuery::Health))
 }
 
+/// The JSON response to `/health`: 503 with the reason in `bad`, or 200 if there is none.
 fn health_response(bad: Option<String>) -> EndpointResponse {
     let good = bad.is_none();
     let reason = serde_json::Value::from(bad.unwrap_or_default());
@@ -300,6 +306,8 @@ fn health_response(bad: Option<String>) -> EndpointResponse {
     response
 }
 
+/// Runs the named checks of `kind`, which is `livez` or `readyz`. It first requests a linearizable read if a check
+/// needs one, except during a repair, when that check fails at once.
 fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
     let verbose = has(query, "verbose");
     if status.is_repairing {
@@ -312,6 +320,8 @@ fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &Me
     HttpStep::Response(checks_response(kind, &names, verbose, status, Ok(())))
 }
 
+/// Evaluates the named checks, with `read` as the result of the linearizable read. Returns 503 with a line per
+/// check if any fails, and otherwise 200, with those lines only if `verbose`.
 fn checks_response(
     kind: &'static str,
     names: &[&'static str],

@@ -71,6 +71,8 @@ impl SpanExporter {
         }
     }
 
+    /// Exports the queued spans periodically, and logs queue overflows. Returns after one last attempt when the
+    /// sender of `stopped` is dropped.
     pub(super) fn run(
         &mut self,
         queue: &SpanQueue,
@@ -104,14 +106,16 @@ impl SpanExporter {
             let sent = self.send(&otlp::request(&self.settings.resource, batch));
             self.report(&sent);
             if let Some(pause) = self.settle(queue, count, &sent, Clock.now()) {
-                // Add jitter, so that members that failed together do not retry together.
+                // Add up to 25 % of jitter, so that members that failed together do not retry together.
                 return pause + pause * u32::from(Clock.entropy_u64() as u8) / 1_024;
             }
         }
         INTERVAL
     }
 
-    /// Keeps or removes the first `count` spans, depending on the export's result. Returns the backoff, if any.
+    /// Removes the first `count` spans, and counts the rejected ones as dropped. It keeps them for a retry if the
+    /// collector is unreachable, or has had a transient error for less than [`RETRY_MAX`]. Returns the backoff, if
+    /// any.
     fn settle(
         &mut self,
         queue: &SpanQueue,
@@ -191,6 +195,7 @@ impl SpanExporter {
         batch
     }
 
+    /// Makes one export call, connecting first if needed, and classifies its failure.
     fn send(&mut self, request: &[u8]) -> ExportOutcome {
         // The collector may have closed an idle connection, so retry at once on a new one.
         let known = self.connection.take().and_then(|mut connection| {

@@ -37,6 +37,7 @@ struct SpanQueue {
 }
 
 impl SpanQueue {
+    /// Queues the spans, or drops and counts them all if the queue would exceed [`WAITING_BYTES_MAX`].
     fn push(&self, spans: Vec<TraceSpan>) {
         let bytes = spans.iter().map(TraceSpan::memory).sum();
         if self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes > WAITING_BYTES_MAX {
@@ -53,7 +54,7 @@ impl SpanQueue {
 /// Empty unless requests are traced.
 static QUEUE: OnceLock<SpanQueue> = OnceLock::new();
 
-/// Starts the exporter thread. The collector need not be reachable.
+/// Starts the exporter thread. The collector need not be reachable. Later calls do nothing.
 ///
 /// # Errors
 /// No thread can be started.

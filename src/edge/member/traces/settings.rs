@@ -29,8 +29,8 @@ pub(super) struct ExporterSettings {
 }
 
 impl ExporterSettings {
-    /// Also returns the names of invalid variables and entries. As in etcd, these are ignored and do not prevent
-    /// startup.
+    /// Builds the settings, reading the environment through `variable`. Also returns the names of invalid variables
+    /// and entries. As in etcd, these are ignored and do not prevent startup.
     pub(super) fn new(
         config: &TraceConfig,
         variable: &dyn Fn(&str) -> Option<String>,

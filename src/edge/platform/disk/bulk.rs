@@ -95,6 +95,8 @@ impl BulkFile {
         BulkFile { direct: None, ..self }
     }
 
+    /// Appends a chunk, with O_DIRECT as far as possible. If syncs are on, it waits for writeback once more than
+    /// [`TAIL_BYTES_MAX`] are dirty.
     fn write_chunk(&mut self, mut chunk: &[u8]) -> io::Result<()> {
         if let Some(direct) = &self.direct {
             // O_DIRECT takes only whole blocks.

@@ -205,6 +205,9 @@ impl DataDirectory {
         DataDirectory::open_within(options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))
     }
 
+    /// Opens the directory, waiting up to `timeout` for each lock. Rejects etcd's data, an unfinished import or
+    /// rollback, and an outdated WAL. Then moves an imported WAL to `--wal-dir`, and removes what finished
+    /// operations have left.
     fn open_within(options: &DiskOptions, timeout: Duration) -> Result<DataDirectory, DiskError> {
         // Without this lock, a rollback could move the data after these checks, and the member would start empty.
         let _member = lock_member(&options.data_dir, timeout)?;
@@ -317,6 +320,7 @@ impl DataDirectory {
         self.write_log_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))
     }
 
+    /// Durably writes the WAL's absolute path to the file `note`, unless it is already there.
     fn write_log_path(&self, note: &Path) -> Result<(), DiskError> {
         let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());
         if read_path(note)?.as_ref() == Some(&path) {
@@ -326,6 +330,7 @@ impl DataDirectory {
         write_file(note, format!("{}\n", path.display())).map_err(failed)
     }
 
+    /// Builds the paths below `home`, without creating or locking anything.
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
         let own = home.join(OWN);
         let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
@@ -342,6 +347,7 @@ impl DataDirectory {
         }
     }
 
+    /// Creates and locks etchd's directory and the WAL directory, and removes unfinished WAL segments.
     fn make_and_lock(
         &mut self,
         home: &Path,
@@ -554,6 +560,7 @@ pub fn write_file(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     sync_parent(path)
 }
 
+/// Reads the path that is stored in the file `note`, or returns `None` if that file does not exist.
 fn read_path(note: &Path) -> Result<Option<PathBuf>, DiskError> {
     let text = read_note(note).map_err(|error| DiskError::Failed {
         action: "read",

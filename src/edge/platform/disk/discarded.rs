@@ -30,6 +30,7 @@ impl TrashDir {
         self.take(directory).or_else(|_| remove_if_there(directory))
     }
 
+    /// Renames `directory` to the first unused number in the trash directory, which it creates if needed.
     fn take(&self, directory: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let is_free = |place: &PathBuf| !place.exists();

@@ -23,7 +23,8 @@ fn identity(file: &File) -> io::Result<Vec<u8>> {
 }
 
 impl LogFiles {
-    /// Returns the mark, unless it is missing or unreadable.
+    /// Returns the mark, unless it is missing or unreadable. Its `is_copy` is set if the file was copied from a
+    /// running member.
     pub fn read_end_mark(&self) -> Option<EndMark> {
         let mut file = File::open(self.path.join(END_MARK_FILE)).ok()?;
         let mut content = [0; EndMark::BYTES + ANY_FILE.len()];
@@ -34,7 +35,8 @@ impl LogFiles {
         Some(mark)
     }
 
-    /// Overwrites the mark durably. Without fsync, no part of the WAL is known to be durable.
+    /// Overwrites the mark durably. `is_last` is true at shutdown. Does nothing if syncs are off, because no part
+    /// of the WAL is then known to be durable.
     pub(super) fn write_end_mark(&self, mark: &[u8], is_last: bool) -> io::Result<()> {
         if self.syncs == SyncPolicy::Off {
             return Ok(());

@@ -42,6 +42,7 @@ pub struct CorruptionEvidence {
     sources: [PathBuf; 2],
 }
 
+/// True for the name of a checkpoint file, the end mark, or a WAL segment other than the repair marker.
 fn is_data(name: &str) -> bool {
     let is_wal = name == END_MARK_FILE || segment_number(name).is_some_and(|number| number != REPAIR_SEGMENT);
     is_wal || FileName::parse(name).is_some()
@@ -58,11 +59,13 @@ fn kept(evidence: &Path) -> Option<Vec<String>> {
     Some(report.lines().filter_map(|line| line.strip_prefix(KEEP)).map(str::to_owned).collect())
 }
 
+/// True if this is the evidence of a hash mismatch, which is kept whole.
 fn is_mismatch(evidence: &Path) -> bool {
     kept(evidence).is_some_and(|kept| kept == [EVERYTHING])
 }
 
-/// The files that are deleted once the repair is complete.
+/// The files that are deleted once the repair is complete. These are all but the manifests, the state files and
+/// those that the report names.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
     let Some(kept) = kept(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
     let is_small =
@@ -71,6 +74,7 @@ fn intact_files(evidence: &Path) -> Vec<PathBuf> {
     parts(evidence).iter().flat_map(|part| entries(part, is_intact)).collect()
 }
 
+/// Deletes an evidence directory, including its parts on other file systems.
 fn remove(evidence: &Path) -> io::Result<()> {
     let elsewhere = parts(evidence).into_iter().filter_map(|part| fs::read_link(part).ok());
     elsewhere.chain([evidence.to_owned()]).try_for_each(|path| remove_if_there(&path))
@@ -118,6 +122,7 @@ impl CorruptionEvidence {
         self.numbered().into_iter().map(|(_, path)| path).collect()
     }
 
+    /// The evidence directories with their numbers, in ascending order.
     fn numbered(&self) -> Vec<(u64, PathBuf)> {
         let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok();
         let all = entries(&self.home, |name| name.starts_with(PREFIX)).into_iter();
@@ -146,7 +151,8 @@ impl CorruptionEvidence {
         Ok(evidence)
     }
 
-    /// Moves a received snapshot, the checkpoints and the WAL out of the member's way.
+    /// Moves a received snapshot, the checkpoints and the WAL into an evidence directory, and then writes its
+    /// report. Resumes an interrupted move, and does nothing if there is nothing to move.
     pub fn set_aside(&self, marker: &RepairMarker) -> io::Result<()> {
         let (received, files) =
             (self.home.join(RECEIVED), self.sources.each_ref().map(|it| entries(it, is_data)));
@@ -177,7 +183,7 @@ impl CorruptionEvidence {
         write_file(&evidence.join(REPORT), report)
     }
 
-    /// Keeps a corrupt file that the running member is about to replace.
+    /// Hard-links a corrupt file, which the running member is about to replace, into a new evidence directory.
     pub(super) fn keep(&self, file: StoredFile, reason: &str) -> io::Result<()> {
         let (evidence, name) = (self.open()?, file.to_string());
         let which = usize::from(matches!(file, StoredFile::Wal(_)));
@@ -207,7 +213,8 @@ impl CorruptionEvidence {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "records")).collect()
     }
 
-    /// Deletes the evidence of finished repairs if `directory` has fewer free bytes than are needed.
+    /// Deletes the evidence of finished repairs if `directory` has fewer free bytes than are needed. Evidence of a
+    /// hash mismatch is kept.
     pub(super) fn make_space(&self, directory: &Path, needed: u64) {
         let available =
             File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));

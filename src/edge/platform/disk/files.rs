@@ -225,6 +225,7 @@ impl DataFiles {
         made.map_err(no_space)
     }
 
+    /// Deletes the file that reserves disk space, if it exists.
     pub(super) fn free_reserve(&self) -> Result<(), FileError> {
         match fs::remove_file(self.path.join(RESERVE)) {
             // A member that started on a full disk does not know whether the reserve exists.
@@ -256,8 +257,8 @@ impl DataFiles {
         }
     }
 
-    /// Removes a file, if it exists. A file system that discards the freed blocks at once keeps the disk busy
-    /// for milliseconds, and a compaction leaves hundreds of files to remove.
+    /// Removes a file, if it exists, as a throttled step. A file system that discards the freed blocks at once
+    /// keeps the disk busy for milliseconds, and a compaction leaves hundreds of files to remove.
     pub(super) fn remove_throttled(&self, name: FileName, throttle: &JobThrottle) -> Result<(), FileError> {
         throttle.step(|_| Ok(self.remove(name)?)).map(drop).map_err(no_space)
     }

@@ -163,6 +163,7 @@ impl FlushSelector {
         self.slow.count_ones()
     }
 
+    /// Counts an `RWF_DSYNC` write, and begins a pause if too many of the recent ones were slow.
     fn flag_took(&mut self, is_slow: bool) {
         self.tolerated = self.tolerated.saturating_sub(1);
         self.quick = if is_slow { 0 } else { self.quick.saturating_add(1) };
@@ -178,6 +179,8 @@ impl FlushSelector {
         }
     }
 
+    /// Counts an `fdatasync` write during a pause. Ends the pause if its length is reached, or if `fdatasync` is
+    /// about as slow as the `RWF_DSYNC` writes in `flagged`.
     fn sync_took(&mut self, is_slow: bool, flagged: WriteTally) {
         let slow = self.count(is_slow);
         if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {

@@ -18,11 +18,13 @@ use super::placeholder::has_earlier_marker;
 
 pub(super) const FILE: &str = "generation";
 
+/// The `generation-NUMBER` files in the directory, with their numbers.
 fn names(own: &Path) -> Vec<(u64, PathBuf)> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok();
     entries(own, |_| true).into_iter().filter_map(|path| Some((number(&path)?, path))).collect()
 }
 
+/// The number in the directory's `generation` file, unless that is missing or invalid.
 fn read(own: &Path) -> Option<u64> {
     fs::read_to_string(own.join(FILE)).ok()?.trim_end().parse().ok()
 }
@@ -50,7 +52,8 @@ pub fn has_generation(data_dir: &Path) -> bool {
 }
 
 /// Increases the generation. The caller holds the lock. The number follows the clock where it can, so that data
-/// replaced by a restore or a snapshot also counts as older.
+/// replaced by a restore or a snapshot also counts as older. Does nothing while the directory has the marker of a
+/// release up to 0.6.0.
 ///
 /// # Errors
 /// The disk is full or has failed. The directory is valid anyway.

@@ -102,6 +102,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
     Ok(snap.root.clone())
 }
 
+/// Durably creates the [`EXPENDABLE`] file in `root`.
 fn mark_expendable(root: &Path) -> io::Result<()> {
     if !is_there(&root.join(EXPENDABLE)) {
         File::create_new(root.join(EXPENDABLE))?;
@@ -166,10 +167,12 @@ pub fn delete_wal_of_etcd(directory: &Path) -> io::Result<()> {
     entries(directory, is_of_etcd).iter().try_for_each(fs::remove_file)
 }
 
+/// True for a directory that is neither a symlink nor a mount point.
 fn is_own_directory(path: &Path) -> bool {
     path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_apart(path, parent))
 }
 
+/// Removes a file or a directory tree. It follows no symlink, and fails at a mount point.
 fn remove_tree(path: &Path) -> io::Result<()> {
     if !is_own_directory(path) {
         return fs::remove_file(path);

@@ -153,6 +153,8 @@ impl ReceiveRunner {
         self.files.remove()
     }
 
+    /// Discards any earlier snapshot, and creates the directory for a new one. Fails if there is no memory for the
+    /// transfer, or if `follows_failure` is set and the memory limit is still too low for the last database.
     fn begin(&mut self, follows_failure: bool) -> io::Result<()> {
         self.discard()?;
         let memory = memory::measure();
@@ -165,6 +167,7 @@ impl ReceiveRunner {
         self.files.create()
     }
 
+    /// Appends parts to the database. The first parts announce its size, which decides between memory and a file.
     fn add(&mut self, parts: &[Bytes], throttle: &JobThrottle) -> io::Result<()> {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         match &mut self.buffer {
@@ -192,6 +195,8 @@ impl ReceiveRunner {
         }
     }
 
+    /// Chooses memory if the announced size is known and fits, and otherwise a file. Fails if the disk has no space
+    /// for that size.
     fn choose_buffer(&self, announced: Option<u64>) -> io::Result<ReceiveBuffer> {
         if let Some(bytes) = announced {
             self.files.require_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
@@ -206,6 +211,8 @@ impl ReceiveRunner {
         BulkFile::create(&self.files.database(), PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
     }
 
+    /// Checks the complete database and makes it durable. A database in memory is converted now, and so is a file
+    /// that would not fit beside its conversion. Any other file is converted during the install.
     fn finish(&mut self, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
         let transient = match mem::take(&mut self.buffer) {
             ReceiveBuffer::Empty => {
@@ -245,6 +252,7 @@ impl ReceiveRunner {
     fn check(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
         let source = EtcdSource::of_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
+        // Measure against an empty member, because a startup would not load the old state.
         let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
         let excess = source.excess(database.len() as u64, before);
         self.outgrown = if excess.is_some() { memory.limit } else { 0 };

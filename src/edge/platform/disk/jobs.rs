@@ -93,6 +93,8 @@ impl Drop for FileThreads {
     }
 }
 
+/// Runs a job, and puts the durations of its durable checkpoint writes into `writes`. A job that needs disk space
+/// first deletes old evidence of corruption if the disk is nearly full.
 fn carry_out(
     job: FileJob,
     throttle: &JobThrottle,
@@ -158,6 +160,7 @@ fn carry_out(
     }
 }
 
+/// Verifies a file, and classifies a failure as a missing file, corruption, or another I/O error.
 fn check(
     data: &DataDirectory,
     file: StoredFile,

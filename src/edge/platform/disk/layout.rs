@@ -63,7 +63,8 @@ pub struct DataDirLayout {
 }
 
 impl DataDirLayout {
-    /// Inspects the directories without changing them. `flag` is the value of `--wal-dir`.
+    /// Inspects the directories without changing them. `flag` is the value of `--wal-dir`. Normally, the WAL is
+    /// separate if etcd's WAL directory is outside `member`, is on another mount, or already has etchd's segments.
     pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> DataDirLayout {
         let member = data_dir.join(MEMBER);
         let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
@@ -111,7 +112,8 @@ pub(super) fn homes(data_dir: &Path) -> [PathBuf; 2] {
     [snap_dir(data_dir), data_dir.join(MEMBER)]
 }
 
-/// Returns the parent of etchd's directories, whether or not they exist yet.
+/// Returns the parent of etchd's directories, whether or not they exist yet. It is normally `member`. It is
+/// `member/snap` if that is in use or on its own volume, and the data directory in the former layout.
 pub fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) {
         return data_dir.to_owned();
@@ -141,6 +143,7 @@ pub fn has_former_layout(data_dir: &Path) -> bool {
     is_data || is_received()
 }
 
+/// True if both paths exist and lead to the same inode.
 fn is_same(one: &Path, other: &Path) -> bool {
     let identity = |path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     identity(one).is_some_and(|one| Some(one) == identity(other))

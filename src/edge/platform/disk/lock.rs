@@ -59,6 +59,8 @@ pub(super) fn lock_member(data_dir: &Path, timeout: Duration) -> Result<Option<F
     }
 }
 
+/// Creates and exclusively locks the file, waiting up to `timeout`, and writes this process's id into it. If the
+/// lock stays taken, the error names its holder.
 pub(super) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskError> {
     const PROCESS_ID_BYTES_MAX: u64 = 16;
     let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };

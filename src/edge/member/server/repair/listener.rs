@@ -39,6 +39,7 @@ pub(super) struct PeerListener {
 }
 
 impl PeerListener {
+    /// Binds the peer addresses with nonblocking sockets. `members` is the peer TLS configuration, if there is one.
     pub(super) fn bind(
         config: &ServerConfig,
         members: Option<&tls::PeerTls>,
@@ -78,6 +79,7 @@ impl PeerListener {
         }
     }
 
+    /// Accepts waiting connections until [`UNREADY_CLIENTS_MAX`] are open.
     fn accept(&mut self) {
         for (place, listener) in self.sockets.iter().enumerate() {
             while self.connections.len() < UNREADY_CLIENTS_MAX
@@ -106,6 +108,7 @@ impl PeerListener {
         take_request(input).map(|request| request.map(|(head, _)| head)).map_err(drop)
     }
 
+    /// Advances the handshakes, buffers decrypted input, and closes connections that end or need backpressure.
     fn drive_tls(&mut self) {
         self.secure.turn(Clock.now());
         while let Some(event) = self.secure.poll() {

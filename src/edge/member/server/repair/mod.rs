@@ -80,7 +80,7 @@ pub(super) fn open(
 }
 
 /// True if corrupt data may be replaced from any peer with the same cluster ID. Not after a restore, when such
-/// peers may be the rest of the old cluster.
+/// peers may be the rest of the old cluster. A repair that has already begun may always continue.
 pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
@@ -99,6 +99,7 @@ pub(super) fn request(
     data.write_marker(marker).map_err(data_error)
 }
 
+/// Fails if the disk has needed too many repairs or, after a hash mismatch, has no space for a second copy.
 fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
     check_disk_health(config, data)?;
     let directory = data.files().path();
@@ -130,6 +131,7 @@ fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
         .collect()
 }
 
+/// Adds the current time to the file of recent repairs, and drops older times. A failure is only logged.
 fn count_repair(config: &ServerConfig) {
     let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
     let text: String = times.map(|at| format!("{at}\n")).collect();
@@ -163,16 +165,21 @@ struct RepairWaiter<'a> {
     listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
     heard: Vec<Member>,
+    /// How long the next call of [`RepairWaiter::decide`] waits for known peers. It doubles after each wait.
     recheck: Duration,
+    /// True once this start has begun a new repair, as opposed to resuming one.
     has_begun: bool,
 }
 
 impl RepairWaiter<'_> {
+    /// Polls the peers for a limited time, and rejects clients meanwhile. Returns `Repair` once they confirm the
+    /// repair, `Stop` if it is not allowed or no peers could complete it, and otherwise `Recheck`.
     fn decide(
         &mut self,
         RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis,
     ) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
+        // Log this only on the first attempt.
         if is_new && self.recheck == RECHECK_MIN {
             tracing::error!(error = marker.reason, "found corrupt data");
         }
@@ -238,6 +245,8 @@ impl RepairWaiter<'_> {
         Ok(RepairDecision::Recheck)
     }
 
+    /// Requests the member lists from the marker's peer URLs, except this member's own. See
+    /// [`RepairMarker::confirm`].
     fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, RepairBlocker> {
         marker.confirm(|url| {
             if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {
@@ -249,6 +258,7 @@ impl RepairWaiter<'_> {
         })
     }
 
+    /// Decides to repair. A new repair must first pass [`check_disk`].
     fn begin(&mut self, marker: RepairMarker) -> Result<RepairDecision, StartError> {
         if marker.stage == RepairStage::MovingData {
             check_disk(self.config, self.data, &marker)?;

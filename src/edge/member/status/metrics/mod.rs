@@ -199,6 +199,7 @@ fn corruption(families: &mut MetricFamilies, now: &MetricSources) {
     );
 }
 
+/// Adds the metrics about the member's identity, Raft, corruption, quota, alarms and request latency.
 fn server(families: &mut MetricFamilies, now: &MetricSources) {
     corruption(families, now);
     let counters = &now.counters;
@@ -362,6 +363,7 @@ fn applies(families: &mut MetricFamilies, applies: &[ApplyStats]) {
     );
 }
 
+/// Adds the metrics about the disk, the store, certificate expiry and gRPC traffic.
 fn storage(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     families.histogram(
@@ -448,6 +450,7 @@ fn storage(families: &mut MetricFamilies, now: &MetricSources) {
     );
 }
 
+/// Adds the `etcd_debugging_*` metrics about the store, watches, leases and authentication.
 fn debugging(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     let watch = now.shards.watch;
@@ -565,7 +568,7 @@ fn calls(families: &mut MetricFamilies, now: &MetricSources) {
     );
 }
 
-/// Adds the metrics that etcd does not have.
+/// Adds etchd's own metrics about loop turns, client limits, memory held for clients, and traces.
 fn clients(families: &mut MetricFamilies, now: &MetricSources) {
     families.histogram(
         "etchd_loop_turn_duration_seconds",
@@ -728,6 +731,7 @@ impl MetricFamilies {
         self.add(name, help, MetricType::HISTOGRAM, std::iter::once(histogram(&[], values)));
     }
 
+    /// Adds a family, with its series sorted by their label values.
     fn add(&mut self, name: &str, help: &str, kind: MetricType, metrics: impl Iterator<Item = Metric>) {
         let mut metrics: Vec<Metric> = metrics.collect();
         metrics.sort_by(by_labels);
@@ -739,6 +743,7 @@ impl MetricFamilies {
         self.0.push(family);
     }
 
+    /// Returns Prometheus's text format, with the families sorted by name.
     fn encode(mut self) -> String {
         // As in etcd, a family without series is left out.
         self.0.retain(|family| !family.get_metric().is_empty());

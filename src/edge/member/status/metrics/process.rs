@@ -70,6 +70,8 @@ impl ProcessStats {
         families.encode()
     }
 
+    /// Parses the files that [`ProcessStats::read`] reads. `network` is `/proc/self/net/netstat`, and `machine` is
+    /// `/proc/stat`. The field numbers of `stat` are those in proc_pid_stat(5).
     fn parse(
         stat: &str,
         status: &str,
@@ -118,7 +120,6 @@ impl ProcessStats {
     }
 }
 
-/// Adds the metrics.
 pub(super) fn add(families: &mut MetricFamilies, process: &ProcessStats) {
     families.add(
         "process_cpu_seconds_total",

@@ -30,6 +30,8 @@ pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> Stri
     collect(usage_stats, has_names, now).encode()
 }
 
+/// Builds the families for the top clients and prefixes, and for the load of the cores and the WAL. Without
+/// `has_names`, the top series have only their rank as a label.
 pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> MetricFamilies {
     let (report, mut families) =
         (usage_stats.report(ReportWindow::Minute, NAMES_KEPT, now), MetricFamilies::default());
