@@ -58,7 +58,7 @@ fn has_scheme(endpoint: &str) -> bool {
     endpoint.contains("://") || endpoint.starts_with("unix:")
 }
 
-/// As in Go, a port without a host means localhost.
+/// Parses an endpoint, with `http` as the default scheme. As in Go, a port without a host means localhost.
 fn url_of(endpoint: &str) -> Result<urls::Url, urls::UrlError> {
     let url = if has_scheme(endpoint) { endpoint.to_owned() } else { format!("http://{endpoint}") };
     let url = if url.starts_with("http") { url.replacen("://:", "://127.0.0.1:", 1) } else { url };
@@ -264,6 +264,7 @@ impl AuthenticatedConnection {
         self.client.receive(&first).map(drop).map_err(|why| OpenError::Failed(why.to_owned()))
     }
 
+    /// Authenticates, and adds the token to all later calls. Succeeds without one if authentication is off.
     fn log_in(&mut self, user: &LoginCredentials) -> Result<(), OpenError> {
         let request = login::request_token(&user.user, &user.password);
         let login_failed = |why: String| match &*why {
@@ -361,6 +362,7 @@ impl AuthenticatedConnection {
         self.address.into_iter().for_each(addresses::note_failure);
     }
 
+    /// Sends the pending output, and waits up to `time` for a response.
     fn wait(&mut self, time: Duration) -> Result<CallResult, String> {
         finish_call(&mut self.client, self.stream.until(Deadline::after(time)))
     }

@@ -50,7 +50,7 @@ pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
     mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
 }
 
-/// The entries of a directory whose names match. A directory that cannot be read has none.
+/// The entries of a directory whose names match. A directory that cannot be read has none. The paths are sorted.
 pub(super) fn entries(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> =
@@ -109,6 +109,7 @@ pub fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(&partial, to)
 }
 
+/// Durably moves a tree file by file into `to`, which may already exist, and removes `from`.
 fn move_content(from: &Path, to: &Path) -> io::Result<()> {
     create_directory(to)?;
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {

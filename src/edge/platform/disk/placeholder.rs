@@ -65,7 +65,7 @@ fn path_in(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join(DATABASE)
 }
 
-/// Returns true if a placeholder says that the data belongs to etchd.
+/// Returns true if a placeholder says that the data belongs to etchd. A file named `member` counts as one.
 pub fn has_note(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).is_file() || is_placeholder(&path_in(data_dir))
 }
@@ -93,7 +93,7 @@ pub(super) fn is_deleted(data_dir: &Path) -> bool {
             .all(|name| matches!(snap_dir(data_dir).join(name).try_exists(), Ok(false)))
 }
 
-/// True for a placeholder of this release or an older one.
+/// True for a placeholder of this release or an older one. Any directory counts as one.
 pub(super) fn is_placeholder(path: &Path) -> bool {
     path.is_dir() || begins_with(path, BELONGS)
 }

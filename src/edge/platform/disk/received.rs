@@ -23,6 +23,7 @@ pub struct ReceivedFiles {
     directory: PathBuf,
 }
 
+/// The revision files in the checkpoint directory below `own`.
 fn records_in(own: &Path) -> Vec<PathBuf> {
     entries(&own.join(CHECKPOINTS), |name| matches!(FileName::parse(name), Some(FileName::Records(_))))
 }
@@ -70,7 +71,8 @@ impl ReceivedFiles {
         sync_directory(&converted)
     }
 
-    /// Resolves an install in which a release up to 0.6 was killed while it exchanged etchd's whole directory.
+    /// Resolves an install in which a release up to 0.6 was killed while it exchanged etchd's whole directory. If
+    /// the new directory is in place, the snapshot is unmarked. Otherwise the old directory is moved back.
     pub fn resolve_exchange(&self) -> io::Result<()> {
         let own = self.directory.with_file_name(OWN);
         let former = self.directory.with_file_name(UNFINISHED_IMPORT).join(REPLACED);

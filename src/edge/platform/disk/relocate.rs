@@ -64,7 +64,8 @@ pub struct Relocation {
 type OnStep<'a> = &'a mut dyn FnMut(&'static str);
 
 impl Relocation {
-    /// Takes the lock of a directory. Returns `None` if there is nothing to move.
+    /// Takes the lock of a directory. Returns `None` if there is nothing to move. Also clears the destination of an
+    /// earlier copy or an outdated state.
     ///
     /// # Errors
     /// A server is using the directory, or it has two different states (see [`two_states`]).
@@ -89,7 +90,7 @@ impl Relocation {
         device(&self.member).is_ok_and(|member| device(&self.from).is_ok_and(|from| from != member))
     }
 
-    /// Moves the data.
+    /// Moves the data, or returns [`RelocationOutcome::Stays`] after a failure that left it in place.
     ///
     /// # Errors
     /// The data has left its old location, and a later step failed. The next start resumes the move.
@@ -97,6 +98,7 @@ impl Relocation {
         self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
     }
 
+    /// Like [`Relocation::carry_out`], but calls `on_step` after each step.
     fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<RelocationOutcome, DiskError> {
         if let Err(error) = self.prepare(on_step).and_then(|()| self.leave(on_step)) {
             // A copy must not stay, because the original is going to change.
@@ -114,7 +116,9 @@ impl Relocation {
         Ok(RelocationOutcome::Moved)
     }
 
-    /// Clears the destination. This must precede rewriting the note, which shows which of two states is newer.
+    /// Clears the destination: deletes an identical copy, or renames one that an earlier release has outdated. Any
+    /// other data there is an error. This must precede rewriting the note, which shows which of two states is
+    /// newer.
     fn clear_the_way(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
@@ -138,6 +142,7 @@ impl Relocation {
         Ok(())
     }
 
+    /// Deletes the copy in `member`, whether it is complete or not.
     fn discard_copy(&self) -> io::Result<()> {
         if !self.member.is_dir() {
             return Ok(());
@@ -152,7 +157,8 @@ impl Relocation {
         remove_if_there(&unfinished)
     }
 
-    /// Runs the steps that do not move the member's data.
+    /// Rewrites the note, moves `imported` out of etchd's directory, and removes leftovers. Fails first if the data
+    /// is behind a symlink or a mount point.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
@@ -179,7 +185,8 @@ impl Relocation {
         remove_leftovers(&self.data_dir)
     }
 
-    /// Moves the data out of its old location, committing with one rename. After an error it is still there.
+    /// Renames the data to its new location or, across file systems, copies and compares it first. One rename
+    /// commits the move, so after an error the data is still in the old location.
     fn leave(&self, on_step: OnStep<'_>) -> io::Result<()> {
         match fs::rename(&self.from, &self.to) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
@@ -296,7 +303,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     system::forget_cached(target.as_fd())
 }
 
-/// Returns true if two files or directory trees have identical contents.
+/// Returns true if two files or directory trees have identical contents, apart from lock files.
 fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
     let (of_one, of_other) = (fs::metadata(one)?, fs::metadata(other)?);
     if of_one.is_dir() && of_other.is_dir() {

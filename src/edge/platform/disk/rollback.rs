@@ -123,6 +123,7 @@ impl RollbackDirectory {
         done
     }
 
+    /// Fails unless there is space for the files, and for etcd to start with them.
     fn check_space(&self, files: &EtcdFiles<'_>) -> io::Result<()> {
         let [snap, wal] = [&self.snap, &self.wal].map(|path| if path.is_dir() { path } else { &self.member });
         let for_snap = files.database_bytes + files.snap.1.len() as u64 + DATABASE_SPACE_BYTES;
@@ -143,6 +144,8 @@ impl RollbackDirectory {
         Ok(())
     }
 
+    /// Durably writes etcd's files to the staging directories, the database last. It first renames earlier backups,
+    /// and writes the placeholder if that is missing.
     fn stage(&self, files: EtcdFiles<'_>) -> io::Result<()> {
         // Next to an earlier backup, a partly staged database would look like a complete one.
         for earlier in self.backups() {
@@ -188,6 +191,7 @@ impl RollbackDirectory {
         discard_staged(&self.data_dir, Some(&self.wal)).map_err(failed("clean up", &self.data_dir))
     }
 
+    /// Moves the old WAL files to the backup directory, and the staged WAL into their place. It can be repeated.
     fn install_wal(&self) -> io::Result<()> {
         let (staged, backup) = (self.wal.join(UNFINISHED_ROLLBACK), self.wal.join(ROLLED_BACK));
         // A separate directory has etchd's WAL, and etcd's from before the takeover.
@@ -203,6 +207,7 @@ impl RollbackDirectory {
         move_files(&staged, &self.wal, |_| true)
     }
 
+    /// Removes etchd's marker, notes, temporary directories and symlink from the data directory.
     fn remove_markers(&self) -> io::Result<()> {
         let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
         for home in homes(&self.data_dir) {
@@ -217,6 +222,7 @@ impl RollbackDirectory {
         sync_directory(&self.data_dir)
     }
 
+    /// Moves the Raft snapshot into place, and then replaces the placeholder with the database.
     fn install_database(&self) -> io::Result<()> {
         let staged = self.snap.join(UNFINISHED_ROLLBACK);
         move_files(&staged, &self.snap, |name| name != DATABASE)?;
@@ -238,6 +244,7 @@ impl FileOwner {
         directory.metadata().map(FileOwner)
     }
 
+    /// Gives a file the server's group permissions and, if root has created it, the server's user and group.
     fn adopt(&self, file: &File) -> io::Result<()> {
         let (wanted, found) = (&self.0, file.metadata()?);
         // Only root can change a file's owner.
@@ -279,7 +286,8 @@ fn names(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<S
     Ok(names.filter(|name| is_wanted(name)).collect())
 }
 
-/// Syncs even if nothing is left to move, because an earlier run may have been killed before its sync.
+/// Durably moves the wanted files. Syncs even if nothing is left to move, because an earlier run may have been
+/// killed before its sync.
 fn move_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<()> {
     names(from, is_wanted)?.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
     sync_directory(to)?;

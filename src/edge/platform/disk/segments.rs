@@ -64,7 +64,8 @@ impl LogFiles {
         self.syncs
     }
 
-    /// Returns the numbers and sizes of all segments, in the order of their numbers.
+    /// Returns the numbers and sizes of all segments, in the order of their numbers. The repair marker does not
+    /// count as one.
     pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         let failed = |error| self.failed("list the WAL directory", error);
         let mut segments = Vec::new();
@@ -192,6 +193,8 @@ impl LogFiles {
         remove_if_there(&self.segment_path(number)).map_err(no_space)
     }
 
+    /// Creates a segment of zeros at `unfinished`, syncs it, and durably renames it to `path`, which must not
+    /// exist.
     fn fill_and_name(
         &self,
         unfinished: &Path,

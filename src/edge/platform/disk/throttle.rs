@@ -55,8 +55,8 @@ pub struct JobThrottle {
 }
 
 impl JobThrottle {
-    /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how
-    /// long the step took.
+    /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how long
+    /// the step took. Fails without running it once the jobs are cancelled.
     pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
         let begun = Clock.now();
         let pace = self.pacing()?.pace(self.urgent_at, begun);

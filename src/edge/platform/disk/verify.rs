@@ -52,6 +52,8 @@ struct UncachedReader {
 }
 
 impl UncachedReader {
+    /// Opens the file and reads its first chunk. If O_DIRECT is rejected, it evicts the file from the page cache
+    /// instead.
     fn open(path: &Path, throttle: &JobThrottle) -> io::Result<UncachedReader> {
         let open = |file| {
             let (chunk, throttle) = (AlignedBuffer::new(WRITE_BYTES), throttle.clone());

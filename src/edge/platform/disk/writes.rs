@@ -107,7 +107,8 @@ enum WriteState {
 }
 
 impl LogWrites {
-    /// `nudger` wakes the loop when a file I/O thread has a result. At most `depth` writes are in flight.
+    /// Starts the file I/O threads. `nudger` wakes the loop when a file I/O thread has a result. At most `depth`
+    /// writes are in flight.
     pub(crate) fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
         let files = FileThreads::start(&data, &nudger)
             .map_err(|error| SetupError::of_step("start the file I/O threads", error))?;
@@ -147,7 +148,8 @@ impl LogWrites {
         self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
     }
 
-    /// Begins a turn of the loop, and returns what to do with a write that was held back to be written inline.
+    /// Begins a turn of the loop, and returns what to do with a write that was held back to be written inline. If
+    /// the loop has other work (`may_sleep` is false) while a write is queued, inline writes are suspended.
     pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> HeldWriteAction {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
@@ -164,7 +166,7 @@ impl LogWrites {
         HeldWriteAction::ToOthers
     }
 
-    /// Queues a write.
+    /// Copies a write to the mirror, opens its segment, and queues it. A failure becomes the write's result.
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
@@ -278,6 +280,7 @@ impl LogWrites {
         }
     }
 
+    /// Marks the write at `index` as in flight. It is timed if `is_alone`, which means that no other is in flight.
     fn start(&mut self, index: usize, durability: DurabilityMethod, is_alone: bool) -> WriteSubmission<'_> {
         let write = &mut self.writes[index];
         write.state = WriteState::InFlight(durability, is_alone.then(|| Clock.now()));
@@ -300,7 +303,9 @@ impl LogWrites {
         (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
     }
 
-    /// Handles a write's result: the number of bytes made durable by the submitted method, or an error.
+    /// Handles a write's result: the number of bytes made durable by the submitted method, or an error. The write
+    /// is queued again after a transient error, or if the file system rejects `RWF_DSYNC`. Its duration updates the
+    /// choice of method, inline writes, and the pacer.
     pub(crate) fn completed(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
@@ -347,9 +352,10 @@ impl LogWrites {
         write.state = WriteState::Done(result);
     }
 
-    /// Yields the CPU if a write is in flight. A loop that continues without sleeping calls this, because the
-    /// thread that finishes the write may need this CPU. The kernel's worker may even be pinned to it (see
-    /// `flush`), and would wait until the next tick. Returns true if it yielded.
+    /// Yields the CPU if a write is queued or in flight, but at most once per [`YIELD_INTERVAL`] if that write is
+    /// slow. A loop that continues without sleeping calls this, because the thread that finishes the write may need
+    /// this CPU. The kernel's worker may even be pinned to it (see `flush`), and would wait until the next tick.
+    /// Returns true if it yielded.
     pub(crate) fn give_way(&mut self) -> bool {
         let Some(write) = self.writes.front() else { return false };
         let now = Clock.now();
@@ -407,6 +413,8 @@ impl LogWrites {
         self.close_former_segments();
     }
 
+    /// Opens a segment unless it is open already, and rules out `RWF_DSYNC` if its file system may ignore that
+    /// flag.
     fn open(&mut self, segment: u64) -> Result<(), io::Error> {
         if self.segments.iter().all(|(number, _)| *number != segment) {
             let log = self.data.log();

@@ -92,8 +92,8 @@ impl LogConfig {
         LogConfig { level: LogLevel::Info, format: LogFormat::Json, outputs: Vec::new(), rotation: None };
 }
 
-/// Begins to log to the configured outputs. Only the first call in a process has an effect, because tests
-/// start several servers.
+/// Begins to log to the configured outputs. Only the first call in a process has an effect, because tests start
+/// several servers. Also installs a panic hook that flushes the log.
 ///
 /// # Errors
 /// An output can't be opened. Logging is then not set up.
@@ -127,6 +127,7 @@ pub fn flush() -> bool {
     outputs::flush_queues()
 }
 
+/// Installs the global subscriber, unless there is one.
 fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     let (filter, handle) = reload::Layer::new(filter(config.level));
     let lines = tracing_subscriber::fmt::layer()
@@ -220,6 +221,7 @@ struct EventFields {
 }
 
 impl EventFields {
+    /// Stores the message, or adds a field with hyphens in place of the underscores in its name.
     fn add(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.as_str().map(str::to_owned).unwrap_or_else(|| value.to_string());

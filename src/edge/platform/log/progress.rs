@@ -77,7 +77,8 @@ impl ProgressDisplay {
         ProgressDisplay { is_logged: false, ..ProgressDisplay::of(unit) }
     }
 
-    /// Shows that `done` of `total` units of the work `what` are done.
+    /// Shows that `done` of `total` units of the work `what` are done, if an update is due. Also notifies systemd
+    /// if `done` has changed.
     pub fn note(&mut self, what: &'static str, done: u64, total: u64) {
         let now = Clock.now();
         let every = if self.on_terminal { BAR_EVERY } else { LINE_EVERY };
@@ -116,7 +117,8 @@ impl ProgressDisplay {
         self.notify_systemd(what, 0, now);
     }
 
-    /// Notifies systemd that startup is progressing. A hung startup sends nothing, so systemd restarts the server.
+    /// Notifies systemd that startup is progressing, at most once per [`SILENT`]. A hung startup sends nothing, so
+    /// systemd restarts the server.
     fn notify_systemd(&mut self, what: &str, done: u64, now: Monotonic) {
         if now.since(self.reported.0) >= SILENT {
             self.reported = (now, done);
@@ -124,6 +126,8 @@ impl ProgressDisplay {
         }
     }
 
+    /// True if `every` has passed since the last update, or [`SILENT`] before the first. If `what` has changed, it
+    /// first ends the old display and restarts the measurement from `done`.
     fn is_due(&mut self, what: &'static str, done: u64, now: Monotonic, every: Duration) -> bool {
         if what != self.what {
             self.end();

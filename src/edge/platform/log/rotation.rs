@@ -96,6 +96,8 @@ impl RotatedFile {
         self.file.write_all(line)
     }
 
+    /// Renames the file with a timestamp, opens a new one, and starts a thread that prunes and compresses the old
+    /// ones.
     fn rotate(&mut self, now: u64) -> io::Result<()> {
         fs::rename(&self.path, old_path(&self.path, now))?;
         self.file = open(&self.path)?;

@@ -21,7 +21,8 @@ pub(super) struct TerminalState {
 }
 
 impl TerminalState {
-    /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp).
+    /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp). A [`SUMMARY`] event
+    /// also ends the startup phase.
     pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &EventFields) -> String {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);

@@ -59,7 +59,7 @@ impl Acceptors {
         self.0[index].stopped
     }
 
-    /// Returns the last value that was set with [`Acceptors::set_busy`].
+    /// True if an io_uring accept is in flight, or if clients may be waiting.
     pub(crate) fn is_busy(&self, index: usize) -> bool {
         self.0[index].busy
     }

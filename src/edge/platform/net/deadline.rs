@@ -73,6 +73,7 @@ impl Write for DeadlineStream {
         })
     }
 
+    /// Does nothing, because a `TcpStream` has no buffer.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -98,6 +98,7 @@ impl Dialler {
         self.orders.iter().for_each(|orders| orders.send(DialCommand::Cancel(token)));
     }
 
+    /// Starts the connecting thread, and returns the channel to it.
     fn start(&self) -> io::Result<DialChannel> {
         let (poll, (queue, received)) = (Poll::new()?, channel());
         let orders = DialChannel { queue, waker: Arc::new(mio::Waker::new(poll.registry(), ORDERS)?) };
@@ -152,6 +153,7 @@ struct DialAttempt {
 }
 
 impl DialThread {
+    /// Handles commands and advances all attempts, until [`DialCommand::Stop`].
     fn run(mut self, orders: &Receiver<DialCommand>) {
         let mut events = Events::with_capacity(64);
         loop {
@@ -185,6 +187,8 @@ impl DialThread {
         }
     }
 
+    /// Starts an attempt. A unix socket is connected at once. A host name is first resolved, in a lookup that
+    /// attempts for the same name share.
     fn begin(&mut self, token: u64, url: &str) {
         let Ok(url) = urls::parse(url) else {
             return self
@@ -210,6 +214,7 @@ impl DialThread {
         }
     }
 
+    /// Starts connecting to the addresses that a lookup has found, or reports its failure.
     fn resolved(&mut self, token: u64, authority: &str, addresses: &io::Result<Vec<SocketAddr>>) {
         match addresses {
             Ok(addresses) => drop(self.attempts.insert(token, DialAttempt::new(addresses))),
@@ -222,6 +227,7 @@ impl DialThread {
         }
     }
 
+    /// Sends an attempt's result to the loop, and wakes it.
     fn finish(&self, token: u64, result: Result<OwnedFd, DialError>) {
         if self.report.send((token, result)).is_ok() {
             self.nudger.wake();
@@ -272,8 +278,8 @@ impl DialAttempt {
             .then(|| Err(self.failure.take().unwrap_or_else(|| DialFailed::Other.into())))
     }
 
-    /// Records the failure of one address. The result is `DialFailed::ConnectionRefused` only if that is so for all
-    /// addresses.
+    /// Records the failure of one address, and makes the next one due at once. The result is
+    /// `DialFailed::ConnectionRefused` only if that is so for all addresses.
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
         if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::ConnectionRefused) {

@@ -99,6 +99,8 @@ fn query_all(
     Err(failed.expect("there is a server and an attempt"))
 }
 
+/// Queries one server over UDP, and over TCP if the response is truncated or the settings require that. A name that
+/// cannot be encoded has no records.
 fn query_server(
     settings: &ResolverSettings,
     server: &str,

@@ -165,6 +165,7 @@ impl Listener {
         self.socket.try_clone().map(TcpListener::from)
     }
 
+    /// Starts listening. For TCP, it also sets `TCP_NODELAY` and keepalive, and records the port that was bound.
     fn set_up(&mut self) -> io::Result<()> {
         let socket = self.socket.as_fd();
         system::listen(socket, LISTEN_BACKLOG)?;

@@ -115,6 +115,7 @@ fn layout_of(class: usize) -> Layout {
 }
 
 impl ThreadFreeLists {
+    /// Pops a cached block of this class.
     #[inline]
     fn take(&self, class: usize) -> Option<*mut u8> {
         let block = Some(self.first[class].get()).filter(|block| !block.is_null())?;
@@ -124,6 +125,8 @@ impl ThreadFreeLists {
         Some(block)
     }
 
+    /// Caches a freed block, or frees it if the lists are full or not in use.
+    ///
     /// # Safety
     /// The block came from the system allocator with this class's layout, and is no longer in use.
     #[inline]
@@ -137,8 +140,8 @@ impl ThreadFreeLists {
         unsafe { block.cast::<*mut u8>().write(self.first[class].replace(block)) };
     }
 
-    /// Frees a block for which the lists have no space. It is not inlined, so that the fast path saves no
-    /// registers.
+    /// Frees a block for which the lists have no space, and evicts some others. It is not inlined, so that the fast
+    /// path saves no registers.
     ///
     /// # Safety
     /// As for [`ThreadFreeLists::keep`].
@@ -161,6 +164,7 @@ impl ThreadFreeLists {
         }
     }
 
+    /// Returns up to `blocks_max` cached blocks of this class to the system allocator.
     fn give_back(&self, class: usize, blocks_max: usize) {
         for block in std::iter::from_fn(|| self.take(class)).take(blocks_max) {
             // SAFETY: the caller of `keep` guaranteed that the block is of this class.

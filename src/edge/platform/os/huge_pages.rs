@@ -137,6 +137,7 @@ impl UnusedRegion {
         Some(start)
     }
 
+    /// Carves out the first `bytes` bytes, which the region must have.
     fn cut(&mut self, bytes: usize) -> NonNull<u8> {
         self.bytes = self.bytes.checked_sub(bytes).expect("the caller has looked at the room");
         // SAFETY: the region had at least this many bytes, so the result is inside of it or at its end.
@@ -164,7 +165,8 @@ fn whole_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(system::page_bytes())
 }
 
-/// Maps zeroed, page-aligned memory, or returns `None` if there is no memory.
+/// Maps zeroed, page-aligned memory, or returns `None` if there is no memory. It uses huge pages during a load, and
+/// once the store is large, unless they are paused or not prefaulted yet.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
@@ -183,6 +185,7 @@ fn note_huge_fault(took: Duration) {
     }
 }
 
+/// Prefaults the pages on the background thread.
 fn prepare(start: NonNull<u8>, bytes: usize) {
     let pages = PageRange(start, bytes);
     background::run(move || _ = pages.populate());
@@ -208,7 +211,7 @@ fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     REGION.try_with(cut).ok()?
 }
 
-/// Unmaps memory that [`map`] returned for the same `bytes`.
+/// Unmaps memory that [`map`] returned for the same `bytes`. A loop leaves that to the background thread.
 ///
 /// # Safety
 /// The caller owns these pages, and they are never used again.
@@ -228,6 +231,8 @@ pub(super) fn forget(bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
 }
 
+/// Like [`unmap`], for the pages of a mapped file, which do not count as memory.
+///
 /// # Safety
 /// The caller owns these pages, and they are never used again.
 unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {

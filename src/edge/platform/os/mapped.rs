@@ -71,6 +71,7 @@ pub fn is_possible() -> bool {
 struct MappedSegment(FileName);
 
 impl MappedSegment {
+    /// Counts a new mapping, and warns if it reaches the limit.
     fn new(name: FileName) -> Box<MappedSegment> {
         if COUNT.fetch_add(1, Ordering::Relaxed) + 1 == *COUNT_MAX {
             tracing::warn!(

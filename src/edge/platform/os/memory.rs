@@ -36,7 +36,8 @@ struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`.
+    /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`. The budget shrinks to what
+    /// other processes leave.
     fn read() -> MemoryLimits {
         let (root, chosen) = (Path::new("/"), CHOSEN.get().copied());
         let MemoryLimits { hard, soft, budget } = limits_in(root);
@@ -51,6 +52,7 @@ impl MemoryLimits {
         }
     }
 
+    /// Combines the limits with the bytes in use. There is no budget unless segments can be mapped.
     fn with(self, used: u64) -> MemoryUse {
         let budget = mapped::is_possible().then_some(self.budget);
         MemoryUse { hard_limit: self.hard, ..MemoryUse::within(self.soft, used, budget) }
@@ -86,8 +88,9 @@ impl MemoryGauge {
         memory
     }
 
-    /// Trims are slow, but growth cannot wait for the next one: the heap keeps the memory of a finished list,
-    /// and the records of an admitted write cannot reuse it.
+    /// True if [`REFRESH`] has passed since the last trim, or usage has grown by an eighth of the margin. Trims are
+    /// slow, but growth cannot wait for the next one: the heap keeps the memory of a finished list, and the records
+    /// of an admitted write cannot reuse it.
     fn may_trim(&self, memory: MemoryUse, now: Monotonic) -> bool {
         self.trimmed
             .is_none_or(|(used, at)| now.since(at) >= REFRESH || memory.used >= used + memory.margin() / 8)
@@ -165,6 +168,8 @@ fn groups(root: &Path) -> Vec<Cgroup> {
     groups
 }
 
+/// Reads the lowest limits of the machine and the cgroups. `hard` is where the kernel OOM-kills, and `soft` also
+/// respects `memory.high`. Both include usable swap space, and `budget` is `soft` without it.
 fn limits_in(root: &Path) -> MemoryLimits {
     let machine = read(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
@@ -199,11 +204,13 @@ fn limits_in(root: &Path) -> MemoryLimits {
     MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
 }
 
+/// The bytes of this process's anonymous memory, swapped memory and page tables.
 fn used_in(root: &Path) -> u64 {
     let status = read(&root.join("proc/self/status"));
     ["RssAnon:", "VmSwap:", "VmPTE:"].iter().filter_map(|name| kilobytes(&status, name)).sum()
 }
 
+/// See [`available`].
 fn available_in(root: &Path) -> u64 {
     let of_machine = kilobytes(&read(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
@@ -221,6 +228,7 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
+/// The limit in a cgroup's file, or `u64::MAX` if the file is missing or says `max`.
 fn limit(directory: &Path, name: &str) -> u64 {
     number(&directory.join(name)).unwrap_or(u64::MAX)
 }

@@ -18,7 +18,8 @@ const NAME: &str = "/proc/self/comm";
 static ORIGIN: OnceLock<(String, Vec<usize>)> = OnceLock::new();
 static HAS_PEERS: AtomicBool = AtomicBool::new(false);
 
-/// Allows restarts. The main thread has to call this before it is pinned to a CPU.
+/// Allows restarts. The main thread has to call this before it is pinned to a CPU. After a restart, it also
+/// restores the process name.
 pub fn enable() {
     let name = env::var(VARIABLE).inspect(|name| drop(fs::write(NAME, name)));
     let name = name.unwrap_or_else(|_| fs::read_to_string(NAME).unwrap_or_default().trim_end().to_owned());
@@ -45,6 +46,7 @@ pub fn for_repair(what: &str) {
     tracing::error!(%error, "failed to restart");
 }
 
+/// Replaces the process with a new run that has the same arguments. Returns only the error if that fails.
 fn execute(name: &str, cpus: &[usize]) -> io::Error {
     // The new run inherits the CPUs of this thread.
     drop(system::run_thread_on(cpus));

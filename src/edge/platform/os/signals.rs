@@ -168,8 +168,9 @@ fn notify(event: &OwnedFd) {
     debug_assert!(written == 8 || written == -1);
 }
 
-/// Makes only async-signal-safe calls: atomics, `clock_gettime`, `getpid`, `sigaction`, `raise`, `write` and
-/// `_exit`.
+/// Handles SIGTERM and SIGINT: begins a graceful stop if the server is ready, and otherwise ends the process.
+/// During that stop, only a SIGINT after [`FORCE_AFTER`] ends it. Makes only async-signal-safe calls: atomics,
+/// `clock_gettime`, `getpid`, `sigaction`, `raise`, `write` and `_exit`.
 extern "C" fn handle(signal: libc::c_int) {
     let is_first = RECEIVED.compare_exchange(0, signal, Ordering::SeqCst, Ordering::SeqCst).is_ok();
     if IS_AWAITED.load(Ordering::SeqCst) || STOPPING_SINCE.load(Ordering::SeqCst) != 0 {

@@ -49,6 +49,7 @@ impl ElfFile {
                 entries: short(&head, numbers + 2)?.into(),
             })
         };
+        // The numbers here and below are field offsets in `Elf64_Ehdr`, `Elf64_Phdr` and `Elf64_Shdr` (see elf(5)).
         let (segments, sections) = (table(32, 54)?, table(40, 58)?);
         let entries = |table: HeaderTable| {
             let bytes = read(&file, table.offset, (table.entry_bytes * table.entries) as u64)?;
@@ -113,6 +114,8 @@ impl ElfFile {
         });
         let (table, names) = found.unwrap_or_default();
         const FUNCTION: u8 = 2;
+        // An `Elf64_Sym` has 24 bytes: the name at 0, the type in the low bits at 4, the address at 8 and the size
+        // at 16.
         let symbols = table.as_chunks::<24>().0.iter().filter(|symbol| symbol[4] & 0xf == FUNCTION);
         let mut all: Vec<(u64, u64, u32)> = symbols
             .filter_map(|symbol| Some((long(symbol, 8)?, long(symbol, 16)?, word(symbol, 0)?)))
@@ -146,6 +149,7 @@ impl FunctionSymbols {
     }
 }
 
+/// Reads `size` bytes at `offset`. Returns `None` if that fails, or if `size` exceeds [`SECTION_BYTES_MAX`].
 fn read(file: &File, offset: u64, size: u64) -> Option<Vec<u8>> {
     if size > SECTION_BYTES_MAX {
         return None;

@@ -30,7 +30,8 @@ impl StringTable {
     }
 }
 
-/// Encodes samples that were taken once per `period` of a thread's CPU time.
+/// Encodes samples that were taken once per `period` of a thread's CPU time. `begun` is the profile's start in Unix
+/// time.
 pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut texts = StringTable { numbers: HashMap::new(), all: Vec::new() };
@@ -84,7 +85,7 @@ pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, 
     written.and_then(|()| compressed.finish()).expect("memory takes everything")
 }
 
-/// Assigns ids from 1 on, because pprof reserves 0.
+/// Returns the key's id, and assigns the next one to a new key. Ids begin at 1, because pprof reserves 0.
 fn id_of<K: Eq + Hash>(ids: &mut HashMap<K, u64>, key: K) -> u64 {
     let next = ids.len() as u64 + 1;
     *ids.entry(key).or_insert(next)

@@ -82,6 +82,8 @@ impl ProfileRecording {
     }
 }
 
+/// Samples for `time`, or until `is_wanted` has no owner, and returns the encoded profile. Fails if another profile
+/// is still running after a short wait, or if the kernel does not allow sampling.
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut stacks = ProfileStacks::new();
     let requested = Clock.now();

@@ -89,6 +89,7 @@ impl Sampler {
         Ok(sampler)
     }
 
+    /// Creates the memfd for the stacks if there is none, and installs the SIGPROF handler.
     fn prepare(&self) -> io::Result<()> {
         if FILE.get().is_none() {
             // SAFETY: the name is NUL-terminated.
@@ -126,7 +127,7 @@ impl Sampler {
         }
     }
 
-    /// Collects the next sample, if there is one.
+    /// Moves the next sample into `sample`. Returns false if none is complete.
     pub(crate) fn take(&mut self, sample: &mut TakenSample) -> bool {
         let number = COLLECTED.load(Ordering::Relaxed);
         if number == BEGUN.load(Ordering::Acquire) {
@@ -232,6 +233,8 @@ fn registers(context: &libc::ucontext_t) -> [u64; 4] {
 struct CpuTimer(libc::c_int);
 
 impl CpuTimer {
+    /// Starts a timer that sends SIGPROF to `thread` after each `period` of its CPU time, which must be under a
+    /// second.
     fn start(thread: i32, period: Duration) -> io::Result<CpuTimer> {
         /// The low bits of the clock id for a thread's CPU time. The other bits encode the thread id.
         const OF_THREAD: i32 = 0b110;

@@ -98,7 +98,7 @@ impl ProfileStacks {
         Some(())
     }
 
-    /// Counts a sample.
+    /// Unwinds a sample's stack, counts it, and records the thread's name.
     pub(crate) fn add(&mut self, sample: &TakenSample) {
         self.threads.entry(sample.thread).or_insert_with(|| {
             let name =

@@ -115,6 +115,7 @@ impl CredentialQueue {
         })
     }
 
+    /// Queues a job, and signals the first thread if it is idle, or else the lower-priority threads.
     fn push(&self, requested: CredentialRequest) {
         self.sender.send(requested).expect("the queue has its receiver");
         let mut semaphore =
@@ -122,12 +123,14 @@ impl CredentialQueue {
         semaphore.write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
     }
 
+    /// Blocks until `semaphore` is signalled, and takes the oldest job.
     fn pop(&self, mut semaphore: &File) -> CredentialRequest {
         semaphore.read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
         let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
         receiver.recv().expect("the queue has its sender")
     }
 
+    /// Waits for a job on `semaphore`, runs it, and notifies its loop.
     fn carry_out(&self, semaphore: &File) {
         let CredentialRequest { job, requester } = self.pop(semaphore);
         let mut random = [0; 16];
@@ -135,6 +138,7 @@ impl CredentialQueue {
         requester.notify(job.carry_out(random));
     }
 
+    /// Runs the jobs that are signalled to the lower-priority threads.
     fn work(&self) -> ! {
         loop {
             self.carry_out(&self.nicer);
@@ -142,7 +146,8 @@ impl CredentialQueue {
     }
 }
 
-/// Returns the queue. The first call starts the threads.
+/// Returns the queue. The first call starts the threads. There is one with the loops' priority, and one with a
+/// lower priority for each CPU.
 fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue);
@@ -184,7 +189,8 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     Builder::new().name("etchd-password".into()).spawn(work).map(drop)
 }
 
-/// Resets what the thread inherited from the loop that started it: the CPU affinity and the short time slices.
+/// Resets what the thread inherited from the loop that started it: the CPU affinity and the short time slices. Also
+/// raises its nice value by `niceness`.
 fn leave_the_loops_alone(cpus: &[usize], niceness: i32) {
     let (placed, nicer) = (system::run_thread_on(cpus), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {

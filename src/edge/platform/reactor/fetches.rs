@@ -57,7 +57,8 @@ impl FetchHandle {
         FetchHandle { cpus: system::allowed_cpus(), waker }
     }
 
-    /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
+    /// Queues a fetch, and starts another thread if all are busy, up to [`THREADS`]. If there is no thread and none
+    /// can be started, the loop reads the records itself.
     pub(crate) fn submit(&self, fetch: Fetch) {
         let mut queue = queue();
         if queue.waiting.len() >= queue.idle && queue.threads < THREADS {
@@ -75,6 +76,7 @@ impl FetchHandle {
     }
 }
 
+/// The main function of a fetch thread: runs the queued fetches forever, and wakes the loop of each.
 fn work(cpus: &[usize]) {
     // If this fails, the thread shares the CPU of the loop that started it.
     let _ = system::run_thread_on(cpus);

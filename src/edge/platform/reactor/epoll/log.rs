@@ -93,6 +93,8 @@ impl LogThread {
         self.writes.buffer(capacity)
     }
 
+    /// Queues a write, and submits it unless it is held back to be written inline. An immediate failure goes to
+    /// `out`.
     pub(super) fn write(
         &mut self,
         token: u64,
@@ -108,7 +110,8 @@ impl LogThread {
         self.writes.give_out(out);
     }
 
-    /// Begins a turn of the loop. `may_sleep` is false if the loop continues at once.
+    /// Begins a turn of the loop, and performs a held write inline. If `may_sleep` is false, the loop has other
+    /// work, so that write goes to the thread instead.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
@@ -140,6 +143,7 @@ impl LogThread {
         self.writes.take_files_done(out);
     }
 
+    /// Passes the next write that may start to the thread, and lends it the buffer's memory.
     fn submit(&mut self) {
         while let Some(next) = self.writes.submit() {
             let length = next.buffer.len();

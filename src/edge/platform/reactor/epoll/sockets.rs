@@ -195,6 +195,7 @@ impl EpollSockets {
         listeners.is_busy(index) && !listeners.is_paused(index) && !listeners.is_stopped(index)
     }
 
+    /// Accepts up to [`ACCEPTS_PER_TURN`] connections from each listener that may have some.
     fn accept(&mut self, now: Monotonic, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
@@ -243,6 +244,7 @@ impl EpollSockets {
         }
     }
 
+    /// Adds a connection, and registers it with epoll. If that fails, a `Closed` completion goes to `ready`.
     pub(super) fn adopt(
         &mut self,
         socket: OwnedFd,
@@ -287,6 +289,7 @@ impl EpollSockets {
         }
     }
 
+    /// Adds the connection to `readable`, if it can receive and is not there yet.
     fn queue_receive(&mut self, conn: ConnId) {
         let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
         if connection.is_receivable() && !mem::replace(&mut connection.queued, true) {
@@ -330,6 +333,8 @@ impl EpollSockets {
 
     // Sending.
 
+    /// Sends as much as the socket takes now, and the rest when epoll reports space. The completion of a send that
+    /// ends at once goes to `ready`. A closed connection discards the pieces.
     pub(super) fn send(
         &mut self,
         conn: ConnId,
@@ -356,7 +361,8 @@ impl EpollSockets {
         }
     }
 
-    /// Sends until everything is sent, or until the socket is full. Returns false in the second case.
+    /// Sends until the socket is full, and returns false then. If the send completes or fails first, its completion
+    /// goes to `out`.
     fn go_on_sending(
         &mut self,
         conn: ConnId,
@@ -392,6 +398,8 @@ impl EpollConnection {
         self.may_receive && self.wanted && !self.ended
     }
 
+    /// Adds or modifies (`control`) the socket's edge-triggered registration, for input, hang-ups and the events in
+    /// `more`.
     fn watch(&self, conn: ConnId, epoll: BorrowedFd<'_>, control: i32, more: i32) -> io::Result<()> {
         let events = libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLET | more;
         let token = EventSource::Connection(conn).token();

@@ -123,6 +123,7 @@ fn receive_once(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<boo
     if first.result < 0 { Err(error_of(first.result)) } else { Ok(multishot) }
 }
 
+/// Waits up to about five seconds for the next completion.
 fn next(queue: &mut RingQueue) -> io::Result<ReapedCompletion> {
     const TURNS: u32 = 100;
     for _ in 0..TURNS {

@@ -50,6 +50,8 @@ impl LogWriter {
         self.writes.is_direct()
     }
 
+    /// Queues a write, and submits it unless it is held back to be written inline. An immediate failure goes to
+    /// `out`.
     pub(super) fn write(
         &mut self,
         token: u64,
@@ -66,8 +68,8 @@ impl LogWriter {
         self.writes.give_out(out);
     }
 
-    /// Begins a turn of the loop. `may_sleep` is false if the loop continues at once. Queued operations are
-    /// submitted before an inline write blocks the loop.
+    /// Begins a turn of the loop, and performs a held write inline, after submitting the queued operations. If
+    /// `may_sleep` is false, the loop has other work, so that write goes to the ring instead.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
@@ -90,7 +92,8 @@ impl LogWriter {
         }
     }
 
-    /// Handles the completion of a write, or of the sync that follows one.
+    /// Handles the completion of a write, or of the sync that follows one. A write that needs an `fdatasync` starts
+    /// it. Otherwise the finished writes go to `out`, and the next ones are queued.
     pub(super) fn written(
         &mut self,
         reaped: ReapedCompletion,

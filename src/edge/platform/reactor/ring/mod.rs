@@ -130,7 +130,7 @@ impl RingReactor {
         unsafe { self.queue.push(entry, OperationToken::of(IoOperation::WakeRead, 0)) }
     }
 
-    /// Returns the position of a loop in `targets`.
+    /// Returns the position of a loop in `targets`, and adds the loop if it is new.
     fn note_target(&mut self, ring: RawFd, target: &Waker) -> usize {
         self.targets.iter().position(|(known, _)| *known == ring).unwrap_or_else(|| {
             self.targets.push((ring, target.clone()));
@@ -138,6 +138,7 @@ impl RingReactor {
         })
     }
 
+    /// Passes a completion to the sockets or the WAL writer, restarts the eventfd read, or repeats a failed wakeup.
     fn handle(&mut self, reaped: ReapedCompletion, out: &mut Vec<Completion<OwnedFd>>) {
         match reaped.token.operation {
             IoOperation::Accept => self.sockets.accepted(reaped, &mut self.queue, self.now, out),

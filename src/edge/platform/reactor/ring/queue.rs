@@ -232,7 +232,8 @@ impl RingQueue {
         }
     }
 
-    /// Returns the next completion, if there is one already.
+    /// Returns the next completion, if there is one already. The fault hook may change its result, which closes an
+    /// accepted socket.
     pub(super) fn next(&mut self) -> Option<ReapedCompletion> {
         let mut reaped = match self.backlog.pop_front() {
             Some(reaped) => reaped,
@@ -247,6 +248,7 @@ impl RingQueue {
         Some(reaped)
     }
 
+    /// Moves all completions from the kernel's queue to the backlog.
     fn make_space(&mut self) {
         self.backlog.extend(self.ring.completion().map(ReapedCompletion::of));
     }

@@ -81,6 +81,7 @@ impl ReceivePool {
         std::mem::forget(std::mem::replace(&mut self.entries, AlignedBlock::new(1)));
     }
 
+    /// Adds a block to the buffer ring. The kernel sees it after [`ReceivePool::publish`].
     fn provide(&mut self, number: u16, block: AlignedBlock) {
         let slot = usize::from(self.tail & (self.count - 1));
         let length = u32::try_from(block.bytes()).expect("receive buffers are small");
@@ -96,6 +97,7 @@ impl ReceivePool {
         self.free += 1;
     }
 
+    /// Stores the ring's tail, which makes the provided buffers visible to the kernel.
     fn publish(&mut self) {
         // SAFETY: this is the address of entry 0 of the ring, and the entry is initialized (at least with
         // zeros).
