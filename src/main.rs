@@ -21,6 +21,8 @@ pub(crate) fn main() {
     stack::run_with_enough(dispatch);
 }
 
+/// Runs the subcommand that the arguments name, or else the server, and exits with its code. Under the name
+/// `etcdctl`, the binary offers only the commands that etcdctl has.
 fn dispatch() {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let is_etcdctl = arguments.first().is_some_and(|name| Path::new(name).ends_with("etcdctl"));

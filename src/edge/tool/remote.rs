@@ -38,7 +38,8 @@ pub fn variable_of(flag: &str) -> String {
     format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// A value that is not UTF-8 must not count as missing, because the default may be another server.
+/// Reads an environment variable, converting it lossily. A value that is not UTF-8 must not count as missing,
+/// because the default may be another server.
 fn of_environment(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
@@ -51,6 +52,7 @@ pub fn setting(line: &CommandLine, flag: &str) -> Result<String, String> {
     setting_in(line, flag, &of_environment)
 }
 
+/// Like [`setting`], with `variable` to look up environment variables.
 fn setting_in(
     line: &CommandLine,
     flag: &str,
@@ -78,7 +80,8 @@ fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(|piece| piece.trim().trim_matches('"')).filter(|piece| !piece.is_empty())
 }
 
-/// Parses a list of endpoints.
+/// Parses a list of endpoints. The empty string means `127.0.0.1:2379`. Fails if the list has only separators, or
+/// if an address contains credentials.
 fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
     if list.is_empty() {
         return Ok(vec!["127.0.0.1:2379".to_owned()]);
@@ -238,7 +241,7 @@ impl RemoteServers {
         Ok(connection)
     }
 
-    /// Connects to one server, and logs in.
+    /// Connects to one server, and logs in. A learner gets the token of a login at another endpoint.
     ///
     /// # Errors
     /// Why connecting failed, as text that is safe to print in a terminal.
@@ -257,6 +260,8 @@ impl RemoteServers {
         }
     }
 
+    /// Connects with these options, if their credentials may go to this endpoint. A TLS error names the flag that
+    /// fixes it.
     fn open(&self, access: &ClientOptions, endpoint: &str) -> Result<AuthenticatedConnection, String> {
         if access.login.is_some() {
             self.check_way_of_credentials(endpoint)?;

@@ -170,6 +170,7 @@ impl BackupCatalogue {
             }
             _ => span,
         });
+        // On a tie, the span that ends latest wins.
         let span = spans.min_by_key(|span| (span.distance(point), BackupTime::MAX - span.last.time))?;
         let is_before = match point {
             RestorePoint::Newest => false,
@@ -203,7 +204,8 @@ impl<'a> BackupChain<'a> {
         Some(RestorableSpan { chain: self.id, first, last, oldest })
     }
 
-    /// The restorable spans, in revision order.
+    /// The restorable spans, in revision order. Each starts at a base, and absorbs the later bases that its changes
+    /// reach.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let (mut spans, steps) = (Vec::<RestorableSpan>::new(), self.steps());
         for base in self.bases {
@@ -258,6 +260,7 @@ impl<'a> BackupChain<'a> {
             RestorePoint::Time(time) => object.after < base.last || object.time <= time,
             RestorePoint::Newest => true,
         };
+        // A time may fall inside the next object, whose first later revision also bounds the uncertainty.
         let count = following.partition_point(needs) + usize::from(matches!(point, RestorePoint::Time(_)));
         Some(RestorePlan { base, changes: &following[..count.min(following.len())] })
     }

@@ -76,7 +76,7 @@ pub struct RevisionCommit {
     pub events: Vec<KeyEvent>,
 }
 
-/// etcd's `KeyEvent`.
+/// etcd's `mvccpb.Event`.
 #[derive(Clone, Message)]
 pub struct KeyEvent {
     /// The field is an enumeration of PUT and DELETE.

@@ -75,8 +75,8 @@ pub struct StateSearch<'a, S> {
 }
 
 impl<S: ObjectSource> StateSearch<'_, S> {
-    /// The state at a point. [`ReplayedState::next`] is set only if the next revision may have been committed before the
-    /// point.
+    /// The state at a point. [`ReplayedState::next`] is set only if the next revision may have been committed
+    /// before the point.
     ///
     /// # Errors
     /// There is no such state, or more than one.
@@ -94,6 +94,9 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok(state)
     }
 
+    /// Restores the end of the latest span, or of the same cluster's span with the highest revision if that
+    /// overlaps or continues it. Fails on concurrent clusters, times in the future, missing objects or a rewind.
+    /// `spans` are sorted by their ends, latest first.
     fn newest(&mut self, spans: &[RestorableSpan]) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let latest = *spans.first().ok_or(NoStateError::Absent(RestorePoint::Newest, None))?;
         require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
@@ -127,6 +130,8 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok((span, self.read(span.chain, RestorePoint::Revision(span.last.revision))?))
     }
 
+    /// Restores a revision from the first span that has it, and requires all others that have it to agree. If none
+    /// has it, this falls back to the history in a base.
     fn at_revision(
         &mut self,
         spans: &[RestorableSpan],
@@ -166,6 +171,8 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok((span, state))
     }
 
+    /// Restores the lowest revision that any span gives for a wall-clock time, and requires the other spans to have
+    /// the same keys there. If no span covers the time, this looks for a gap that does.
     fn at_time(
         &mut self,
         spans: &[RestorableSpan],
@@ -190,6 +197,7 @@ impl<S: ObjectSource> StateSearch<'_, S> {
                 return Err(NoStateError::Ambiguous(LineageProblem::Times, having));
             }
             state.next = state.next.or(Some((latest, latest)));
+            // This keeps `next` below, so that the state is marked as uncertain.
             latest = BackupTime::MAX;
         }
         for (other, _) in found {
@@ -199,7 +207,8 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         Ok((span, state))
     }
 
-    /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time.
+    /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time. Fails
+    /// with `ClockSet` if clock steps make the revision ambiguous or unknown.
     fn read_time(
         &mut self,
         span: &RestorableSpan,
@@ -241,13 +250,15 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
+    /// The newest readable one of a chain's last few change objects.
     fn last_changes(&self, chain: ChainId) -> Option<ChangeBatch> {
         let mut last = self.catalogue.chain(chain).changes.rchunks(1).take(LAST_OBJECTS);
         last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
-    /// The commit times of revisions in a gap are unknown, so any time in the gap yields the state before them,
-    /// marked as uncertain.
+    /// Restores a time in a gap between two spans, if the later span fills the gap and has the same history. The
+    /// commit times of revisions in a gap are unknown, so any time in the gap yields the state before them, marked
+    /// as uncertain.
     fn in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
@@ -369,7 +380,8 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 
     /// Requires the same keys at a revision. Unlike [`Lineage`], this compares one state, which diverged histories
-    /// may share. `known` is an already loaded state of `span`, which may save a read.
+    /// may share. `known` is an already loaded state of `span`, which may save a read. If a span lacks the
+    /// revision, that is an error, or only a warning if one run lagged behind the other.
     fn compare_at(
         &mut self,
         revision: Revision,
@@ -398,7 +410,8 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         }
     }
 
-    /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used.
+    /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used. Unusable
+    /// objects are removed from the catalogue.
     fn read(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, NoStateError> {
         let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
@@ -415,6 +428,7 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 }
 
+/// Collects the spans, and fails unless they all have the same cluster id.
 fn require_one_id<'a>(
     spans: impl Iterator<Item = &'a RestorableSpan>,
 ) -> Result<Vec<RestorableSpan>, NoStateError> {
@@ -423,7 +437,8 @@ fn require_one_id<'a>(
     if is_one { Ok(spans) } else { Err(NoStateError::Ambiguous(LineageProblem::Clusters, spans)) }
 }
 
-/// If one of several spans can't be read, the user may still choose another one.
+/// Turns the error for an unreadable object into an ambiguity if there are several spans, because the user may
+/// still choose another one.
 fn among(rejection: NoStateError, spans: &[RestorableSpan]) -> NoStateError {
     match rejection {
         NoStateError::Absent(_, Some(problem)) if spans.len() > 1 => {

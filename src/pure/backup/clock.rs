@@ -63,6 +63,7 @@ impl SteadyClock {
 pub struct ClockSteps(Vec<(BackupTime, i64)>);
 
 impl ClockSteps {
+    /// Collects the steps from the `clock` notes among a chain's notes. The first setting has offset 0.
     pub(crate) fn of(chain: ChainId, notes: &[BackupObject]) -> ClockSteps {
         let notes = notes.iter().filter(|note| note.kind == ObjectKind::Clock);
         let mut steps = vec![(chain.began, 0)];

@@ -114,6 +114,8 @@ impl ReplayedState {
         }
     }
 
+    /// The leases in the first base of the chain that fills the gap after this one. `None` if there is none, or it
+    /// can't be read.
     fn ttls_of_next_base(
         &self,
         source: &impl ObjectSource,

@@ -92,7 +92,7 @@ impl Retention {
     }
 
     /// Finds what has expired in a complete listing of the directory that contains `own`. `empty` has the
-    /// zero-length objects, and `catalogue` the others.
+    /// zero-length objects, and `catalogue` the others. It also updates the ages for the next pass.
     pub fn expired(
         &mut self,
         (catalogue, empty): (&BackupCatalogue, &[BackupObject]),
@@ -100,6 +100,7 @@ impl Retention {
         own: ChainId,
         now: Monotonic,
     ) -> RetentionResult {
+        // `cuts` maps a chain to the first base that it keeps, or to `None` if the whole chain is deleted.
         let (entries, mut expired, mut cuts) =
             (self.entries(catalogue, own, now), RetentionResult::default(), BTreeMap::new());
         for entry in &entries {
@@ -134,7 +135,8 @@ impl Retention {
         expired
     }
 
-    /// The chains with their ages, sorted by end time, latest first.
+    /// The chains with their ages, sorted by end time, latest first. It records when each chain's last objects were
+    /// first seen.
     fn entries<'a>(
         &mut self,
         catalogue: &'a BackupCatalogue,
@@ -167,7 +169,8 @@ impl Retention {
         entries
     }
 
-    /// The disposition of a chain other than the run's own.
+    /// Decides what happens to a chain other than the run's own. It is deleted only once it has expired and another
+    /// chain replaces it. If a following or concurrent chain may have a different history, it gets a `kept` note.
     fn outcome(
         &self,
         entry: &ChainSummary<'_>,
@@ -257,6 +260,7 @@ impl ChainSummary<'_> {
         let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
         let run = self.extent.last.time.saturating_sub(self.chain.steps().shown(passed).max(time));
         let (mut age, mut pause) = (self.age, self.extent.first.time.saturating_sub(time));
+        // Insert the pause among the longest ones. The shortest drops out, and counts towards the age.
         for longer in &mut age.excluded_pauses {
             (*longer, pause) = (pause.max(*longer), pause.min(*longer));
         }

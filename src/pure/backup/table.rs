@@ -103,6 +103,8 @@ impl ReplayTable {
         ))
     }
 
+    /// Applies a put or a delete to the keys and their leases. `record` is the encoded form, whose buffer is
+    /// shared.
     fn insert(&mut self, &KeyRecord { main, sub, key, change }: &KeyRecord<'_>, record: &Bytes) {
         match change {
             // etcdutl bumps the revision with a record that has no key.

@@ -63,6 +63,7 @@ impl LeaseTtls {
 
     /// The leases that have keys, each with its best known TTL in seconds, in a snapshot's order.
     pub(crate) fn in_use(&self) -> Vec<(LeaseId, Option<i64>)> {
+        // A snapshot sorts ids as unsigned numbers, so negative ones come last.
         let all = self.leases.range(0..).chain(self.leases.range(..0));
         all.filter(|(_, usage)| usage.keys > 0).map(|(id, usage)| (*id, usage.ttl)).collect()
     }

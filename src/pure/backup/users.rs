@@ -22,8 +22,9 @@ pub struct StaleUsers {
 }
 
 impl ReplayedState {
-    /// Checks the users of this state, which was chosen for `point`. A change that the backup process never
-    /// saw cannot be found, nor can any in a chain of release 0.6 or earlier.
+    /// Returns `Some` if the users may have changed between the base of this state and `point`, for which it was
+    /// chosen. A change that the backup process never saw cannot be found, nor can any in a chain of release 0.6 or
+    /// earlier.
     pub fn stale_users(
         &self,
         source: &impl ObjectSource,
@@ -37,6 +38,7 @@ impl ReplayedState {
             objects.find_map(|object| source.changes(object).next()?.ok()).map_or(Vec::new(), |it| it.users)
         };
         let is_newer = |seen: &[UsersSeen]| seen.last().is_some_and(|seen| seen.users > own);
+        // Binary search for the first object that has seen newer users than the base has.
         let (mut same, mut changed) = (0, chain.changes.len());
         let mut seen = Some(seen_up_to(changed)).filter(|seen| is_newer(seen))?;
         while same + 1 < changed {

@@ -80,6 +80,8 @@ impl TlsClient {
         Ok(TlsClient { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
     }
 
+    /// Builds the connector. Unless every server is trusted, it trusts the CAs read at startup, and follows changes
+    /// to the CA file or, without one, to the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
     fn set_up_trust(&self) -> TrustStore<TlsConnector> {
         let builder = self.builder.clone();
         let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
@@ -135,6 +137,7 @@ pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
     let of_utf16 = |unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(contents.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
     };
+    // Without a byte order mark, the zero byte of the first ASCII character shows the UTF-16 byte order.
     let text: Option<String> = match contents[..] {
         [0xff, 0xfe, ..] | [_, 0, ..] => of_utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, ..] => of_utf16(u16::from_be_bytes),

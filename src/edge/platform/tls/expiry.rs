@@ -107,6 +107,7 @@ impl CertificateEnds {
         ends
     }
 
+    /// Reloads changed files, logs their expiry events, and publishes their expiry times, with 0 for unknown.
     fn look(&self, files: &mut [WatchedFile]) {
         let now = Clock.unix_time().as_secs();
         for (file, (_, end)) in files.iter_mut().zip(&self.0) {
@@ -148,6 +149,7 @@ impl ExpiryEvent {
     }
 }
 
+/// The configured certificate, client certificate and CA files of one kind of listener.
 fn watched((prefix, settings, is_generated): CertificatesInUse<'_>) -> Vec<WatchedFile> {
     let own = if is_generated { CertificateFileKind::Generated } else { CertificateFileKind::Own };
     let [outgoing, _] = &settings.outgoing;
@@ -208,6 +210,7 @@ impl WatchedFile {
     }
 }
 
+/// True if the certificate has expired, or is close enough to its expiry for warnings.
 fn is_due(validity: &ValidityPeriod, now: u64) -> bool {
     let lifetime = validity.end.saturating_sub(validity.begin);
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)

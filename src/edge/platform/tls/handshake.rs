@@ -83,7 +83,8 @@ impl Handshake {
             && server.needs_lookup(connection, self.client.map(|client| client.ip()))
     }
 
-    /// Decides whether to accept the client, if `step` has completed its handshake.
+    /// Decides whether to accept the client, if `step` has completed its handshake. On rejection, the step becomes
+    /// a failure and gets a close_notify.
     pub(super) fn admit(&mut self, server: &TlsServer, mut step: HandshakeStep) -> HandshakeStep {
         if let (HandshakeState::Done { common_name, .. }, Some(connection)) =
             (&mut step.state, &mut self.connection)

@@ -50,7 +50,7 @@ impl ReloadingIdentity {
         good.cert.first().map(|leaf| certificate::common_name(leaf)).unwrap_or_default()
     }
 
-    /// Reloads the files if they have changed, which may block.
+    /// Reloads the files if they have changed, which may block, and returns the last usable pair.
     pub(super) fn newest(&self) -> Arc<CertifiedKey> {
         let (pair, has_changed) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);

@@ -3,7 +3,8 @@
 //! These connections are few and long-lived, so the core that owns them also does their handshakes. It never reads
 //! the certificate files, which may be on a stalled volume.
 //!
-//! Instead, each outbound connection wakes the `etchd-reload` thread, which reloads changed certificate and CA files.
+//! Instead, each outbound connection wakes the `etchd-reload` thread, which reloads changed certificate and CA
+//! files.
 //! Handshakes use the cached copies until it finishes.
 
 use std::io::{BufRead, IoSlice, Write};
@@ -44,6 +45,7 @@ struct OutgoingPeerTls {
 
 impl OutgoingPeerTls {
     fn reload(&self) {
+        // Both getters reload changed files, and cache the result.
         self.identity.newest();
         self.client.get();
     }
@@ -161,8 +163,8 @@ impl PeerTunnel {
         self.is_open
     }
 
-    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`PeerTunnel::sent`] reports when
-    /// they have been sent.
+    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`PeerTunnel::sent`] reports
+    /// when they have been sent.
     pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
         let mut records = Vec::new();
         while self.session.wants_write() {

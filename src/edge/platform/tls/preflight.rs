@@ -1,6 +1,6 @@
 //! Predicts from a member's own settings which TLS connections would fail, with the code that handshakes use.
 //!
-//! A certificate, key or CA file that does not load is left to [`Server::new`](super::TlsServer::new) to report.
+//! A certificate, key or CA file that does not load is left to [`super::TlsServer::new`] to report.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,6 +23,7 @@ pub fn check_crl(settings: &TlsSettings) -> Result<(), String> {
     revoked(settings).map(drop)
 }
 
+/// The serial numbers in the CRL file. It is empty without a CRL, or if no client certificate is required.
 fn revoked(settings: &TlsSettings) -> Result<BTreeSet<Vec<u8>>, String> {
     let Some(path) = settings.revoked.as_ref().filter(|_| settings.requires_client_cert()) else {
         return Ok(BTreeSet::new());

@@ -230,7 +230,8 @@ pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [
 
 type TrafficWriter<'a> = WriteTraffic<'a, ServerConnectionData>;
 
-/// `pending` is what [`run`] left unconsumed. It holds no new record, so nothing is consumed here.
+/// Appends pending protocol messages to `out`, and then calls `write`. Fails if the connection can no longer
+/// encrypt. `pending` is what [`run`] left unconsumed. It holds no new record, so nothing is consumed here.
 fn with_traffic(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],

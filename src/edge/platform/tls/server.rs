@@ -52,7 +52,7 @@ impl TlsServer {
         TlsServer::of(settings, ListenerKind::Clients)
     }
 
-    /// Reads the files.
+    /// Reads the files, and builds the configuration for a client or peer listener.
     ///
     /// # Errors
     /// As for [`TlsServer::new`].
@@ -217,6 +217,7 @@ impl ClientRejection {
     }
 }
 
+/// The protocol versions that the settings allow, newest first.
 pub(super) fn versions(settings: &TlsSettings) -> Vec<&'static SupportedProtocolVersion> {
     [(TlsVersion::Tls13, &version::TLS13), (TlsVersion::Tls12, &version::TLS12)]
         .into_iter()

@@ -167,8 +167,8 @@ impl TlsClients {
         self.make_space(now);
     }
 
-    /// Closes the oldest clients that have sent nothing, if there are too many of them, except those that
-    /// have just connected.
+    /// Closes the oldest clients that have not sent a whole record, while they are too many or buffer too many
+    /// bytes. Those that have just connected are spared, unless the byte limit is exceeded.
     fn make_space(&mut self, now: Monotonic) {
         while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
             let Some((since, key)) = self.silent.front().copied() else { return };
@@ -184,7 +184,8 @@ impl TlsClients {
         }
     }
 
-    /// Handles received bytes of one of these connections.
+    /// Handles received bytes of one of these connections. They are decrypted in place once the connection is
+    /// established, and buffered for the handshake before that.
     pub fn receive(&mut self, key: SlabKey, bytes: &mut [u8]) {
         let Some(client) = find(&mut self.clients, key) else { return };
         match &mut client.stage {
@@ -234,7 +235,8 @@ impl TlsClients {
         }
     }
 
-    /// Examines the first bytes of a client, which show whether it uses TLS at all.
+    /// Examines the first bytes of a client. A whole TLS record starts the handshake. A plaintext client is passed
+    /// to the session and forgotten here if the listener accepts both, and is rejected otherwise.
     fn hear(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let TlsStage::Silent(input, address) = &mut client.stage else { return };
@@ -287,7 +289,8 @@ impl TlsClients {
         }
     }
 
-    /// Collects the threads' results, and closes connections that have timed out. Call this once per turn.
+    /// Collects the threads' results, and closes connections that have timed out. Call this once per turn. It also
+    /// submits queued handshakes.
     pub fn turn(&mut self, now: Monotonic) {
         self.now = now;
         while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
@@ -334,6 +337,8 @@ impl TlsClients {
         handshake.into_iter().chain(closing).min()
     }
 
+    /// Sends the output of a handshake that a thread has returned. Then it continues the handshake, accepts the
+    /// client or rejects it. Bytes that arrived meanwhile are processed, and paused receiving resumes.
     fn came_back(&mut self, mut handshake: Box<Handshake>, step: HandshakeStep) {
         let key = handshake.key;
         let Some(client) = find(&mut self.clients, key) else {
@@ -454,6 +459,7 @@ impl TlsClients {
         }
     }
 
+    /// Forgets the connection, and has the loop close it without sending anything more.
     fn close(&mut self, key: SlabKey) {
         if self.forget(key) {
             self.events.push_back(TlsEvent::Close(key));
@@ -508,6 +514,7 @@ impl TlsClients {
 }
 
 impl TlsConnection {
+    /// True until the handshake is over, even if the client has sent nothing yet.
     fn is_shaking(&self) -> bool {
         matches!(
             self.stage,
@@ -528,6 +535,7 @@ fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
 }
 
+/// Logs a warning about a rejected connection. Repeated warnings about the same peer are rate-limited.
 fn reject(endpoint: &str, client: Option<SocketAddr>, TlsFailure { error, advice }: TlsFailure) {
     // A rejected member retries several times a second.
     static REPEATS: RepeatedWarnings = RepeatedWarnings::new();

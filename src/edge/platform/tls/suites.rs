@@ -123,6 +123,7 @@ pub fn missing(names: &[String]) -> Result<Vec<&str>, String> {
     Ok(missing)
 }
 
+/// Looks up a suite by name. `Ok(None)` means that etcd knows it, but it is not supported here.
 fn find(name: &str) -> Result<Option<SupportedCipherSuite>, String> {
     let known = NAMES.iter().find(|(known, _)| *known == name);
     known.map(|(_, suite)| *suite).ok_or_else(|| format!("unexpected TLS cipher suite {name:?}"))

@@ -167,6 +167,8 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
         Ok(TrustStore::new(initial.to_vec(), read, own, make))
     }
 
+    /// Trusts `initial` permanently, and also the CAs that `read` returns. `make` builds the configuration after
+    /// each change. A removed CA stays trusted while a certificate in `own` depends on it.
     pub(super) fn new(
         initial: Vec<CertificateDer<'static>>,
         read: impl Fn() -> Arc<CaBundle> + Send + Sync + 'static,
@@ -200,6 +202,8 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
         Arc::clone(&lock(&self.0.current))
     }
 
+    /// Reads the files, which may block, and rebuilds the configuration if a CA was added or dropped. The first
+    /// added CA starts the polling thread.
     pub(super) fn reload(&self, now: Monotonic) {
         let Some(reloader) = &self.0.reloader else { return };
         let mut state = lock(&reloader.state);
@@ -258,7 +262,8 @@ impl<T> TrustReloader<T> {
         state.added.len() > before
     }
 
-    /// Drops the CAs whose deadline has passed. Returns true if there was one.
+    /// Drops the CAs whose deadline has passed, and returns true if it dropped any. One that the member's own
+    /// certificate depends on gets a new deadline instead.
     fn drop_removed(&self, added: &mut Vec<AddedCa>, now: Monotonic) -> bool {
         let before = added.len();
         while let Some(index) =

@@ -65,8 +65,8 @@ impl AllowedNames {
         Err(Error::InvalidCertificate(CertificateError::NotValidForName))
     }
 
-    /// The names are logged here, because a rustls error that carries a text would send a different alert than
-    /// etcd does.
+    /// Logs a rate-limited warning with the certificate's names and the flag that allows them. The names are logged
+    /// here, because a rustls error that carries a text would send a different alert than etcd does.
     fn log_rejection(&self, certificate: &Certificate<'_>) {
         static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
         let whose = match self.callers {
@@ -127,8 +127,8 @@ fn unreadable() -> Error {
     Error::InvalidCertificate(CertificateError::BadEncoding)
 }
 
-/// Handshake signatures are checked with the bare key, because rustls's own functions parse the certificate by
-/// stricter rules than Go's.
+/// The public key of a certificate. Handshake signatures are checked with the bare key, because rustls's own
+/// functions parse the certificate by stricter rules than Go's.
 fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
     certificate::public_key(certificate).map_err(|_| unreadable())
 }

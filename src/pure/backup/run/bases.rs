@@ -103,7 +103,9 @@ impl BaseSnapshots {
         self.taking = RetryBackoff::default();
     }
 
-    /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen.
+    /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen. A base is due
+    /// if the chain has none, after the base interval, after enough growth, after a change to the users, and after
+    /// a failure.
     pub(crate) fn begin(
         &mut self,
         config: &RunConfig,

@@ -92,7 +92,8 @@ impl ChainTail {
         self.was_away = true;
     }
 
-    /// The start revision for a new watch, given that the cluster is at revision `present`.
+    /// The start revision for a new watch, given that the cluster is at revision `present`. Fails if the known
+    /// revisions are too few to prove that the history continues. It clears the recorded absence.
     pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, ChainBreak> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
@@ -112,7 +113,8 @@ impl ChainTail {
         self.received - self.recent.digests.len().saturating_sub(1) as Revision
     }
 
-    /// Moves the start of the next watch past a compaction, if enough revisions remain to compare.
+    /// Moves the start of the next watch past a compaction, if enough revisions remain to compare. Fails otherwise,
+    /// which ends the chain.
     pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), ChainBreak> {
         let is_update = self.oldest() < revision;
         // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
@@ -164,8 +166,8 @@ impl ChainTail {
         self.users_seen.map(|seen| seen.users)
     }
 
-    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::probed`]. Only a change
-    /// makes an object due, so that an idle cluster costs nothing extra.
+    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::probed`]. Only a
+    /// change makes an object due, so that an idle cluster costs nothing extra.
     pub(crate) fn saw_users(&mut self, users: AuthVersion, requested: BackupTime) {
         self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
@@ -183,6 +185,8 @@ impl ChainTail {
         }
     }
 
+    /// Drops the probes whose revision has been received, and advances `complete_until` to their request times. It
+    /// does nothing until the watch has proven that it continues the chain.
     fn pass_probes(&mut self) {
         while !self.is_comparing()
             && let Some((_, requested, _)) =
@@ -193,7 +197,8 @@ impl ChainTail {
         }
     }
 
-    /// Handles a watch response, and passes the events of each new, complete revision to `on_event`.
+    /// Handles a watch response, and passes the events of each new, complete revision to `on_event`. Fails if the
+    /// events do not continue the chain.
     pub(crate) fn watched(
         &mut self,
         response: WatchResponse,
@@ -211,7 +216,8 @@ impl ChainTail {
         if response.fragment { Ok(()) } else { self.close(now, &mut on_event) }
     }
 
-    /// Completes the open revision.
+    /// Completes the open revision. A repeated one is compared with its digest, and a new one is timestamped and
+    /// appended to the next object. Fails if the revision differs or is out of sequence.
     fn close(&mut self, now: BackupTime, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), ChainBreak> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
@@ -272,6 +278,7 @@ impl ChainTail {
     /// Finishes the next object, and returns it with its contents.
     pub(crate) fn seal(&mut self, is_encrypted: bool) -> (BackupObject, Bytes) {
         let is_empty = self.sealed == self.received;
+        // An object without revisions needs a later time than the previous one, so that its name is unique.
         self.time = self.complete_until.max(self.time + u64::from(is_empty));
         let after = std::mem::replace(&mut self.sealed, self.received);
         let object = BackupObject {

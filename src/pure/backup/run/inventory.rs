@@ -37,7 +37,8 @@ pub(super) struct ChainInventory {
 }
 
 impl ChainInventory {
-    /// Records an object that was stored.
+    /// Records a base or change object that was stored, and forgets the changes that the last base makes
+    /// unnecessary.
     pub(crate) fn add(&mut self, object: BackupObject, bytes: u64) {
         match object.kind {
             ObjectKind::Base => self.base = Some((object, bytes)),
@@ -59,6 +60,7 @@ impl ChainInventory {
         if !is_due || !self.requested.is_empty() || !self.retry.is_due(now) {
             return None;
         }
+        // Even checks cover the newest page, and odd ones advance through all pages.
         let first = match self.checks % 2 {
             0 => self.changes.len().saturating_sub(PAGE),
             _ => self.checks / 2 * PAGE,

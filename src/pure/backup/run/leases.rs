@@ -44,7 +44,8 @@ struct LeaseLookup {
 }
 
 impl SeenLeases {
-    /// Handles each new event, in order. A delete has no lease.
+    /// Handles each new event, in order. A delete has no lease. A lease is queued for a query when it gets a key
+    /// while it has no tracked one.
     pub(crate) fn see(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
         if self.by_key.get(&hash) == Some(lease) {
@@ -97,6 +98,7 @@ impl SeenLeases {
         Some(ids)
     }
 
+    /// Handles a failed request. Its leases stay queued for a retry after a backoff.
     pub(crate) fn failed(&mut self, now: Monotonic) {
         self.in_flight = None;
         self.retry.delay(now, PAUSE_MAX);

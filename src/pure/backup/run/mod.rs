@@ -1,7 +1,8 @@
 //! The state machine of `etchd-backup run`.
 //!
 //! Owns: the current chain, the changes waiting for upload, and all backoffs and retries.
-//! Takes: the [`EffectOutcome`] of each effect, and a [`BackupRun::turn`] at least every [`TICK`]. Gives: [`RunEffect`]s.
+//! Takes: the [`EffectOutcome`] of each effect, and a [`BackupRun::turn`] at least every [`TICK`]. Gives:
+//! [`RunEffect`]s.
 //! Always true: objects are stored in order. Buffered data is bounded, apart from one revision, and the cluster
 //! never waits for the backup.
 //! Not here: how effects are executed.
@@ -210,6 +211,7 @@ impl BackupRun {
                 let requested = self.probing.requested.take().expect("it was asked for");
                 let has_users = std::mem::take(&mut self.probing.has_users);
                 if has_users && result.is_err() {
+                    // The next probe has to include the users again.
                     self.probing.users_at = Monotonic(0);
                 }
                 match result {
@@ -283,7 +285,7 @@ impl BackupRun {
         }
     }
 
-    /// Starts any work that is due.
+    /// Starts any work that is due. It also updates the status.
     pub fn turn(&mut self, now: ClockReading) {
         let now = self.steady(now);
         self.turn_outbox(now.monotonic);
@@ -329,6 +331,7 @@ impl BackupRun {
         ClockReading { unix, ..now }
     }
 
+    /// Queues a `clock` note for the current chain, if there is one, and counts the step.
     fn note_clock(&mut self, time: BackupTime) {
         if let Some(chain) = &mut self.chain {
             chain.clock_steps += 1;
@@ -336,11 +339,14 @@ impl BackupRun {
         }
     }
 
+    /// Counts an error and reports it. `work` names the operation that failed.
     fn fail(&mut self, work: &'static str, endpoint: Option<usize>, why: String) {
         self.status.errors += 1;
         self.effects.push_back(RunEffect::Report(RunReport::Failed(work, endpoint, why)));
     }
 
+    /// Reports that `work` failed on the current server, ends the watch, and moves to the next server after a
+    /// backoff.
     fn leave_server(&mut self, work: &'static str, why: String, now: Monotonic) {
         self.fail(work, Some(self.endpoint), why);
         self.unwatch();
@@ -363,6 +369,8 @@ impl BackupRun {
         }
     }
 
+    /// Ends the watch, seals the chain's last object, and reports the break. After a restore, the chain gets a
+    /// `kept` note. A later probe starts a new chain.
     fn end_chain(&mut self, why: ChainBreak, now: Monotonic) {
         self.unwatch();
         self.seal(now);
@@ -380,6 +388,8 @@ impl BackupRun {
         self.effects.push_back(RunEffect::Report(RunReport::Broke(chain.received, why)));
     }
 
+    /// Ends the chain if the probe shows a restored cluster. Otherwise it starts a chain and a watch as needed, and
+    /// records the probe. `requested` is when the probe was sent, and `received` the chain's revision at that time.
     fn probed(
         &mut self,
         probe: ProbeResult,
@@ -420,6 +430,7 @@ impl BackupRun {
         chain.probed(probe.revision, requested, now.unix);
     }
 
+    /// Adds a response's events to the chain and tracks their leases, or ends the chain if they do not continue it.
     fn watched(&mut self, response: WatchResponse, now: ClockReading) {
         #[cfg(feature = "testing")]
         let response =
@@ -431,8 +442,10 @@ impl BackupRun {
         }
     }
 
+    /// Ends a watch that is silent, unproven or no longer needs fragments, and sends the next probe if it is due.
     fn turn_watch(&mut self, now: ClockReading) {
         let at = now.monotonic;
+        // A watch that has lasted this long shows that the server works.
         if self.watching.age(at) > Some(PAUSE_MAX) {
             self.probing.retry = RetryBackoff::default();
         }
@@ -464,6 +477,7 @@ impl BackupRun {
         }
     }
 
+    /// Seals an object if one is due, starts the next upload, and pauses the watch when the queue becomes full.
     fn turn_outbox(&mut self, now: Monotonic) {
         let (bytes, is_idle) = (self.chain.as_ref().map_or(0, ChainTail::bytes), self.outbox.is_empty());
         // Another run must not mistake an idle chain for an expired one.
@@ -498,6 +512,8 @@ impl BackupRun {
         self.outbox.push(object, contents, chain.complete_until, now);
     }
 
+    /// Handles the object lengths that backup storage has returned. A lost object resets the restorable revision
+    /// and time in the status, and ends the chain if it belongs to the current one.
     fn checked(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
         let lost = self.inventory.checked(result.as_deref().ok(), now);
         if let Err(why) = result {
@@ -517,6 +533,8 @@ impl BackupRun {
         }
     }
 
+    /// Advances the base in progress by at most one [`BaseStep`], or starts one if it is due. A base is discarded
+    /// if its watch or chain ends before it has been checked.
     fn turn_bases(&mut self, moment: ClockReading) {
         let (now, watch) = (moment.monotonic, self.watching.number());
         let is_trusted = |chain: &&ChainTail| {
@@ -557,6 +575,7 @@ impl BackupRun {
         }
     }
 
+    /// Records and reports an uploaded base, or schedules another attempt to upload it.
     fn base_stored(&mut self, result: Result<u64, String>, now: Monotonic) {
         let BaseStep::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
         match result {

@@ -36,6 +36,7 @@ impl UploadOutbox {
         self.objects.iter().any(|(object, ..)| object.kind != ObjectKind::Changes)
     }
 
+    /// Queues a change object that was just sealed, and restarts the timers for the next one.
     pub(crate) fn push(
         &mut self,
         object: BackupObject,

@@ -21,6 +21,7 @@ pub(super) struct RecentRevisions {
 }
 
 impl RecentRevisions {
+    /// Adds the newest revision, and drops the oldest ones beyond the limits in [`ENOUGH`].
     pub(crate) fn push(&mut self, digest: RevisionDigest) {
         self.bytes += digest.bytes;
         self.puts += usize::from(digest.has_put);

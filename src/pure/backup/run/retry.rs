@@ -21,7 +21,7 @@ impl RetryBackoff {
         self.at <= now
     }
 
-    /// Doubles the pause, up to `longest`.
+    /// Doubles the pause, up to `longest`, and allows the next attempt only after it.
     pub(crate) fn delay(&mut self, now: Monotonic, longest: Duration) {
         self.pause = (2 * self.pause).max(FIRST).min(longest);
         self.at = now + self.pause;

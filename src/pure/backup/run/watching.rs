@@ -59,7 +59,7 @@ impl RunWatches {
         WatchSpec { number: self.count, from, is_fragmented: self.wants_fragments }
     }
 
-    /// Returns whether one was running.
+    /// Marks the watch as ended, and returns whether one was running.
     pub(crate) fn end(&mut self) -> bool {
         self.began.take().is_some()
     }
@@ -68,7 +68,8 @@ impl RunWatches {
         self.heard = now;
     }
 
-    /// Returns why the watch must end now, if it must.
+    /// Returns why the watch must end now, if it must. The silence timeout restarts while there is nothing to
+    /// deliver, and doubles when it expires on a watch that may just be slow.
     pub(crate) fn classify(
         &mut self,
         chain: &ChainTail,

@@ -111,6 +111,7 @@ pub(super) fn may_see_usage(identity: CallerIdentity, view: &View, config: &Fron
         && admit(Rpc::UsageTop, identity, RequiredAccess::Nothing, view, config).is_ok()
 }
 
+/// Checks the caller against an RPC's permission. Authentication must be enabled.
 fn check(
     permission: RequiredPermission,
     caller: Caller<'_>,
@@ -132,6 +133,7 @@ fn check(
     }
 }
 
+/// Checks the caller's permissions on the keys or leases in `wanted`. A log entry passes, because apply checks it.
 fn check_keys(
     auth: &AuthState,
     caller: Caller<'_>,

@@ -76,6 +76,7 @@ impl RingSockets {
         }
     }
 
+    /// Takes out the listeners that were stopped but kept open.
     pub(super) fn take_listeners(&mut self) -> Vec<Listener> {
         self.listeners.take_kept()
     }
@@ -90,6 +91,8 @@ impl RingSockets {
 
     // Accepting.
 
+    /// Reports the new socket, unless the listener was stopped. If the multishot accept has ended, this re-arms it,
+    /// closes a stopped listener, or pauses one that has run out of resources.
     pub(super) fn accepted(
         &mut self,
         reaped: ReapedCompletion,
@@ -147,6 +150,7 @@ impl RingSockets {
         self.listeners.set_busy(index, true);
     }
 
+    /// Registers a connected socket, and starts receiving on it.
     pub(super) fn adopt(&mut self, socket: OwnedFd, queue: &mut RingQueue) -> ConnId {
         let conn = ConnId(self.connections.insert(RingConnection {
             socket,
@@ -164,6 +168,8 @@ impl RingSockets {
 
     // Receiving.
 
+    /// Reports the bytes, or the end of the stream. If the multishot receive has ended, this re-arms it, queues the
+    /// connection for a buffer, or finishes a pending close.
     pub(super) fn received(
         &mut self,
         reaped: ReapedCompletion,
@@ -192,6 +198,7 @@ impl RingSockets {
                 self.starved.push_back(conn);
                 return;
             }
+            // A negative value is the negated count of received bytes. None of these results ends the stream.
             ..0 | libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS => {}
             0 => self.receive_ended(conn, CloseCause::EndOfStream, out),
             _ => self.receive_ended(conn, CloseCause::ReceiveFailed(error_of(reaped.result)), out),
@@ -238,6 +245,7 @@ impl RingSockets {
         queue.push_plain(PlainOperation::Receive(connection.socket.as_raw_fd(), GROUP), token);
     }
 
+    /// Marks the stream as ended, and reports that once, unless the loop has already closed the connection.
     fn receive_ended(&mut self, conn: ConnId, cause: CloseCause, out: &mut Vec<Completion<OwnedFd>>) {
         let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
         let is_first_end = !mem::replace(&mut connection.ended, true);
@@ -248,6 +256,8 @@ impl RingSockets {
 
     // Sending.
 
+    /// Takes the pieces and starts sending them, or discards them if the connection is closing or gone. The
+    /// previous send must have completed.
     pub(super) fn send(&mut self, conn: ConnId, pieces: &mut SendPieces, queue: &mut RingQueue) {
         assert!(!pieces.is_empty(), "a send has bytes");
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else {
@@ -259,6 +269,8 @@ impl RingSockets {
         connection.submit_send(conn, queue);
     }
 
+    /// Resubmits the rest after a partial send or a transient error. Otherwise reports success or failure, unless
+    /// the connection is closing.
     pub(super) fn sent(
         &mut self,
         reaped: ReapedCompletion,
@@ -300,6 +312,7 @@ impl RingSockets {
 
     // Closing.
 
+    /// Cancels the connection's operations. The socket is closed once they have all completed.
     pub(super) fn close(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
         connection.closing = true;

@@ -14,6 +14,7 @@ pub(super) struct NameConstraints {
 }
 
 impl NameConstraints {
+    /// Parses the extension's value. Returns `None` if it is malformed or has no subtrees.
     pub(super) fn parse(mut value: DerReader<'_>) -> Option<NameConstraints> {
         let mut fields = value.enter(SEQUENCE)?;
         let permitted = fields.optional(constructed(0), DerReader::enter)?.unwrap_or_default();
@@ -93,6 +94,7 @@ impl NameSubtrees {
                 IP => {
                     let (address, mask) = base.split_at(base.len() / 2);
                     let mask = left_aligned(names::address(mask)?);
+                    // The mask must be a contiguous prefix.
                     (mask.leading_ones() == mask.count_ones()).then_some(())?;
                     subtrees.networks.insert(IpPrefix::new(names::address(address)?, mask.leading_ones()));
                 }
@@ -125,6 +127,7 @@ impl IpPrefix {
     }
 }
 
+/// The bits of an address, starting at the most significant bit.
 fn left_aligned(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
@@ -142,6 +145,7 @@ struct DomainConstraints {
 }
 
 impl DomainConstraints {
+    /// Adds a constraint, or returns `None` if it is not a valid domain.
     fn insert(&mut self, constraint: &str) -> Option<()> {
         (constraint != "." && is_domain(constraint.strip_prefix('.').unwrap_or(constraint))).then_some(())?;
         let constraint = constraint.to_ascii_lowercase();
@@ -154,6 +158,7 @@ impl DomainConstraints {
         self.all.is_empty()
     }
 
+    /// True if a constraint matches the name or one of its parent domains, ignoring case.
     fn contain(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let suffixes = name.match_indices('.').flat_map(|(dot, _)| [&name[dot..], &name[dot + 1..]]);
@@ -168,6 +173,7 @@ impl DomainConstraints {
     }
 }
 
+/// The name from its first dot on, such as `.example.com` for `a.example.com`.
 fn parent(name: &str) -> Option<&str> {
     name.find('.').map(|dot| &name[dot..])
 }

@@ -41,11 +41,13 @@ impl<'a> DerReader<'a> {
     pub(super) fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let (&[tag, first], rest) = self.0.split_first_chunk()?;
         let (length, rest) = match first {
+            // Multi-byte tags are not supported.
             _ if tag & 0x1f == 0x1f => return None,
             0..=0x7f => (usize::from(first), rest),
             0x81..=0x84 => {
                 let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
                 let length = digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit));
+                // DER requires the shortest encoding of a length.
                 (length >= 0x80 && digits[0] != 0).then_some((length, rest))?
             }
             _ => return None,
@@ -60,6 +62,7 @@ impl<'a> DerReader<'a> {
         self.any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
     }
 
+    /// Consumes the next element, and returns a reader of its contents.
     pub(super) fn enter(&mut self, tag: u8) -> Option<DerReader<'a>> {
         self.read(tag).map(DerReader)
     }
@@ -98,7 +101,8 @@ impl<'a> DerReader<'a> {
         }
     }
 
-    /// An integer of any size, in two's complement. It is never empty.
+    /// An integer of any size, in two's complement. It is never empty. An encoding with a redundant leading byte is
+    /// rejected.
     pub(super) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
         self.read(tag).filter(|bytes| !matches!(bytes, [] | [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..]))
     }
@@ -111,6 +115,7 @@ impl<'a> DerReader<'a> {
 
     /// An object identifier with arcs of any size.
     pub(super) fn long_oid(&mut self) -> Option<&'a [u8]> {
+        // The last arc must be complete, and none may begin with a zero digit.
         self.read(OID).filter(|oid| matches!(oid, [.., 0..0x80]) && arcs(oid).all(|arc| arc[0] != 0x80))
     }
 
@@ -119,7 +124,7 @@ impl<'a> DerReader<'a> {
         self.long_oid().filter(|oid| arcs(oid).all(|arc| arc.len() < 5 || arc.len() == 5 && arc[0] < 0x88))
     }
 
-    /// The bytes of a BIT STRING, and the number of unused bits in the last one.
+    /// The bytes of a BIT STRING, and the number of unused bits in the last one. Those bits must be zero.
     pub(super) fn bits(&mut self) -> Option<(&'a [u8], u8)> {
         let (&unused, bytes) = self.read(BIT_STRING)?.split_first()?;
         let zeros = bytes.last().map_or(0, |last| last.trailing_zeros().min(7));
@@ -177,6 +182,7 @@ pub(super) fn magnitude(integer: &[u8]) -> Vec<u8> {
     bytes.into_iter().skip_while(|byte| *byte == 0).collect()
 }
 
+/// Splits an encoded OID into its base-128 numbers, each of which ends with a byte below 0x80.
 fn arcs(oid: &[u8]) -> impl Iterator<Item = &[u8]> {
     oid.split_inclusive(|byte| *byte < 0x80)
 }

@@ -47,6 +47,8 @@ pub(super) struct CertificateExtensions<'a> {
 }
 
 impl<'a> CertificateExtensions<'a> {
+    /// Parses the list of extensions. Fails with the broken rule if one is malformed or duplicated. An unknown
+    /// critical one only sets `has_unhandled_critical`.
     pub(super) fn parse(list: DerReader<'a>) -> Result<CertificateExtensions<'a>, &'static str> {
         let list = list.list(|list| {
             let mut extension = list.enter(SEQUENCE)?;
@@ -74,7 +76,8 @@ impl<'a> CertificateExtensions<'a> {
         Ok(extensions)
     }
 
-    /// Returns whether the extension is understood, or `None` if it is malformed.
+    /// Parses and stores the extension 2.5.29.`arc`. Returns whether the extension is understood, or `None` if it
+    /// is malformed.
     fn add(&mut self, arc: u8, mut value: DerReader<'a>) -> Option<bool> {
         match arc {
             SUBJECT_KEY_ID => self.subject_key_id = value.read(OCTET_STRING)?,
@@ -108,6 +111,7 @@ impl<'a> CertificateExtensions<'a> {
             CERTIFICATE_POLICIES => {
                 let listed = value.enter(SEQUENCE)?.list(|list| list.enter(SEQUENCE)?.long_oid())?;
                 self.policies.asserted = listed.iter().copied().collect();
+                // A policy must not be listed twice.
                 (self.policies.asserted.len() == listed.len()).then_some(())?;
             }
             POLICY_MAPPINGS => {

@@ -129,6 +129,7 @@ impl TrustRoots {
     }
 
     /// Verifies a leaf at a time in seconds since 1970. `others` may be in any order, and need not be related.
+    /// Returns the parsed leaf.
     ///
     /// # Errors
     /// The reason why no path is valid.

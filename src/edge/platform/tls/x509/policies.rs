@@ -62,6 +62,8 @@ pub(super) fn are_valid<'a>(
     true
 }
 
+/// The next level: the policies that a certificate asserts and that the level above expects. With `allows_any`,
+/// asserting anyPolicy continues all expected ones.
 fn descend<'a>(
     above: &PolicyLevel<'a>,
     policies: &CertificatePolicies<'a>,
@@ -76,6 +78,7 @@ fn descend<'a>(
     named.chain(inherited).map(|policy| (*policy, vec![*policy])).collect()
 }
 
+/// Makes each mapped policy that is valid at this level expect its equivalents, instead of itself.
 fn apply_mappings<'a>(level: &mut PolicyLevel<'a>, mappings: &[(Oid<'a>, Oid<'a>)]) {
     let mut mapped = PolicyLevel::new();
     for (from, to) in mappings.iter().filter(|(from, _)| level.contains_key(from) || level.contains_key(ANY))

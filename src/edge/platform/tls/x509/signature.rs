@@ -41,6 +41,7 @@ impl SignatureAlgorithm {
     /// Returns `None` if the AlgorithmIdentifier is malformed.
     pub(super) fn parse(identifier: &[u8]) -> Option<SignatureAlgorithm> {
         let (oid, parameters) = DerReader(identifier).algorithm()?;
+        // The numbers are the last arcs of the OIDs in RFC 4055 (RSA) and RFC 5758 (ECDSA).
         Some(match (oid.strip_prefix(PKCS1), oid.strip_prefix(X9_62)) {
             (Some([10]), _) => {
                 pss_hash(parameters).map_or(SignatureAlgorithm::Unsupported, SignatureAlgorithm::RsaPss)
@@ -57,7 +58,8 @@ impl SignatureAlgorithm {
     }
 }
 
-/// Go accepts RSA-PSS only if MGF1 uses the message's hash, and the salt is as long as that hash.
+/// The hash in RSA-PSS parameters, or `None` if they are not accepted. Go accepts RSA-PSS only if MGF1 uses the
+/// message's hash, and the salt is as long as that hash.
 fn pss_hash(parameters: &[u8]) -> Option<HashAlgorithm> {
     let hash_of = |mut identifier: DerReader<'_>| {
         let (oid, [] | NULL) = identifier.algorithm()? else { return None };
@@ -96,6 +98,7 @@ impl KeyType {
     pub(super) fn parse(public_key: &[u8]) -> Option<KeyType> {
         let mut fields = DerReader(public_key).enter(SEQUENCE)?;
         let ((oid, parameters), (key, unused_bits)) = (fields.algorithm()?, fields.bits()?);
+        // The OIDs are rsaEncryption, id-ecPublicKey and the NIST curves (RFC 5480).
         let (key_type, is_valid) = if oid.strip_prefix(PKCS1) == Some(&[1]) {
             let mut numbers = DerReader(key).enter(SEQUENCE)?;
             let (modulus, exponent) = (numbers.integer(INTEGER)?, numbers.int64(INTEGER)?);
@@ -154,7 +157,8 @@ impl PublicKey {
         NonNull::new(key).map(PublicKey)
     }
 
-    /// The caller has checked that the key's type [verifies](KeyType::verifies) this algorithm.
+    /// True if `signature` is valid for `message`. The caller has checked that the key's type
+    /// [verifies](KeyType::verifies) this algorithm.
     pub(super) fn verify(&self, algorithm: SignatureAlgorithm, message: &[u8], signature: &[u8]) -> bool {
         let digest = match algorithm {
             SignatureAlgorithm::RsaPkcs1(hash)
