@@ -253,7 +253,8 @@ impl ShardContext {
         }
     }
 
-    /// Removes a cancelled call. If the sequencer's reply is pending, the call is kept until it arrives.
+    /// Removes a cancelled call. If the sequencer's reply is pending, the call is kept until it arrives. This also
+    /// closes its watches, and starts the withdrawal of a contender's key.
     fn cancel(&mut self, connection: &mut ClientConnection, key: SlabKey) {
         let Some(call) = self.calls.get_mut(key) else { return };
         if let Some(hub_stream) = call.hub_stream() {
@@ -303,6 +304,7 @@ impl ShardContext {
         self.steps.push_back(call);
     }
 
+    /// When retries of a withdrawal that starts now end. The period grows with election timeouts above a second.
     fn withdrawal_deadline(&self) -> Monotonic {
         let election_timeout = self.config.leaderless_max / LEADERLESS_ELECTIONS_MAX;
         self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS
@@ -322,7 +324,8 @@ impl ShardContext {
         }
     }
 
-    /// Proposes to delete a key that a client has left behind.
+    /// Proposes to delete a key that a client has left behind. If the members' lock rules allow no deletion, the
+    /// withdrawal's call is removed instead.
     pub(super) fn propose_withdrawal(&mut self, key: SlabKey, view: &View) {
         let Some(Call { state: CallState::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
         let txn = withdrawal.txn(view.lock_rules);

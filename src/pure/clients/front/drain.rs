@@ -24,6 +24,7 @@ pub(super) struct DrainState {
 }
 
 impl DrainState {
+    /// A member that `is_alone` in its cluster uses a short timeout, and scans for frozen clients.
     pub(crate) fn new(is_alone: bool, now: Monotonic) -> DrainState {
         let timeout = if is_alone {
             Duration::from_millis(DRAIN_IDLE_MILLISECONDS)

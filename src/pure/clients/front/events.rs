@@ -22,7 +22,8 @@ use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
-/// Handles as many events as the client's share allows, and then a few urgent ones.
+/// Handles as many events as the client's share allows, and then a few urgent ones. It first resumes the
+/// connection's waiting calls. If events remain, the connection is queued for a later turn.
 pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let owner = scope.connection.client;
     scope.context.scheduler.begin_part(owner);
@@ -173,6 +174,8 @@ fn may_see_usage(
     admission::may_see_usage(identity, view, &context.config)
 }
 
+/// Ends the call of a stream that was cancelled or has timed out. If it has no cancellable call, the stream is
+/// remembered as abandoned.
 fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     scope.context.has_abandoned = true;
     match scope.connection.calls.remove(&stream) {
@@ -250,7 +253,7 @@ fn check(rpc: Rpc, meta: &RequestMetadata, view: &View, leaderless: LeaderlessSt
     superseded::check(rpc, view)
 }
 
-/// Opens a request stream.
+/// Opens a request stream. During shutdown, it ends immediately with `STOPPED`.
 fn open_stream(request: &mut IncomingRequest<'_>) {
     let RpcHandler::Stream(open, _) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests begin without a message")

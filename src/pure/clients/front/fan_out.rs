@@ -66,7 +66,8 @@ impl FanOut {
         }
     }
 
-    /// Charges the send of a connection that has been given its messages.
+    /// Charges the send of a connection that has been given its messages. It also decides whether that send skips
+    /// the queue of large sends.
     pub(super) fn served(&mut self, lane: FanOutLane, connection: &mut ClientConnection) {
         let unsent = connection.session.unsent_bytes();
         connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;

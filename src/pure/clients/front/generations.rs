@@ -94,7 +94,8 @@ impl StoreGenerations {
     }
 }
 
-/// Detaches a call from the previous store. Returns true if it has to search again.
+/// Detaches a call from the previous store. Returns true if it has to search again. A contender also records
+/// whether its key is missing from the new store.
 fn move_call(call: &mut Call, view: &View) -> bool {
     call.began_in_previous_store = true;
     match &mut call.state {

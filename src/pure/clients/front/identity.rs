@@ -186,7 +186,8 @@ impl Authenticator {
         }
     }
 
-    /// The sender of a message on a stream that has authenticated before. Authentication has to be on.
+    /// The sender of a message on a stream that has authenticated before. Authentication has to be on. Its token
+    /// counts as bad once the user is deleted or has a new password.
     pub(super) fn identify_again(
         &mut self,
         user: &StreamUser,
@@ -210,6 +211,8 @@ impl Authenticator {
         }
     }
 
+    /// Finds the user of a token, through the connection's cached `known_token` while that is valid. The use of a
+    /// simple token is queued for the sequencer, at most once per `USE_REPORTED_AFTER` while it stays cached.
     fn identify_by_token(
         &mut self,
         known_token: &mut Option<KnownToken>,
@@ -240,6 +243,8 @@ impl Authenticator {
         CallerIdentity { name: Some(Arc::clone(&known.user)), revision, ..CallerIdentity::default() }
     }
 
+    /// True if a cached token needs no new lookup: no simple token has ended since, or the signed one has not
+    /// expired.
     fn is_valid(&self, known: &KnownToken, view: &View) -> bool {
         match &known.kind {
             TokenKind::Simple { ended, .. } => *ended == view.tokens.ended(),
@@ -247,6 +252,7 @@ impl Authenticator {
         }
     }
 
+    /// Verifies a signed token, or finds a simple one in the view. A `Bearer ` prefix is ignored.
     fn look_up(&self, text: &Arc<[u8]>, view: &View, now: Monotonic) -> Option<KnownToken> {
         let token = std::str::from_utf8(text).ok()?;
         let token = token.strip_prefix("Bearer ").unwrap_or(token);

@@ -110,6 +110,7 @@ impl MemoryLedger {
     /// [`MemoryBudgets::pinned`].
     #[inline]
     pub(super) fn is_near_pinned_budget(&self, queued_bytes: usize) -> bool {
+        // `proposals` is a lower bound on that share.
         self.held_bytes + queued_bytes > self.budgets.proposals / 2
     }
 }

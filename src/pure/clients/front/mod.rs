@@ -190,7 +190,8 @@ impl ClientFrontend {
         }
     }
 
-    /// Runs one turn: timers, watch event delivery, and queued input. Returns true if work remains.
+    /// Runs one turn: timers, closing of stalled and idle connections, calls that can resume, watch event delivery,
+    /// and queued input. Returns true if the watches have work left.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.follow(view);
@@ -361,8 +362,8 @@ impl ClientFrontend {
         }
     }
 
-    /// The time at which [`ClientFrontend::turn`] and [`ClientFrontend::report_usage`] have to be called if nothing else
-    /// happens.
+    /// The time at which [`ClientFrontend::turn`] and [`ClientFrontend::report_usage`] have to be called if nothing
+    /// else happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
             self.connections.next_timeout(),
@@ -501,6 +502,7 @@ impl ClientFrontend {
             if let Some(other) =
                 visited.replace(call.origin.connection).filter(|key| *key != call.origin.connection)
             {
+                // An empty visit updates the scheduling state of the previous connection.
                 self.visit(other, |_, _| {});
             }
             let connection = self.connections.get_mut(call.origin.connection);
@@ -630,7 +632,8 @@ impl ClientFrontend {
         self.context.config.has_gateway && crate::gateway::is_path(&request.path)
     }
 
-    /// Starts or rejects a gateway request from [`ClientFrontend::poll_http`]. `fields` are headers for every response.
+    /// Starts or rejects a gateway request from [`ClientFrontend::poll_http`]. `fields` are headers for every
+    /// response.
     pub fn begin_json(
         &mut self,
         origin: HttpOrigin,
@@ -740,6 +743,7 @@ impl ClientFrontend {
         self.connections.put_back(connection);
     }
 
+    /// Ends each of these calls that still exists with `status`.
     fn end_streams(&mut self, streams: Vec<SlabKey>, status: &Status) {
         for key in streams {
             if let Some(call) = self.context.calls.get(key) {
@@ -759,7 +763,7 @@ impl ClientFrontend {
         self.output.close(key);
     }
 
-    /// Removes a connection. Only its calls that await a sequencer reply remain.
+    /// Removes a connection. Only its calls that await a sequencer reply remain. The others are cancelled.
     fn forget(&mut self, key: SlabKey) {
         let Some(mut connection) = self.connections.remove(key) else { return };
         self.context.memory.remove(&connection);
@@ -838,7 +842,8 @@ impl ClientFrontend {
     }
 }
 
-/// Ends the calls that a client no longer wants, because it has half-closed the connection.
+/// Ends the calls that a client no longer wants, because it has half-closed the connection. Then it handles the
+/// remaining events.
 fn end_input(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     scope.connection.session.handle_disconnect();
     if !scope.connection.session.is_closed() {

@@ -59,6 +59,7 @@ impl WatchSubscriber {
             self.is_authenticated && may_be_gone && password.is_some() && password != self.seen.1;
     }
 
+    /// The user's name, or an empty one if there is no user or it was deleted.
     fn name(&self) -> &str {
         self.user.as_ref().filter(|_| !self.is_deleted).map_or("", |user| &user.name)
     }
@@ -185,6 +186,7 @@ impl WatchPermissions {
         }
     }
 
+    /// Queues a stream for a check, even if its access has not changed.
     fn check_again(&mut self, stream: StreamKey) {
         if let Some(access) = self.streams.get_mut(&stream) {
             access.checked = None;
@@ -192,6 +194,8 @@ impl WatchPermissions {
         }
     }
 
+    /// Checks one watch of the current stream, or begins or finishes a stream. A denied watch is held, and an
+    /// authenticated client's is cancelled if it can no longer resume or its hold is over.
     fn step(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic) {
         let Some(check) = &mut self.current else { return self.begin_stream(hub, view, now) };
         let (stream, is_hold_over) = (check.stream, check.is_hold_over);
@@ -221,6 +225,7 @@ impl WatchPermissions {
         }
     }
 
+    /// Takes the next unchecked stream, and makes it the current one unless its access is unchanged.
     fn begin_stream(&mut self, hub: &WatchHub, view: &View, now: Monotonic) {
         let Some(stream) = self.unchecked.pop() else { return };
         let Some(known) = self.streams.get_mut(&stream) else { return };

@@ -1,8 +1,8 @@
 //! A request as a value, with its sender, its message, and the destination of its response.
 //!
-//! A handler gets an [`IncomingRequest`]. It decodes the message, and has the request admitted under the identity that came
-//! with it. Only an [`AdmittedRequest`] request can be responded to, proposed, or passed to the sequencer. A call that
-//! responds later uses a [`Responder`].
+//! A handler gets an [`IncomingRequest`]. It decodes the message, and has the request admitted under the identity
+//! that came with it. Only an [`AdmittedRequest`] can be responded to, proposed, or passed to the sequencer. A
+//! call that responds later uses a [`Responder`].
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
@@ -49,7 +49,8 @@ impl ConnectionScope<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
 
-    /// Registers a read that its last slice did not finish.
+    /// Registers a read that its last slice did not finish. `slice` decides what resumes it: the queue for slices,
+    /// the end of the backlog, a fetch, or space on its stream.
     pub(super) fn keep_read(&mut self, mut call: Call, slice: SliceOutcome) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
@@ -140,6 +141,7 @@ impl<'a> IncomingRequest<'a> {
         IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
+    /// Builds the request, and moves its connection to the client of that user if it has changed.
     #[inline]
     fn with_identity(
         mut responder: Responder<'a>,
@@ -191,7 +193,8 @@ impl<'a> IncomingRequest<'a> {
         self.responder.scope()
     }
 
-    /// Suspends the request in a call that the client can cancel. It is admitted when it restarts.
+    /// Suspends the request in a call that the client can cancel. It is admitted when it restarts. This takes the
+    /// request's metadata.
     pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, RequestMetadata) -> CallState) -> SlabKey {
         self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
@@ -339,8 +342,9 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Like [`AdmittedRequest::request_for`], for a response that may be long and is built in one piece. The request
-    /// waits until its connection has no other long response. Later ones wait for it, but only for a limited time,
+    /// Like [`AdmittedRequest::request_for`], for a response that may be long and is built in one piece. The
+    /// request waits until its connection has no other long response. Later ones wait for it, but only for a
+    /// limited time,
     /// because a request that is lost with its leader gets its reply late.
     pub(super) fn query_alone(
         self,
@@ -547,7 +551,8 @@ impl<'a> Responder<'a> {
         stream
     }
 
-    /// Starts a credential job. Its result goes to a new call with this state.
+    /// Starts a credential job. Its result goes to a new call with this state. If the job queue rejects it, the
+    /// request ends with that status.
     pub(super) fn compute(&mut self, job: CredentialJob, state: CallState) {
         let call = self.open_charged_call(state);
         let ShardContext { calls, credential_jobs, .. } = &mut *self.context;

@@ -35,7 +35,8 @@ use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::WorkBudget;
 
-/// Starts a single-message request, or makes it wait for a leader or for ReadIndex.
+/// Starts a single-message request, or makes it wait for a leader or for ReadIndex. A learner rejects linearizable
+/// reads here.
 pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     let (origin, view, message) = (request.origin(), request.view(), request.message);
     if request.meta.require_leader && view.leader == 0 {
@@ -114,12 +115,15 @@ fn run(request: &mut IncomingRequest<'_>) {
     }
 }
 
+/// The current values of the counters whose change is a sampled request's cost.
 fn readings(request: &mut IncomingRequest<'_>) -> CounterReadings {
     let ConnectionScope { context, connection, .. } = request.scope();
     let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.in_flight.payload_bytes);
     CounterReadings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
+/// Runs the RPC's handler, and then the action that it returns, or ends the request with its error. A superseded
+/// member, or one whose data is missing or stale, may reject the request first.
 fn call_handler(request: &mut IncomingRequest<'_>) {
     let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc)
     else {
@@ -209,6 +213,7 @@ fn stream_request<'a>(
     }
 }
 
+/// Passes a message to its stream's handler, and ends the stream if that fails.
 fn handle_message(request: &mut IncomingRequest<'_>, stream: SlabKey) {
     let RpcHandler::Stream(_, handle) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests have messages")
@@ -284,7 +289,8 @@ pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// Handles the sequencer's reply for a call, whose connection may have closed.
+/// Handles the sequencer's reply for a call, whose connection may have closed. It also returns the request's
+/// credits, and counts a failed proposal.
 pub(super) fn take_reply(
     context: &mut ShardContext,
     mut connection: Option<&mut ClientConnection>,

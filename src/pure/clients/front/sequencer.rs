@@ -147,6 +147,7 @@ impl SequencerLink {
         match reply {
             SequencerReply::ReadIndex => self.read_indexes.push_back(Ok(())),
             SequencerReply::Rejected(rejection) => self.read_indexes.push_back(Err(*rejection)),
+            // Any other reply is for a notice.
             _ => self.is_notifying = false,
         }
     }

@@ -20,6 +20,7 @@ pub(crate) struct CallFetches {
 }
 
 impl CallFetches {
+    /// Queues a fetch for a call. With `is_pinning`, the call's revision stays pinned while it waits.
     pub(crate) fn add(&mut self, client: ClientKey, call: SlabKey, is_pinning: bool, fetch: Fetch) {
         self.waiting.of(client).push_back((client, call, fetch));
         self.pinning.extend(is_pinning.then_some(call));

@@ -130,10 +130,13 @@ impl LongRange {
         LongRange { list: LongList::new(&mut response), begun: false }
     }
 
+    /// Returns the length of the whole message, or `None` if the work budget ran out first.
     fn measure(&mut self, work: &mut WorkBudget) -> Option<usize> {
         self.list.measure(work).then(|| self.list.range.encoded_len() + self.list.bytes)
     }
 
+    /// Like [`LongResponse::fill`]. The first part also has the fields before the records, and the last one those
+    /// after them.
     fn fill(
         &mut self,
         body: &mut BodyBuilder,

@@ -117,6 +117,7 @@ impl StreamRead {
         SliceStep::Done(self.advance(found, header))
     }
 
+    /// The walk of the current chunk, which is started if there is none. A limit of 0 reads all records.
     fn walk(&mut self, view: &KvView) -> &mut RangeWalk {
         // etcd sends everything at once when the limit is negative. Records in files may not all fit into
         // memory.
@@ -142,7 +143,7 @@ impl StreamRead {
 
     /// Restarts in key order if these records are the first of several chunks and are sorted by something else,
     /// which a request without a sort order may specify. etcd sorts each chunk and continues from its last key, so
-    /// it skips some keys and repeats others.
+    /// it skips some keys and repeats others. Returns true if it has restarted.
     fn begin_in_key_order(&mut self, found: &RangeResult) -> bool {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
         let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
@@ -153,7 +154,8 @@ impl StreamRead {
         begins_again
     }
 
-    /// Builds a chunk from these records, and advances to the next one.
+    /// Builds a chunk from these records, and advances to the next one. Only the last chunk has the header, `more`
+    /// and the count.
     fn advance(&mut self, found: RangeResult, header: ResponseHeader) -> RangeChunk {
         self.walk = None;
         let before = self.sent;

@@ -114,7 +114,8 @@ impl SnapshotPins {
         self.0.is_empty()
     }
 
-    /// The connections and streams of the snapshots that hold back a compaction at this revision.
+    /// The connections and streams of the snapshots that hold back a compaction at this revision. It also forgets
+    /// the snapshots that have ended.
     pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<(SlabKey, StreamId)> {
         self.0.retain(|pinned| pinned.strong_count() > 0);
         let pins = self.0.iter().filter_map(Weak::upgrade);

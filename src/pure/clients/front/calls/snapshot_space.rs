@@ -42,7 +42,7 @@ impl FreeSpace {
         }
     }
 
-    /// Keeps the greater free space of each resource.
+    /// Keeps the greater free space of each resource. It stays full only if `now` is full too.
     pub(crate) fn raise_to(&mut self, now: FreeSpace) {
         self.is_full &= now.is_full;
         for (most, now) in self.resources.iter_mut().zip(now.resources) {
@@ -51,6 +51,7 @@ impl FreeSpace {
     }
 }
 
+/// True if a download must be aborted, because the member has become full or too much of its free space is gone.
 /// `most` is the peak free space during the download, and `waited` is how long its client has read nothing.
 pub(crate) fn must_abort(most: FreeSpace, now: FreeSpace, waited: Duration) -> bool {
     let is_stalled = waited >= Duration::from_secs(SNAPSHOT_STALL_SECONDS);

@@ -89,8 +89,8 @@ pub(crate) struct ClientConnection {
     pub awaits_end: bool,
     /// When bytes were last received, or else when the connection was accepted.
     pub received_at: Monotonic,
-    /// This field and the next two cache what `ConnectionTable` last recorded: the connection's timer, whether it is
-    /// in its handshake, and since when it has been idle.
+    /// This field and the next two cache what `ConnectionTable` last recorded: the connection's timer, whether it
+    /// is in its handshake, and since when it has been idle.
     pub timer: Option<Monotonic>,
     pub is_in_handshake: bool,
     pub silent_since: Option<Monotonic>,
@@ -174,7 +174,8 @@ impl ClientConnection {
         place.map(|place| self.given_up.swap_remove(place)).is_some()
     }
 
-    /// Updates the connection's account after a call has made progress.
+    /// Recomputes a call's memory and long-response weight, and charges them to the connection in place of the
+    /// previous values.
     pub(crate) fn charge(&mut self, call: &mut Call) {
         self.release(call);
         call.charged_bytes = call.state.kept_bytes(call.request_bytes);
@@ -183,7 +184,7 @@ impl ClientConnection {
         self.account().charge(call.state.held_for(), call.charged_bytes);
     }
 
-    /// Releases the bytes charged for a call, because it has ended or continues outside the account.
+    /// Releases the bytes and the weight charged for a call, because it has ended or continues outside the account.
     pub(crate) fn release(&mut self, call: &mut Call) {
         self.long_responses.weight -= call.weight;
         self.account().release(call.state.held_for(), call.charged_bytes);
@@ -244,7 +245,7 @@ impl ClientConnection {
     }
 
     /// True if, during shutdown, nothing was sent or received for [`FROZEN_SECONDS`], and the client is not merely
-    /// waiting for the server.
+    /// waiting for the server. Each call samples the traffic.
     pub(crate) fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;

@@ -54,6 +54,7 @@ impl LongResponses {
     }
 }
 
+/// True if the memory held for long responses is within the account's limit, plus the bonus for `sent` bytes.
 fn has_space(account: &MemoryAccount, sent: u64) -> bool {
     let earned = sent.saturating_sub(SOCKET_BYTES) / READER_BONUS_DIVISOR;
     let bytes_max = account

@@ -118,6 +118,7 @@ impl OutputQueues {
             if outgoing.is_none() && connection.session.is_measuring() {
                 connection.is_in_output = true;
                 self.large.of(connection.client).push_back(key);
+                // Measuring is slow, so it ends this turn's large sends.
                 *budget = 0;
             }
             *budget = budget.saturating_sub(transmit.len());
@@ -129,7 +130,8 @@ impl OutputQueues {
     }
 }
 
-/// Fills the transmit with the bytes that a connection has to send.
+/// Fills the transmit with the bytes that a connection has to send, and marks it as sending. If there are none,
+/// returns `Close` for a finished session, unless it waits for the client to close first.
 fn fill(
     connection: &mut ClientConnection,
     scheduler: &mut ClientScheduler,

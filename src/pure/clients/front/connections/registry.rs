@@ -1,7 +1,7 @@
 //! A shard's connections and their timers.
 //!
-//! Counts and timers reflect the state that [`ConnectionTable::note`] last recorded for each connection. A connection
-//! is taken out of its slot while it is being served.
+//! Counts and timers reflect the state that [`ConnectionTable::note`] last recorded for each connection. A
+//! connection is taken out of its slot while it is being served.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -116,6 +116,7 @@ impl ConnectionTable {
         self.arm(connection);
     }
 
+    /// Updates the connection's entries in the set of silent connections and in the queue of handshakes.
     #[cold]
     fn note_stage(&mut self, connection: &mut ClientConnection, is_silent: bool, is_in_handshake: bool) {
         let entry = (connection.received_at, connection.key);
@@ -233,7 +234,7 @@ impl ConnectionTable {
         self.get_mut(key).is_some_and(|connection| connection.is_in_handshake)
     }
 
-    /// Checks periodically for stalled connections, one batch of slots per turn.
+    /// Checks periodically for stalled connections, one batch of slots per turn. Returns those to close.
     pub(crate) fn take_stalled(
         &mut self,
         memory: &MemoryLedger,

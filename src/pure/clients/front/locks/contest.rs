@@ -32,7 +32,8 @@ pub(crate) fn change(request: &mut IncomingRequest<'_>, txn: &TxnRequest) -> Han
     Ok(admitted.send_request(SequencerRequest::Propose(proposal), CallState::InnerTxn))
 }
 
-/// Responds to a request that consists of one transaction.
+/// Responds to a request that consists of one transaction. A Proclaim whose compare has failed gets
+/// `ELECTION_NOT_LEADER`.
 pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: SequencerReply) {
     match outcome_of(reply) {
         Ok(ApplyOutcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {

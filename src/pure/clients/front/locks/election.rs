@@ -24,6 +24,7 @@ use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 
+/// Starts to compete in an election. The response follows once the client leads.
 pub(crate) fn campaign(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let CampaignRequest { name, lease, value } = decode_request(request.message)?;
     let contender = LockContender::new(request.meta.clone(), name, lease, value);
@@ -37,6 +38,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, contender: &LockContender, key: By
     to.respond(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
 }
 
+/// Sets the value of the leader's key, if that key still exists.
 pub(crate) fn proclaim(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let ProclaimRequest { leader, value } = decode_request(request.message)?;
     let LeaderKey { key, rev, lease, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
@@ -46,6 +48,7 @@ pub(crate) fn proclaim(request: &mut IncomingRequest<'_>) -> HandlerResult {
     change(request, &key, rev, RequestOp::Put(put))
 }
 
+/// Deletes the leader's key, if it still has the create revision that the request names.
 pub(crate) fn resign(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let ResignRequest { leader } = decode_request(request.message)?;
     let LeaderKey { key, rev, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
@@ -65,16 +68,19 @@ fn change(
     contest::change(request, &txn)
 }
 
+/// Starts a search for the current leader, who is the response.
 pub(crate) fn leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode_request(request.message)?;
     search(request, leader)
 }
 
+/// Starts a stream that reports the current leader, and each change.
 pub(crate) fn observe(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode(request.message).map_err(Status::undecodable_message)?;
     search(request, leader)
 }
 
+/// Admits a Leader or Observe request to read the election's keys, and starts its search.
 fn search(request: &mut IncomingRequest<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
     let observer = ElectionObserver::new(name, request.meta.require_leader, request.subscriber());
@@ -94,7 +100,7 @@ pub(crate) fn follow_users(calls: &mut CallTable, auth: &AuthState) {
 }
 
 /// Runs a slice of the search for the leader. An observing client is sent the leader here, and the watch for later
-/// changes starts in the next turn.
+/// changes starts in the next turn. A Leader request ends with the result.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, ObserverStage::Searching(None));
@@ -169,7 +175,8 @@ pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     }
 }
 
-/// Sends an observer the events of its watch, while its stream has space.
+/// Sends an observer the events of its watch, while its stream has space. When the leader's key is deleted, it
+/// searches again. When a first leader appears, it switches to watching that key.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     loop {
         let Some(Call { origin, state: CallState::Observer(observer), .. }) =
@@ -202,6 +209,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
                 next = Some(ObserverStage::Searching(None));
                 break;
             }
+            // A mark (see `withdrawal`) does not change the leader's value.
             if has_leader && scope.view.marks.contains(change.revision) {
                 continue;
             }

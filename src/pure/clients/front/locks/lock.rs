@@ -10,6 +10,7 @@ use etchd_state::api::requests::{DeleteRangeRequest, LockRequest, RequestOp, Txn
 use etchd_state::api::responses::LockResponse;
 use etchd_state::api::validate;
 
+/// Starts to compete for a lock. The response follows once the client holds it.
 pub(crate) fn lock(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LockRequest { name, lease } = decode_request(request.message)?;
     let contender = LockContender::new(request.meta.clone(), name, lease, Default::default());
@@ -26,6 +27,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, contender: &LockContender, key: &[
     to.respond(&LockResponse { header, key });
 }
 
+/// Deletes the key that the request names, whoever holds it.
 pub(crate) fn unlock(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let UnlockRequest { key } = decode_request(request.message)?;
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };

@@ -19,7 +19,9 @@ use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::WorkBudget;
 
-/// Resumes a contender with the sequencer's reply. Returns its call if it has to read next.
+/// Resumes a contender with the sequencer's reply. Returns its call if it has to read next. After a lease grant it
+/// adds its key. After that, it wins if it has no rivals, and otherwise joins the waiting line. After a ReadIndex,
+/// it wins if its key still exists.
 pub(crate) fn handle_reply(
     scope: &mut ConnectionScope<'_>,
     origin: CallOrigin,
@@ -52,6 +54,7 @@ pub(crate) fn handle_reply(
     None
 }
 
+/// Admits the contender again and proposes its key, or ends the request if that fails.
 fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
     let (meta, message) = (contender.meta.clone(), Bytes::new());
     let mut request = IncomingRequest::new(to, meta, &message);
@@ -61,7 +64,7 @@ fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
 }
 
 /// Runs a slice of the search for older keys. The following step is deferred to the next turn if it needs the
-/// sequencer or a watch.
+/// sequencer or a watch. A contender whose key is gone enters again if the key was withdrawn, and loses otherwise.
 pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
@@ -89,7 +92,8 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBud
     SliceOutcome::Done
 }
 
-/// Resumes a contender whose search is complete.
+/// Resumes a contender whose search is complete. It waits for the key ahead of it, confirms with ReadIndex that it
+/// is first, or adds its withdrawn key again.
 pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
     match std::mem::replace(&mut contender.stage, ContenderStage::Confirming) {
         ContenderStage::Found(Some(key), revision) => wait(to, contender, key, revision),
@@ -143,7 +147,8 @@ pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     }
 }
 
-/// Responds to a contender that has no older rival, if its own key still exists.
+/// Responds with success to a contender that has no older rival. The request fails instead if its key is gone, its
+/// user may no longer read that key, or the member has no data.
 fn own(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
     if to.view.install == InstallPhase::NoData {
         return fail(to, &mut contender, status::LOST_IN_SNAPSHOT);

@@ -135,11 +135,14 @@ impl WaitingLines {
 }
 
 impl WaitingLine {
+    /// Drops the keys and any listing in progress, and returns their bytes to `space`.
     fn clear(&mut self, space: &mut usize) {
         *space +=
             std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
     }
 
+    /// Catches up with the keys created before `created`, and returns the newest of them that still exists. Deleted
+    /// keys are dropped on the way.
     fn key_ahead(
         &mut self,
         name: &[u8],
@@ -238,6 +241,7 @@ impl WaitingLine {
 }
 
 impl LockKeys {
+    /// Adds a record's key unless it is present, and takes its bytes from `space`.
     fn add(&mut self, record: &RecordRef, space: &mut usize) -> Result<(), TooLong> {
         let bytes = ENTRY_BYTES + record.key().len();
         let left = space.checked_sub(bytes).ok_or(TooLong)?;

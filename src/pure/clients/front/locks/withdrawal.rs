@@ -94,6 +94,7 @@ impl KeyWithdrawal {
 pub(crate) struct GrantedKeys(BTreeSet<Revision>);
 
 impl GrantedKeys {
+    /// Remembers a granted key, and forgets the oldest beyond [`GRANTED_KEYS_MAX`].
     pub(crate) fn add(&mut self, created: Revision) {
         self.0.insert(created);
         if self.0.len() > GRANTED_KEYS_MAX {

@@ -98,6 +98,8 @@ pub(super) struct PinBudget {
 }
 
 impl PinBudget {
+    /// The member's current limit for a resource. It is lower while the member loads a snapshot, and zero for files
+    /// while the disk is full. When memory is tight, readers can be aborted too.
     pub(super) fn of(
         view: &View,
         resource: PinnedResource,
@@ -175,6 +177,7 @@ impl PinLedger {
         self.holders.entry(holder).or_default().progress = Some(progress);
     }
 
+    /// Records that `holder` pins a block, and returns the block, which is created if necessary.
     fn hold(&mut self, holder: PinHolder, id: BlockId) -> &mut PinnedBlock {
         self.holders.entry(holder).or_default().blocks.insert(id);
         self.blocks.entry(id).or_default()
@@ -207,7 +210,8 @@ impl PinLedger {
         self.blocks.values().any(|block| block.awaits_copy)
     }
 
-    /// Removes holders until the budget is met: stalled ones first, then largest first.
+    /// Removes holders until the budget is met: stalled ones first, then largest first. Returns what to abort for
+    /// each. A stream behind a stalled send is aborted with its whole connection.
     pub(super) fn take_victims(&mut self, budget: PinBudget, now: Monotonic) -> Vec<AbortTarget> {
         let size = |id: &BlockId| {
             let block = &self.blocks[id];

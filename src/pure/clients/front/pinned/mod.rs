@@ -70,7 +70,7 @@ impl PinTracker {
         self.next_timeout
     }
 
-    /// Checks the snapshot downloads, and continues the scan if one is due.
+    /// Checks the snapshot downloads, and continues the scan if one is due. Returns the responses to abort.
     #[cold]
     pub(super) fn turn(
         &mut self,
@@ -95,11 +95,15 @@ impl PinTracker {
         victims
     }
 
+    /// When the scan continues, or the next one begins. The pause is longer while there is no new orphan or
+    /// leftover work.
     fn scan_due(&self, view: &View) -> Monotonic {
         let is_idle = self.scan.is_none() && self.settled_at == Some(view.kv.orphans().created());
         self.paused_until + if is_idle { IDLE_PAUSE } else { Duration::ZERO }
     }
 
+    /// Runs a slice of the scan, starting one if necessary. When it completes, this schedules the next one, and
+    /// returns the responses to abort to meet the budgets.
     fn continue_scan(
         &mut self,
         context: &mut ShardContext,

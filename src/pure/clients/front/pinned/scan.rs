@@ -91,6 +91,7 @@ impl PinScan {
     }
 }
 
+/// The streams and the latest send of a connection, or nothing if it has no unsent data.
 fn holders_of(connection: &ClientConnection) -> BTreeSet<PinHolder> {
     if !connection.is_sending && connection.session.unsent_bytes() == 0 {
         return BTreeSet::new();
@@ -117,6 +118,7 @@ struct RecordVisitor<'a> {
 }
 
 impl RecordVisitor<'_> {
+    /// Adds what the holder pins to the ledger. A send that has completed meanwhile pins nothing.
     fn visit(&mut self, context: &mut ShardContext, connections: &mut ConnectionTable) {
         let (PinHolder::Stream(key, _) | PinHolder::Send(key, _)) = self.holder;
         let Some(connection) = connections.get_mut(key) else { return };
@@ -133,6 +135,7 @@ impl RecordVisitor<'_> {
         }
     }
 
+    /// Records a stream's progress, and visits what its session, its watches and its call hold for it.
     fn stream(&mut self, context: &mut ShardContext, connection: &mut ClientConnection, stream: StreamId) {
         let of_http1 =
             (connection.is_sending && !connection.session.is_http2()).then_some(connection.sent_bytes);
@@ -198,6 +201,7 @@ impl RecordVisitor<'_> {
         });
     }
 
+    /// Counts memory that only this holder uses, as one item.
     fn own(&mut self, bytes: usize) {
         self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
@@ -216,13 +220,15 @@ impl RecordVisitor<'_> {
         }
     }
 
+    /// Counts a record, and replaces it with a copy if its orphan is sparse.
     fn record(&mut self, record: &mut RecordRef) {
         if let Some(copy) = self.replacement(record) {
             *record = copy;
         }
     }
 
-    /// Counts a record, or else the copy that has to replace it.
+    /// Returns a copy to replace a record, if its orphan is sparse, it is resident and the copy fits. Counts the
+    /// copy, or else the record.
     fn replacement(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };

@@ -79,6 +79,7 @@ impl OpenLine {
         {
             self.line.key = Some(logged_key(key, self.has_whole_key));
         }
+        // Only the first run ends the wait, and fixes the revision.
         if self.line.revision == 0 {
             self.line.waiting += advance(&mut self.until, now);
             self.line.revision = revision;

@@ -70,7 +70,8 @@ struct CostSampler {
 }
 
 impl CostSampler {
-    /// The gap is random, so that no periodic pattern of requests can evade sampling.
+    /// Chooses how many occasions pass until the next sample, `weight` on average. The gap is random, so that no
+    /// periodic pattern of requests can evade sampling.
     fn draw(&mut self, prng: &mut Prng) {
         self.left = 1 + prng.below(2 * self.weight - 1);
     }
@@ -143,7 +144,8 @@ impl UsageMeter {
         *left == 0
     }
 
-    /// Counts a sample for the prefixes of its key, if it has one.
+    /// Counts a sample for the prefixes of its key, if it has one. Its cost is multiplied by the sampler's weight,
+    /// and the next sample is drawn.
     #[cold]
     pub(crate) fn count_sample(&mut self, occasion: SampleKind, key: Option<&[u8]>, sample: CostSample) {
         let sampler = &mut self.samplers[occasion as usize];
@@ -168,7 +170,7 @@ impl UsageMeter {
         (!is_idle).then(|| self.reported_at + REPORT_INTERVAL)
     }
 
-    /// Takes all that was collected, for a report.
+    /// Takes all that was collected, for a report. It also sets each sampling rate from the load of that period.
     pub(crate) fn take_period(&mut self, now: Monotonic) -> PeriodCounters {
         self.reported_at = now;
         for sampler in &mut self.samplers {
@@ -193,6 +195,8 @@ pub(crate) fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
             first_bytes(message, 1)
         }
         Rpc::Txn => {
+            // Fields 1 to 3 of a transaction are its compares and its two branches. A compare's key is field 3, and
+            // an operation is a range, a put or a delete in fields 1 to 3.
             if let Some(compare) = first_bytes(message, 1) {
                 return find_bytes(compare, 3);
             }

@@ -1,8 +1,8 @@
 //! The recorder observes the life cycle of requests, and collects all their metrics, logs and traces.
 //!
-//! For a request, the calls are [`began`](RequestRecorder::began), [`runs`](RequestRecorder::runs) and [`ran`](RequestRecorder::ran),
-//! [`replied`](RequestRecorder::replied) if the sequencer is involved, [`note_response`](RequestRecorder::note_response), and
-//! [`ended`](RequestRecorder::ended).
+//! For a request, the calls are [`began`](RequestRecorder::began), [`runs`](RequestRecorder::runs) and
+//! [`ran`](RequestRecorder::ran), [`replied`](RequestRecorder::replied) if the sequencer is involved,
+//! [`note_response`](RequestRecorder::note_response), and [`ended`](RequestRecorder::ended).
 //!
 //! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, the `slow_log`, and the
 //! spans of `traces`.
@@ -126,7 +126,7 @@ impl RequestRecorder {
         }
     }
 
-    /// A request has arrived with a message of `bytes` bytes. `user` is its user, if any.
+    /// Counts a new request, and starts its span and its access log line. Its message has `bytes` bytes.
     #[inline]
     pub(crate) fn began(
         &mut self,
@@ -149,13 +149,13 @@ impl RequestRecorder {
         }
     }
 
-    /// A response to this connection is aborted because of what it pins.
+    /// Counts a response that was aborted because of what it pins, and queues a warning.
     pub(crate) fn aborted(&mut self, to: &ClientConnection) {
         self.counters.bounds_reached[ClientLimit::Pinned as usize] += 1;
         self.warnings.push(ClientWarning::Aborted { address: to.peer.address.clone() });
     }
 
-    /// A message of `bytes` bytes has arrived on a request stream.
+    /// Counts a message of `bytes` bytes on a request stream.
     #[inline]
     pub(crate) fn received(&mut self, origin: &CallOrigin, from: &mut ClientConnection, bytes: usize) {
         self.counters.of(origin.rpc).received += 1;
@@ -175,7 +175,8 @@ impl RequestRecorder {
         self.meter.is_sample(SampleKind::Request)
     }
 
-    /// The handler of a sampled request has run.
+    /// Counts a sampled request under its key's prefixes. Its cost is the difference between the readings before
+    /// and after its handler.
     pub(crate) fn ran(
         &mut self,
         rpc: Rpc,
@@ -191,7 +192,8 @@ impl RequestRecorder {
         self.meter.count_sample(SampleKind::Request, meter::key_of(rpc, message), sample);
     }
 
-    /// A long read has run a slice of `units` work units. The connection had `unsent_bytes` before it.
+    /// Charges a long read's slice of `units` work units to its client and, if sampled, to its prefixes. The
+    /// connection had `unsent_bytes` before it.
     pub(crate) fn has_read(
         &mut self,
         call: &Call,
@@ -223,6 +225,7 @@ impl RequestRecorder {
         }
     }
 
+    /// Stores the key in the call, truncated, in a recycled buffer.
     #[inline]
     fn keep_key(&mut self, call: &mut Call, key: &[u8]) {
         let buffer = call.key.insert(self.key_buffers.pop().unwrap_or_default());
@@ -230,12 +233,14 @@ impl RequestRecorder {
         buffer.extend_from_slice(&key[..key.len().min(LOGGED_KEY_BYTES_MAX)]);
     }
 
-    /// A request continues as a long read in this call, which does not have its key yet.
+    /// Notes that a request continues as a long read in this call, so that [`RequestRecorder::offer_key`] stores
+    /// its key there.
     pub(crate) fn continues(&mut self, origin: CallOrigin, call: SlabKey) {
         self.key_target = Some((origin, KeyTarget::Call(call)));
     }
 
-    /// A request has ended or has become a long read. `key` is called only if its first key is needed.
+    /// Supplies the first key of a request that has ended or has become a long read. `key` is called only if the
+    /// slow-request log or a call is waiting for one.
     #[inline]
     pub(crate) fn offer_key<'k>(
         &mut self,
@@ -265,7 +270,8 @@ impl RequestRecorder {
         }
     }
 
-    /// A call is over, although its request may continue in another one.
+    /// Offers the key of a call that is over, and recycles its key buffer. The request may continue in another
+    /// call.
     #[inline]
     pub(crate) fn retire(&mut self, call: &mut Call, calls: &mut CallTable) {
         self.offer_key(&call.origin, calls, || first_key(call));
@@ -274,7 +280,8 @@ impl RequestRecorder {
         }
     }
 
-    /// The sequencer has replied to a call, whose connection may be gone.
+    /// Charges the sequencer's work for a call to its client, and records its stage times for the access log. `on`
+    /// is `None` if the connection is gone.
     #[inline]
     pub(crate) fn replied(
         &mut self,
@@ -305,7 +312,7 @@ impl RequestRecorder {
         }
     }
 
-    /// A client requests a watch on this key, which a per-client limit may reject.
+    /// Counts a request to watch this key: as a watch, or as over a per-client limit if it `is_rejected`.
     pub(crate) fn watches(
         &mut self,
         origin: &CallOrigin,
@@ -332,7 +339,7 @@ impl RequestRecorder {
         }
     }
 
-    /// A message is sent to a watcher. `head_bytes` gives its length without the events.
+    /// Counts a message to a watcher, with its events. `head_bytes` gives its length without the events.
     #[inline]
     pub(crate) fn notified(
         &mut self,
@@ -364,7 +371,8 @@ impl RequestRecorder {
         }
     }
 
-    /// A request has ended. `response_bytes` is the size of a unary response.
+    /// Records the end of a request in the metrics, the logs and its span. `response_bytes` is the size of a unary
+    /// response.
     pub(crate) fn ended(
         &mut self,
         origin: &CallOrigin,
@@ -382,7 +390,8 @@ impl RequestRecorder {
         self.left(origin, status, now);
     }
 
-    /// A client no longer waits for its request. The metrics count it when it has [`ended`](RequestRecorder::ended).
+    /// Ends the access log line and the span of a request whose client no longer waits. The metrics count it only
+    /// when it has [`ended`](RequestRecorder::ended).
     #[inline]
     pub(crate) fn left(&mut self, origin: &CallOrigin, status: &Status, now: Monotonic) {
         if let Some(line) = self.access_log.of(origin) {
@@ -393,13 +402,13 @@ impl RequestRecorder {
         }
     }
 
-    /// A send on a connection has completed.
+    /// Completes the access log lines whose responses the connection's finished send has delivered.
     #[inline]
     pub(crate) fn sent(&mut self, connection: &mut ClientConnection, now: Monotonic) {
         self.access_log.complete(connection, false, now);
     }
 
-    /// A connection has closed.
+    /// Ends the spans and access log lines of a closed connection, and collects its remaining usage.
     pub(crate) fn closed(&mut self, connection: &mut ClientConnection, now: Monotonic) {
         if let Some(tracer) = &mut self.tracer {
             tracer.end_all(connection.key, &status::CONTEXT_CANCELED, now);

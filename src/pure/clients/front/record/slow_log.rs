@@ -52,7 +52,8 @@ impl SlowLog {
         SlowLog { threshold: Duration::MAX, has_whole_keys: false, slowest: None, reported_at: None }
     }
 
-    /// Records a request that exceeded the threshold. Returns true if it is now the slowest.
+    /// Records a request that exceeded the threshold. Returns true if it is now the slowest. Streams and lock waits
+    /// are ignored.
     #[cold]
     pub(crate) fn record(
         &mut self,

@@ -104,6 +104,8 @@ impl RequestTracer {
         }
     }
 
+    /// Completes a span that was taken out of `open`, and queues it for export. Only a server fault keeps its
+    /// message.
     fn finish(&mut self, mut span: TraceSpan, status: &Status, now: Monotonic) {
         self.open_state_bytes -= span.state.len();
         span.ended = now;

@@ -91,6 +91,8 @@ impl ClientScheduler {
         self.pace.iter_mut().for_each(|pace| pace.set_time(now));
     }
 
+    /// Resets the work of the turn, and applies `--greedy-client-percent`. The pacer is created when that is first
+    /// set.
     pub(crate) fn begin_turn(&mut self, view: &View, usage_stats: &UsageStats, now: Monotonic) {
         self.units_of_turn = 0;
         self.has_users = view.auth.is_enabled();
@@ -111,7 +113,7 @@ impl ClientScheduler {
     }
 
     /// Ends that part, and returns the units that it used. A request may have moved the connection to another
-    /// client meanwhile.
+    /// client meanwhile: the turn's share is charged to the first, and pacing to the second.
     #[inline]
     pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
@@ -142,7 +144,7 @@ impl ClientScheduler {
         self.shares.note_response(client, bytes, nanoseconds, units);
     }
 
-    /// Records a slice of a long read.
+    /// Charges a slice of a long read to the client's pacing bucket, if it lists keys.
     pub(crate) fn has_read(&mut self, client: ClientKey, class: SchedulingClass, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
@@ -156,8 +158,8 @@ impl ClientScheduler {
         }
     }
 
-    /// With authentication, only users are paced, because a greedy user's login or new connection would otherwise
-    /// look like a modest client.
+    /// Adds work to the client's pacing bucket, if there is a pacer. With authentication, only users are paced,
+    /// because a greedy user's login or new connection would otherwise look like a modest client.
     #[inline]
     fn charge_pace(&mut self, client: ClientKey, units: u32) {
         if let Some(pace) = self.pace.as_mut()

@@ -66,7 +66,8 @@ impl ClientPacer {
         }
     }
 
-    /// Samples the CPU time and the CPU waits of the shard's thread, each only if it is needed.
+    /// Samples the CPU time and the CPU waits of the shard's thread, each only if it is needed. It updates the cost
+    /// of a unit, and signals to the other shards if the thread waits too long.
     #[inline]
     pub(crate) fn measure(
         &mut self,
@@ -97,7 +98,7 @@ impl ClientPacer {
     }
 
     /// Decides whether greedy clients pause in the new turn. `percent` is the share of the core that each gets
-    /// then.
+    /// then. Outside 1..=99, pacing is off.
     pub(crate) fn begin_turn(&mut self, percent: Option<u64>) {
         self.percent = percent.filter(|percent| (1..100).contains(percent));
         self.is_on = self.percent.is_some()
@@ -148,6 +149,7 @@ impl ClientPacer {
         self.crowding.greedy.renew(GREEDY_MILLISECONDS, now);
     }
 
+    /// The units by which a bucket exceeds the allowed burst.
     fn overflow(&self, bucket: &PaceBucket) -> u64 {
         bucket.0.saturating_sub(self.drained + BURST_UNITS)
     }

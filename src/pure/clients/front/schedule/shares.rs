@@ -156,6 +156,7 @@ impl ClientShares {
     }
 
     /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
+    /// The client is forgotten if it has no connection or request left.
     #[inline]
     pub(super) fn note_response(
         &mut self,
@@ -237,7 +238,8 @@ impl ClientShares {
         std::mem::take(&mut self.writers)
     }
 
-    /// Sets the limits that apply until the next call.
+    /// Sets the limits that apply until the next call. They follow the fastest write since the last call, and
+    /// whether other clients compete for the core and for the log.
     pub(crate) fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
         let window = self.quickest.take().map(|quickest| Credits {

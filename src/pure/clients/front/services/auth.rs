@@ -48,6 +48,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, revision: Revision, response: &Aut
     to.respond(&AuthResponse { header: to.header(revision), response });
 }
 
+/// Proposes a new user, after hashing its password unless it has the option `no_password`.
 pub(crate) fn user_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let user: AuthUserAddRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Entry)?;
@@ -58,6 +59,7 @@ pub(crate) fn user_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(hash_password(admitted, password, AuthOperation::UserAdd(user)))
 }
 
+/// Proposes a new password, after hashing it unless it is empty.
 pub(crate) fn change_password(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Entry)?;
@@ -69,6 +71,7 @@ pub(crate) fn change_password(request: &mut IncomingRequest<'_>) -> HandlerResul
     Ok(hash_password(admitted, password, AuthOperation::UserChangePassword(change)))
 }
 
+/// Starts hashing a password. [`handle_job_done`] then proposes `operation` with the hash.
 fn hash_password(
     admitted: AdmittedRequest<'_, '_>,
     password: Secret,
@@ -79,6 +82,7 @@ fn hash_password(
     admitted.compute(CredentialJob::HashPassword { password, cost }, state)
 }
 
+/// Starts a login with the password check.
 pub(crate) fn authenticate(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let login: AuthenticateRequest = decode_request(request.message)?;
     check_password(request.admit(RequiredAccess::Entry)?, login)
@@ -174,7 +178,7 @@ fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Res
 }
 
 /// Responds to a login whose entry has been applied. If users or roles have changed since the password was looked
-/// up, the password is checked again, as in etcd.
+/// up, the password is checked again, as in etcd. With JWT, the response waits for the token to be signed.
 pub(crate) fn respond_to_login(
     to: &mut Responder<'_>,
     state: CallState,

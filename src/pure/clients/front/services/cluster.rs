@@ -55,6 +55,8 @@ pub(crate) fn member_promote(request: &mut IncomingRequest<'_>) -> HandlerResult
     Ok(request.admit(RequiredAccess::Entry)?.request_change(query, id))
 }
 
+/// Admits the request, and sends a configuration change for `member` to the sequencer. `context` is the encoded
+/// member, or empty for a removal.
 fn change_members(
     request: &mut IncomingRequest<'_>,
     kind: ConfChangeKind,
@@ -67,7 +69,8 @@ fn change_members(
     Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))
 }
 
-/// Responds to a membership change with the resulting member list.
+/// Responds to a membership change with the resulting member list. For MemberAdd, it includes the member with the
+/// id `changed`.
 pub(crate) fn respond_to_change(to: &mut Responder<'_>, changed: u64) {
     let (header, members) = (to.header(0), &to.view.members[..]);
     let added = members.iter().find(|member| member.id == changed && to.origin.rpc == Rpc::MemberAdd);

@@ -16,6 +16,8 @@ mod action {
     pub(crate) const CANCEL: i32 = 2;
 }
 
+/// Responds immediately to a validation, or to a cancellation with nothing to cancel. Otherwise proposes the
+/// change.
 pub(crate) fn downgrade(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let downgrade: DowngradeRequest = decode_request(request.message)?;
     let wanted =
@@ -46,6 +48,7 @@ pub(crate) fn respond_to_downgrade(to: &mut Responder<'_>) {
     to.respond(&response);
 }
 
+/// A response with the current cluster version as `major.minor`, or an empty one if it is unknown.
 fn response(to: &Responder<'_>) -> DowngradeResponse {
     let version = to.view.cluster_version.as_deref().and_then(major_minor);
     DowngradeResponse {

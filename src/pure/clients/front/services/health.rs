@@ -8,6 +8,7 @@ use etchd_state::api::requests::{EmptyRequest, HealthCheckRequest};
 use etchd_state::api::responses::{HealthCheckResponse, HealthListResponse, ServingStatus};
 use etchd_state::api::status::{self, Status};
 
+/// Reports `SERVING` for the empty service name, which is the only known one.
 pub(crate) fn check(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let check: HealthCheckRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;

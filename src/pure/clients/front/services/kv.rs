@@ -33,6 +33,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::{KeyVersion, KvView, OutOfReach, RangeWalk, RecordRef};
 
+/// Serves a get of one key directly, and starts a walk for any other range.
 pub(crate) fn range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     super::watch::note_read(&mut request.scope());
     if let Some(get) = GetView::decode(request.message) {
@@ -66,6 +67,7 @@ fn get_key(request: &mut IncomingRequest<'_>, key: &[u8]) -> HandlerResult {
     Ok(admitted.leave())
 }
 
+/// Starts the walk of a range, or fails if its revision is compacted or in the future.
 fn walk_range(admitted: AdmittedRequest<'_, '_>, range: &RangeRequest) -> HandlerResult {
     let kv = &admitted.view.kv;
     let revision = resolve_revision(range.revision, kv)?;
@@ -152,6 +154,7 @@ fn respond_with_records(to: &mut Responder<'_>, body: BodyBuilder) {
     if body.has_unread() { respond_from_files(to, body) } else { to.respond_with_body(body) }
 }
 
+/// Sends as much as it can of a response with records in files, and keeps a call for the rest.
 #[cold]
 fn respond_from_files(to: &mut Responder<'_>, body: BodyBuilder) {
     let (mut response, mut work) =
@@ -164,7 +167,8 @@ fn respond_from_files(to: &mut Responder<'_>, body: BodyBuilder) {
     }
 }
 
-/// Sends parts of a long response while the stream has space.
+/// Sends parts of a long response while the stream has space. If the response is short, or the session cannot take
+/// it in parts, it is gathered and sent whole.
 fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut WorkBudget) -> SliceOutcome {
     let Some(length) = response.measure(work) else { return SliceOutcome::More };
     let stream = to.origin.stream;
@@ -210,6 +214,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
 /// The capacity for a response with these records.
 fn capacity_for(records: &[RecordRef]) -> usize {
     let copied = records.iter().filter(|record| record.is_copied());
+    // Each record also needs a few bytes for its field's tag and length.
     SMALL_BYTES + 8 * records.len() + copied.map(RecordRef::kv_len).sum::<usize>()
 }
 
@@ -281,6 +286,7 @@ pub(crate) fn delete_range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, delete): (_, DeleteRangeRequest) = (request.message, decode_request(request.message)?);
     validate::validate_delete_range(&delete)?;
     let mut admitted = request.admit(RequiredAccess::Entry)?;
+    // The cost is 0, so that a delete is allowed when the quota is exceeded.
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &delete))?;
     Ok(admitted.propose(proposal))
 }
@@ -296,6 +302,8 @@ pub(crate) fn respond_to_delete_range(
     respond_with_records(to, body);
 }
 
+/// Runs a read-only transaction locally, and proposes any other. One that writes reserves memory for its response
+/// or, if that has no bound, runs as its connection's only long response.
 pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, ops_max) = (request.message, request.config().txn_ops_max);
     let txn = decode_txn(message, ops_max)?;
@@ -417,6 +425,7 @@ fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     respond_with_records(to, body);
 }
 
+/// Proposes a compaction. With `physical`, the response waits until the cleaner has finished.
 pub(crate) fn compact(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
     let mut admitted = request.admit(RequiredAccess::Entry)?;
