@@ -34,7 +34,8 @@ impl WatchPins {
         WatchPins { most_space: FreeSpace::of(view), readers: BTreeMap::new(), next_check: now }
     }
 
-    /// Releases the pins that exceed a limit.
+    /// Releases all pins if the free space has fallen too far below its peak. Otherwise, once per second, releases
+    /// those of streams whose client has read nothing for `WATCH_STALL_SECONDS`.
     pub(super) fn check(
         &mut self,
         hub: &mut WatchHub,
@@ -44,6 +45,7 @@ impl WatchPins {
     ) {
         let space = FreeSpace::of(view);
         self.most_space.raise_to(space);
+        // `Duration::MAX` selects the limit for a stalled download.
         if must_abort(self.most_space, space, Duration::MAX) {
             return hub.release_compacted(&view.kv);
         }

@@ -60,7 +60,8 @@ impl ShardWatches {
         self.hub.close_stream(stream);
     }
 
-    /// Runs a slice of event delivery, and handles the timers that are due.
+    /// Runs a slice of permission checks and event delivery, and handles the timers that are due. Delivery and
+    /// timers wait until the checks are done and the urgent messages are sent.
     pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
         if view.install == InstallPhase::NoData {
             return;

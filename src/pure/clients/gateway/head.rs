@@ -106,7 +106,8 @@ impl<'a> RequestFields<'a> {
     }
 
     /// The request's metadata: the headers with the gateway's prefix whose values gRPC can send, and the client's
-    /// credentials.
+    /// credentials. `via_gateway` requires an `Accept` header, because etcd recognizes gateway requests by the
+    /// metadata derived from it.
     pub(super) fn meta(self) -> RequestMetadata {
         let metadata = |name| self.all(name).find(|value| is_printable(value));
         let texts = MetadataValues {
@@ -135,7 +136,8 @@ fn is_printable(value: &[u8]) -> bool {
     value.iter().all(|byte| matches!(byte, b' '..=b'~'))
 }
 
-/// As in Go, the number may have a sign, and a product that is too large wraps around.
+/// Parses a `grpc-timeout` value such as `500m`. As in Go, the number may have a sign, and a product that is too
+/// large wraps around.
 fn timeout_nanos(value: &[u8]) -> Option<i64> {
     let (unit, count) = value.split_last()?;
     let nanos = match unit {

@@ -94,6 +94,8 @@ fn rejected(code: Code, text: String) -> GatewayError {
     (http_status(code), Status::new(code, text))
 }
 
+/// Converts a body to protobuf: up to `JSON_REQUESTS_MAX` messages for a request stream, and otherwise exactly one,
+/// which is empty for a blank body.
 fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
     let mut rest = body;
     let mut next = || take_message(rpc, &mut rest);
@@ -157,8 +159,8 @@ fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// The response to a request that is rejected before its body is received. On gateway paths it is JSON, with the
-/// status that a gRPC client gets for the same reason.
+/// The HTTP status, content type and body for a request that is rejected before its body is received. On gateway
+/// paths the body is JSON, with the status that a gRPC client gets for the same reason.
 pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
     if !is_path(path) {
         return reject_in_text(path, status);

@@ -20,7 +20,7 @@ pub(super) fn is_about_enum(error: &str) -> bool {
     error.contains("): invalid value for enum field ")
 }
 
-/// Parses a value whose syntax was checked, and which has to be a message of the type `name`.
+/// Converts a JSON value, whose syntax was checked, to a protobuf message of the type `name`.
 ///
 /// # Errors
 /// protojson's error message, with the position.
@@ -92,7 +92,8 @@ struct JsonReader<'s, 'j> {
 }
 
 impl<'s> JsonReader<'s, '_> {
-    /// Reads the next field of a message, or the beginning of a field that contains messages.
+    /// Reads the next field of a message, or the beginning of a field that contains messages. Unknown and null
+    /// fields are skipped. A duplicate field or a second member of a `oneof` is an error.
     fn field(&mut self, message: &mut OpenMessage<'s>) -> Result<NextInMessage<'s>, String> {
         let token = self.tokens.next()?;
         let JsonTokenKind::Text(name) = &token.kind else { return Ok(NextInMessage::End) };
@@ -157,6 +158,7 @@ impl<'s> JsonReader<'s, '_> {
         Ok(NextInMessage::Next)
     }
 
+    /// Consumes the opening brace of a nested message.
     fn inner(&mut self, number: u32, field: &'s SchemaField) -> Result<NextInMessage<'s>, String> {
         let first = self.tokens.next()?;
         if first.is(b'{') {
@@ -166,7 +168,8 @@ impl<'s> JsonReader<'s, '_> {
         }
     }
 
-    /// Reads a scalar value, or an element of a list of scalars.
+    /// Converts a scalar value, or an element of a list of scalars, and writes it as the field `number`. Fails if
+    /// the value does not fit the field's type.
     fn scalar(&mut self, number: u32, field: &SchemaField) -> Result<(), String> {
         let token = self.tokens.next()?;
         // Zero is written only where it differs from a missing field.
@@ -255,6 +258,7 @@ impl ProtobufOutput {
         self.lengths.len() - 1
     }
 
+    /// Records the length of the nested message for which [`ProtobufOutput::begin_message`] returned `mark`.
     fn end_message(&mut self, mark: usize) {
         let now = self.bytes.len() + self.lengths_len;
         let length = &mut self.lengths[mark].1;

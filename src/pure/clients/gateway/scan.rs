@@ -31,7 +31,7 @@ enum ClosingBracket {
 }
 
 impl JsonScanner<'_> {
-    /// The next byte that is not whitespace.
+    /// Skips whitespace, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.json.get(self.at) {
             self.at += 1;
@@ -50,6 +50,7 @@ impl JsonScanner<'_> {
         Ok(byte)
     }
 
+    /// Consumes one value, with at most `JSON_LEVELS_MAX` levels of nesting.
     fn value(&mut self) -> Result<(), String> {
         let mut open: Vec<ClosingBracket> = Vec::new();
         loop {
@@ -118,6 +119,7 @@ impl JsonScanner<'_> {
         }
     }
 
+    /// Consumes the literal `word`, whose first byte the caller has checked.
     fn word(&mut self, word: &str) -> Result<(), String> {
         self.at += 1;
         for expected in &word.as_bytes()[1..] {
@@ -130,6 +132,7 @@ impl JsonScanner<'_> {
         Ok(())
     }
 
+    /// Consumes a string, starting at its opening quote. Checks the syntax of escapes, but not the UTF-8.
     fn string(&mut self) -> Result<(), String> {
         self.at += 1;
         loop {
@@ -160,6 +163,7 @@ impl JsonScanner<'_> {
         if self.json[self.at] == b'-' {
             self.at += 1;
             self.digit("in numeric literal")?;
+            // The digit is read again below, because no other digit may follow a leading zero.
             self.at -= 1;
         }
         if self.next()? != b'0' {
@@ -181,6 +185,7 @@ impl JsonScanner<'_> {
         Ok(())
     }
 
+    /// Consumes one digit. `context` ends the error message if there is none.
     fn digit(&mut self, context: &str) -> Result<(), String> {
         let next = self.next()?;
         if next.is_ascii_digit() { Ok(()) } else { Err(unexpected(next, context)) }
@@ -195,6 +200,7 @@ fn end() -> String {
     "unexpected EOF".to_owned()
 }
 
+/// Go's error message for an invalid character, with Go's quoting.
 fn unexpected(byte: u8, context: &str) -> String {
     let shown = match byte {
         b'\'' => "\\'".to_owned(),

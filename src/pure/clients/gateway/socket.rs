@@ -60,8 +60,9 @@ fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
     words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// Checks an upgrade request. Browsers let every page open a WebSocket, and add the user's cookies and
-/// certificate, so the page's origin must be checked here.
+/// Checks an upgrade request, and returns its RPC, its metadata and the handshake's response headers. Browsers let
+/// every page open a WebSocket, and add the user's cookies and certificate, so the page's origin must be checked
+/// here.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.

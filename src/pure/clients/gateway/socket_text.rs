@@ -75,6 +75,7 @@ impl TextReader for SocketText {
                 && self.taken == 0
                 && !self.text.is_empty()
                 && self.rpc.row().kind != StreamingKind::Bidi;
+            // Free the text that was consumed.
             if is_blank || self.taken > 0 {
                 self.text = if is_blank { Vec::new() } else { self.text[self.taken..].to_vec() };
                 self.taken = 0;

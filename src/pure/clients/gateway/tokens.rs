@@ -102,6 +102,7 @@ impl<'a> Tokenizer<'a> {
         }
     }
 
+    /// Consumes a string, starting at its opening quote, and resolves its escapes.
     fn text(&mut self) -> Result<Cow<'a, str>, String> {
         let begin = self.at;
         self.at += 1;
@@ -186,10 +187,12 @@ impl<'a> Tokenizer<'a> {
     }
 }
 
+/// True for a byte that can continue a number or a literal, by protojson's rule.
 fn is_of_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.' | b'_')
 }
 
+/// Parses the four hex digits of a `\u` escape.
 fn code_unit(digits: &[u8]) -> Option<u16> {
     u16::from_str_radix(std::str::from_utf8(digits.get(..4)?).ok()?, 16).ok()
 }

@@ -93,6 +93,7 @@ impl MessageToJson {
         let mut buffer = [0; FIELD_HEAD_BYTES_MAX];
         let mut head = FieldReader::new(self.input.peek(&mut buffer[..head_max]));
         let mut varint = || head.varint().expect("our own messages can be read");
+        // `number` is the value of a varint field, or the length of any other field.
         let (key, number) = (varint(), varint());
         let head_len = head_max - head.left();
         let field = &message.fields[&((key >> 3) as u32)];

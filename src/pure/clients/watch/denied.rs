@@ -32,8 +32,9 @@ impl WatchHub {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.held)
     }
 
-    /// Holds a watch unless `may_read` accepts it, and resumes a held one if it does. `may_read` gets the key,
-    /// the range end, and whether the watch is held. Events that are already queued are still sent.
+    /// Holds a watch unless `may_read` accepts it, and resumes a held one if it does. `may_read` gets the key, the
+    /// range end, and whether the watch is held. Events that are already queued are still sent. Returns `None`
+    /// unless the watch is held afterwards.
     pub fn check_permission(
         &mut self,
         key: StreamKey,

@@ -94,7 +94,8 @@ impl EagerProgress {
         self.timers.first().map(|&(due, _)| due)
     }
 
-    /// Queues the notifications that are due. Synced watchers have all events up to `delivered`.
+    /// Queues the notifications that are due. Synced watchers have all events up to `delivered`. Streams whose last
+    /// request is older than [`REPEAT_WITHIN`] are forgotten.
     pub(crate) fn handle_timeout(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -127,6 +128,7 @@ impl EagerProgress {
         }
     }
 
+    /// Stores a stream's entry and reschedules its timer.
     fn set(&mut self, key: StreamKey, requester: ProgressRequester) {
         if let Some(before) = self.streams.insert(key, requester) {
             self.timers.remove(&(before.due(), key));
@@ -135,7 +137,8 @@ impl EagerProgress {
     }
 }
 
-/// Notifies a stream's watchers that want progress notifications and have no event at revision `delivered`.
+/// Notifies a stream's watchers that want progress notifications and have no event at revision `delivered`. Does
+/// nothing if the stream has too many of them, is stalled, or has a pending progress request.
 fn notify(registry: &mut WatcherRegistry, key: StreamKey, delivered: Revision) {
     let Some(stream) = registry.streams.get(key.0) else { return };
     let has_few = stream.notified_count <= WATCHERS_MAX && stream.notified.len() <= LISTED_MAX;

@@ -27,10 +27,13 @@ impl EndingStreams {
         self.added.push(key);
     }
 
+    /// The earliest deadline, or immediately if a stream still needs one.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         if self.added.is_empty() { self.deadlines.front().map(|(at, _)| *at) } else { Some(Monotonic(0)) }
     }
 
+    /// Starts the grace period of new streams. Ends those whose period is over, if they still have no watch and
+    /// their client has not cancelled the lost ones.
     pub(super) fn handle_timeout(&mut self, registry: &mut WatcherRegistry, now: Monotonic) {
         let deadline = now + Duration::from_secs(CANCEL_GRACE_SECONDS);
         self.deadlines.extend(self.added.drain(..).map(|key| (deadline, key)));

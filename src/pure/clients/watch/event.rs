@@ -207,6 +207,7 @@ impl SliceEvents {
         self.order.shrink_to(EVENTS_KEPT);
     }
 
+    /// The event numbers of a list, oldest first, in the buffer `order`. The caller puts the buffer back.
     fn take_order(&mut self, list: EventListId) -> Vec<u32> {
         let mut order = std::mem::take(&mut self.order);
         order.clear();
@@ -220,6 +221,7 @@ impl SliceEvents {
         order
     }
 
+    /// Concatenates these events into a batch. Text is copied, and large or unread records stay references.
     fn build(&self, order: &[u32]) -> EventBatch {
         let parts = order.iter().flat_map(|&event| &self.parts[self.events[event as usize].parts.clone()]);
         let (mut pieces, mut text, mut bytes) = (Vec::with_capacity(1), Vec::new(), 0);

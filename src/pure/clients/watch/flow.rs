@@ -175,7 +175,7 @@ impl WatchFlow {
     }
 
     /// Discards what was read ahead from a replaced store. The current revision is finished from its collected
-    /// records.
+    /// records. `floor` is the new store's compact revision, or -1 if it is to be ignored.
     pub(crate) fn store_replaced(&mut self, floor: Revision) {
         if !self.is_inside() {
             self.records.clear();
@@ -186,8 +186,8 @@ impl WatchFlow {
         (self.floor, self.checked) = (floor.max(self.floor), 0);
     }
 
-    /// Checks one watcher of the head, whose next revisions a snapshot lacks. After the last one, the head
-    /// continues with the first revision that exists.
+    /// Checks the next watcher slot after a snapshot has compacted the head's next revisions, and cancels a synced
+    /// watcher that needs them. After the last slot, the head continues with the first revision that exists.
     #[cold]
     fn cross_gap(&mut self, registry: &mut WatcherRegistry) {
         let (number, first) = (self.checked, self.floor);
@@ -212,7 +212,7 @@ impl WatchFlow {
         }
     }
 
-    /// Delivers revisions as the head, up to that of the view.
+    /// Delivers revisions as the head, up to that of the view. Without synced watchers, it skips them all.
     pub(crate) fn run_head(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -244,7 +244,9 @@ impl WatchFlow {
     }
 
     /// Delivers revisions as a sweep, at most up to the head. Once the sweep has caught up, its watchers join the
-    /// head, unless that is in the middle of a revision.
+    /// head, unless that is in the middle of a revision. Watchers whose events are gone are cancelled, and resumed
+    /// ones wait again at the end of their turn. Returns `Done` when the sweep is empty and cannot start another
+    /// pass.
     pub(crate) fn run_sweep(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -309,7 +311,7 @@ impl WatchFlow {
         }
     }
 
-    /// The revision at which an empty sweep starts, if a watcher waits for it.
+    /// The revision at which an empty sweep starts. `None` if no watcher waits for it, or while it pauses.
     pub(crate) fn start(&self, registry: &WatcherRegistry, head: &WatchFlow) -> Option<Revision> {
         let near = (head.delivered() - registry.config.near_revisions, 0);
         let mut waiting = match self.place {
@@ -405,6 +407,7 @@ impl WatchFlow {
                     if work.is_spent() {
                         return SliceStep::More;
                     }
+                    // Four watchers cost one unit.
                     work.charge(u32::from(at % 4 == 0));
                     self.commit(registry, self.touched[at]);
                     self.phase = FlowPhase::Committing { at: at + 1 };
@@ -478,13 +481,15 @@ impl WatchFlow {
         if self.ahead.len() > 1 && registry.index.intervals() >= PREFETCH_INTERVALS_MIN {
             self.matched.clear();
             registry.index.prefetch(self.ahead.iter().map(RecordRef::key), &mut self.matched);
+            // Load each watcher into the CPU cache. The sum only keeps the loads from being optimized away.
             let revisions = self.matched.iter().map(|&number| registry.watchers[number].next_revision);
             std::hint::black_box(revisions.fold(0, Revision::wrapping_add));
         }
         is_end
     }
 
-    /// Adds a record to the lists of its watchers.
+    /// Encodes the record at index `at` of the current revision, and appends the event to the list of each watcher
+    /// that wants it. The previous version is looked up only if one of them has `prev_kv`.
     fn match_record(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -496,6 +501,7 @@ impl WatchFlow {
         let revision = record.main();
         self.matched.clear();
         registry.index.collect(record.key(), self.class, &mut self.matched);
+        // Four records, or eight matches, cost one unit.
         work.charge(u32::from(at % 4 == 3) + self.matched.len() as u32 / 8);
         let unwanted = if record.is_tombstone() { WatcherFlags::NO_DELETE } else { WatcherFlags::NO_PUT };
         let watchers = &mut registry.watchers;
@@ -547,7 +553,9 @@ impl WatchFlow {
         }
     }
 
-    /// Completes the current revision for one watcher. Either the watcher gets its events, or it falls behind.
+    /// Completes the current revision for the watcher of entry `at`. The head queues its events, while a sweep
+    /// reserves space and gathers up to `CATCH_UP_REVISIONS_MAX` revisions. If the stream is full, the watcher
+    /// leaves the flow and is blocked at this revision.
     fn commit(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
@@ -710,7 +718,8 @@ impl WatchFlow {
         true
     }
 
-    /// Cancels one watcher at the sweep's position, whose events are gone. If there is none, the sweep ends.
+    /// Cancels one watcher whose events are gone, from the sweep or else from the waiting ones. If there is none,
+    /// the sweep skips to `history_start`.
     fn cancel_one(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {

@@ -139,7 +139,9 @@ impl WatchHub {
     }
 
     /// Handles a create request, with etcd's checks in etcd's order. `permitted` has the error message if the
-    /// caller may not watch the range. Returns the id if the watch was created.
+    /// caller may not watch the range. Returns the id if the watch was created. The response is queued in either
+    /// case. A watch that starts below the compact revision is reported as created and then cancelled, and returns
+    /// `None`.
     pub fn create(
         &mut self,
         key: StreamKey,
@@ -584,7 +586,8 @@ impl WatchHub {
         self.registry.remove(number);
     }
 
-    /// Runs one part for a limited amount of work, which counts against the slice.
+    /// Runs `part` with its own budget of `QUANTUM_UNITS`, even if `work` is spent, and charges what it used to
+    /// `work`.
     fn quantum(
         &mut self,
         work: &mut WorkBudget,
@@ -596,7 +599,8 @@ impl WatchHub {
         step
     }
 
-    /// Gives a flow its quantum, unless records are fetched for it.
+    /// Gives a flow its quantum, unless records are being fetched for it. A fetch that it requests is queued for
+    /// `poll_fetch`, and stored in the field that `wait` selects.
     #[inline]
     fn run_flow(
         &mut self,
@@ -673,7 +677,8 @@ impl WatchHub {
         result
     }
 
-    /// Handles one tick of a stream. False if the slice did not reach all of its watches.
+    /// Sends periodic progress notifications to a stream's watchers that got no event since the last tick. False if
+    /// the slice did not reach all of them; the next call continues there.
     fn tick(&mut self, key: StreamKey, work: &mut WorkBudget) -> bool {
         let delivered = self.head.delivered();
         let mut stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");

@@ -316,6 +316,7 @@ impl WatchIndex {
         self.nodes.len() as usize - self.free.len()
     }
 
+    /// Appends the matching watchers in the treap's subtree at `at`, which may be [`NIL`].
     fn collect_below(&self, at: u32, key: &[u8], class: WatcherClass, into: &mut Vec<u32>) {
         let Some(node) = self.nodes.get(at) else { return };
         let links = self.links[at as usize];
@@ -387,6 +388,8 @@ impl WatchIndex {
         }
     }
 
+    /// Creates a node without watchers. A key goes into the hash table, and so does a prefix if its length can be
+    /// hashed. All other intervals go into the treap.
     fn insert_node(&mut self, interval: KeyInterval<'_>) -> u32 {
         let (kind, start, end) = match interval {
             KeyInterval::Point(key) => (NodeKind::Point, key, &b""[..]),
@@ -492,6 +495,7 @@ impl WatchIndex {
         at
     }
 
+    /// Removes `gone` from the subtree at `at`, and returns the subtree's new root.
     fn tree_remove(&mut self, at: u32, gone: u32) -> u32 {
         assert_ne!(at, NIL, "a node of the tree is found from its root");
         let slot = at as usize;
@@ -507,6 +511,7 @@ impl WatchIndex {
         at
     }
 
+    /// Joins two subtrees and returns the new root. All intervals of `left` must sort before those of `right`.
     fn tree_merge(&mut self, left: u32, right: u32) -> u32 {
         if left == NIL {
             return right;
@@ -564,6 +569,7 @@ impl WatchIndex {
         assert_eq!(self.verify_below(self.root) + self.hashed.len(), self.intervals());
     }
 
+    /// Checks the subtree at `at`, and returns the number of its nodes.
     #[cfg(test)]
     fn verify_below(&self, at: u32) -> usize {
         let Some(node) = self.nodes.get(at) else { return 0 };
@@ -657,7 +663,8 @@ impl SortedWatchers {
         CLASSES[self.bounds.iter().filter(|&&bound| bound <= position).count()]
     }
 
-    /// Moves the watcher at `position` to `class`, with one swap per class boundary crossed.
+    /// Moves the watcher at `position` to `class`, with one swap per class boundary crossed. `placed` is called
+    /// with each moved watcher and its new position.
     fn shift(&mut self, mut position: u32, class: WatcherClass, mut placed: impl FnMut(u32, u32)) {
         let mut swap = |watchers: &mut Vec<u32>, from: u32, to: u32| {
             watchers.swap(from as usize, to as usize);

@@ -121,12 +121,14 @@ impl WatchMessage {
                 KeyChange { is_delete: false, revision: self.revision, key: Bytes::new(), kv: Bytes::new() };
             if let pb::FieldValue::Bytes(event) = event {
                 each_field(event, |number, value| match (number, value) {
+                    // The fields of an `Event`: `type` and `kv`.
                     (1, pb::FieldValue::Varint(kind)) => change.is_delete = kind != 0,
                     (2, pb::FieldValue::Bytes(kv)) => change.kv = bytes.slice_ref(kv),
                     _ => {}
                 });
             }
             each_field(&change.kv, |number, value| match (number, value) {
+                // The fields of a `KeyValue`: `key` and `mod_revision`.
                 (1, pb::FieldValue::Bytes(key)) => change.key = bytes.slice_ref(key),
                 (3, pb::FieldValue::Varint(revision)) => change.revision = revision.cast_signed(),
                 _ => {}
@@ -142,6 +144,7 @@ impl WatchMessage {
         // `put_event_head` writes pairs of a tag and a varint. The last tag is the `KeyValue`'s.
         let mut number = || prost::encoding::decode_varint(&mut rest).ok();
         while (number()?, number()?).0 != 0x12 {}
+        // A record that is shared instead of copied is the next piece.
         pb::first_bytes(if rest.is_empty() { self.pieces().get(1)?.as_slice() } else { rest }, 1)
     }
 

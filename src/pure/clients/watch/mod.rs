@@ -10,10 +10,10 @@
 //! stream only when no permitted watch is left on it.
 //! Not here: connections and their flow control, authorization, and the revision log itself.
 //!
-//! The revision log is the queue between the sequencer and the shard. [`WatchHub::pump`] reads it up to the published
-//! view and delivers each event to the streams. A watcher that gets events as they happen is *synced*, as in etcd.
-//! A watcher whose stream is full, or that starts in the past, is *behind* (etcd: unsynced). Sweeps over older
-//! revisions serve it until it is synced again.
+//! The revision log is the queue between the sequencer and the shard. [`WatchHub::pump`] reads it up to the
+//! published view and delivers each event to the streams. A watcher that gets events as they happen is *synced*, as
+//! in etcd. A watcher whose stream is full, or that starts in the past, is *behind* (etcd: unsynced). Sweeps over
+//! older revisions serve it until it is synced again.
 
 mod denied;
 mod eager;

@@ -23,11 +23,13 @@ pub(super) enum SweepPause {
 }
 
 impl SweepPause {
+    /// The pause after a pass that read this many records: none if shorter than [`MIN`], and at most [`MAX`].
     pub(super) fn after(records: usize, per_record: Duration) -> SweepPause {
         let time = per_record.saturating_mul(u32::try_from(records).unwrap_or(u32::MAX));
         if time < MIN { SweepPause::Over } else { SweepPause::Begun(time.min(MAX)) }
     }
 
+    /// The end of the pause, or immediately if its deadline still has to be set.
     pub(super) fn next_timeout(self) -> Option<Monotonic> {
         match self {
             SweepPause::Over => None,
@@ -36,6 +38,7 @@ impl SweepPause {
         }
     }
 
+    /// Sets the deadline of a pause that has just begun, or ends one that has expired.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         match *self {
             SweepPause::Begun(time) => *self = SweepPause::Until(now + time),

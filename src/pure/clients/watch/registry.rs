@@ -232,7 +232,8 @@ impl WatcherRegistry {
         stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
     }
 
-    /// Adds a watcher that is synced or waiting. The stream must exist, and the id must be unused on it.
+    /// Adds a watcher that is synced or waiting. The stream must exist, and the id must be unused on it. Returns
+    /// the watcher's number.
     pub(crate) fn add(&mut self, mut watcher: Watcher, interval: KeyInterval<'_>) -> u32 {
         let (key, id, place, next_revision) =
             (watcher.stream, watcher.id, watcher.place, watcher.next_revision);
@@ -385,7 +386,7 @@ impl WatcherRegistry {
     }
 
     /// Blocks a watcher whose stream had no space for the events of `revision`, until the stream drains. The
-    /// watcher has already left its sweep.
+    /// watcher has already left its sweep. The stream pins the revision before it.
     pub(crate) fn block(&mut self, number: u32, revision: Revision) {
         self.suspend(number, WatcherState::Blocked, revision);
         let watcher = &mut self.watchers[number];
@@ -404,7 +405,8 @@ impl WatcherRegistry {
         }
     }
 
-    /// Unblocks the last blocked watcher of a stream. Returns true if there are more.
+    /// Queues the last blocked watcher of a stream for the sweep of resumed watchers, and releases the stream's pin
+    /// after the final one. Returns true if there are more.
     pub(crate) fn release_one(&mut self, key: StreamKey) -> bool {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
@@ -415,12 +417,14 @@ impl WatcherRegistry {
         let is_twice = self.has_bug(WatchBug::Twice);
         let watcher = &mut self.watchers[number];
         watcher.next_revision -= i64::from(is_twice);
+        // Both values are placeholders: `wait` assigns the real ticket, and never lowers the next revision.
         watcher.ticket = Some(NonZeroU64::MIN);
         self.wait(number, Revision::MIN);
         more
     }
 
-    /// Queues a lagging watcher for a sweep. It has all events below `next_revision`.
+    /// Queues a lagging watcher for a sweep. It has all events below `next_revision`. A watcher whose stream has
+    /// ever been full also joins the end of the `resumed` queue.
     pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         watcher.next_revision = watcher.next_revision.max(next_revision);
@@ -450,7 +454,7 @@ impl WatcherRegistry {
         self.resumed.first_key_value().map(|(_, &number)| self.watchers[number].next_revision)
     }
 
-    /// Moves a waiting watcher into a sweep.
+    /// Moves a waiting watcher into the sweep `place`, at position `member` of that sweep's list.
     pub(crate) fn enter(&mut self, number: u32, place: WatcherState, member: u32) {
         self.stop_waiting(number);
         let watcher = &mut self.watchers[number];
@@ -510,7 +514,7 @@ impl WatcherRegistry {
         }
     }
 
-    /// Unblocks the stream's watchers if its queue has drained enough.
+    /// Ends a stream's congestion if its queue has drained enough, and schedules its watchers to be unblocked.
     pub(crate) fn relieve(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.relieve()
@@ -549,7 +553,9 @@ impl WatcherRegistry {
         }
     }
 
-    /// Responds to the stream's progress request if everything up to `delivered` has been queued.
+    /// Responds to the stream's progress request once no watcher is behind, `delivered` has reached the requested
+    /// revision, and the queue has space. Drops the request if the stream has no watch, a lost one, or one that
+    /// starts in the future.
     pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
         let space = self.budget();
         let Some(stream) = self.streams.get_mut(key.0) else { return };

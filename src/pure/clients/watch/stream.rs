@@ -25,8 +25,8 @@ use etchd_stdx::types::Revision;
 pub(super) struct WatchStream {
     /// The watchers by watch id. The registry hashes and compares the ids.
     pub ids: HashTable<u32>,
-    /// The ids of watches that were cancelled with a compact revision. As in etcd, they stay in use until the client
-    /// cancels them.
+    /// The ids of watches that were cancelled with a compact revision. As in etcd, they stay in use until the
+    /// client cancels them.
     pub lost: BTreeSet<i64>,
     /// Where the search for a free id continues.
     pub next_id: i64,
@@ -116,7 +116,9 @@ impl WatchQueueBudget {
         (self.share(stream) / 2).max(1)
     }
 
-    /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream.
+    /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream. A stalled stream
+    /// gets its own limit, capped by a part of the remaining shared budget. While it has few messages, it may
+    /// instead use half of what is free beyond the first half of that budget.
     pub(crate) fn of(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;

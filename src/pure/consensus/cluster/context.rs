@@ -66,6 +66,7 @@ pub fn decode_member(id: u64, parts: &[&Json]) -> Option<Member> {
     Some(member)
 }
 
+/// Decodes a list of URLs. Go encodes an empty list as `null`.
 fn urls(list: &Json) -> Option<Vec<String>> {
     if list.is_null() {
         return Some(Vec::new());

@@ -83,7 +83,8 @@ impl DiscoveryRegistry {
         request
     }
 
-    /// Decides which members form a cluster of this size: those that registered first.
+    /// Decides which members form a cluster of this size: those that registered first. Entries that do not have the
+    /// form `name=URL` are ignored.
     pub fn registration_state(&self, mut entries: Vec<DiscoveryEntry>, size: usize) -> RegistrationState {
         entries.retain(|entry| entry.value.contains(&b'='));
         entries.sort_by_key(|entry| entry.create_revision);

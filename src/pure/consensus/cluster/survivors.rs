@@ -45,7 +45,8 @@ pub enum InvalidSurvivors {
     Histories(usize, usize),
 }
 
-/// Finds the newest data by Raft's election rule: the term of the last entry first, then its index.
+/// Finds the newest data by Raft's election rule: the term of the last entry first, then its index. Of equal logs,
+/// the first one wins.
 ///
 /// # Errors
 /// The survivors are not distinct members of one cluster with one history.

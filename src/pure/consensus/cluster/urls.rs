@@ -149,6 +149,7 @@ pub fn parse_listed(text: &str) -> Option<Url> {
     let is_user_valid = user.chars().all(|c| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c));
     let is_host_valid = match url.authority.strip_prefix('[').and_then(|rest| rest.rsplit_once(']')) {
         Some((host, _)) => {
+            // `%25` is the escaped `%` before a zone. The placeholder lets an address without a zone pass.
             let (address, zone) = host.split_once("%25").unwrap_or((host, "none"));
             address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && !zone.contains('%')
         }
@@ -224,6 +225,7 @@ fn scheme_of(text: &str) -> Result<&str, String> {
     Ok("")
 }
 
+/// Checks the port, characters and escapes of `host:port`, with Go's error texts. The port may be missing.
 fn check_authority(authority: &str) -> Result<(), String> {
     let port_from = if authority.starts_with('[') {
         authority.rfind(']').ok_or("missing ']' in host")? + 1

@@ -106,7 +106,8 @@ pub fn decode_message(bytes: &Bytes) -> Result<Option<MessageEnvelope>, PeerWire
     Ok(Some(envelope))
 }
 
-/// Checks that the entries of an append are consecutive and follow the entry before them.
+/// Checks that an append's entries have consecutive indexes after `index`, and terms that never decrease and lie
+/// between `log_term` and `term`.
 pub(super) fn check_entries(append: &Message) -> Result<(), PeerWireError> {
     let (mut term, mut index) = (append.log_term, append.index);
     for entry in &append.entries {
@@ -195,6 +196,7 @@ fn meta_len(meta: &SnapshotMeta) -> usize {
         + uint_field_len(3, meta.term.0)
 }
 
+/// Decodes a raftpb.Snapshot into its metadata and its data. Index 0 means that there is no snapshot.
 fn decode_snapshot(bytes: &Bytes) -> Result<(Option<SnapshotMeta>, Bytes), PeerWireError> {
     let (mut meta, mut data) = (SnapshotMeta::default(), Bytes::new());
     let mut reader = FieldReader::new(bytes);
@@ -234,6 +236,7 @@ pub fn encode_conf_state(state: &ConfState, out: &mut Vec<u8>) {
     }
 }
 
+/// The voters and learners, each with its field number in a raftpb.ConfState.
 fn members(state: &ConfState) -> impl Iterator<Item = (u32, MemberId)> + '_ {
     state.voters.iter().map(|id| (1, *id)).chain(state.learners.iter().map(|id| (2, *id)))
 }
@@ -250,6 +253,7 @@ pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, PeerWireError> {
         let list = match (field.number, field.value) {
             (1, _) => &mut state.voters,
             (2, _) => &mut state.learners,
+            // etcd may write `auto_leave` even if it is false. The other fields belong to joint configurations.
             (5, FieldValue::Varint(0)) => continue,
             _ => return Err(PeerWireError::Value),
         };

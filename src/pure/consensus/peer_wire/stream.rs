@@ -56,7 +56,8 @@ impl StreamEncoder {
         StreamEncoder { channel, position: AppendPosition::default() }
     }
 
-    /// Appends a message to `out`. On [`StreamKind::Append`] only appends are allowed.
+    /// Appends a message to `out`. On [`StreamKind::Append`] only appends are allowed. There, one that continues
+    /// the previous append in the same term is written as a short entries frame.
     pub fn encode(&mut self, message: &Message, out: &mut impl ByteSink) {
         if self.channel == StreamKind::Append {
             assert_eq!(message.kind, MessageKind::Append, "this stream carries nothing else");
@@ -168,6 +169,8 @@ impl StreamDecoder {
         }
     }
 
+    /// Decodes a frame that holds a complete message, and updates the position of an append stream. `None` for a
+    /// link heartbeat or an ignored message type.
     fn whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, PeerWireError> {
         let Some(MessageEnvelope { message, .. }) = decode_message(frame)? else { return Ok(None) };
         match self.channel {
@@ -180,6 +183,7 @@ impl StreamDecoder {
         Ok((!is_link).then_some(message))
     }
 
+    /// Starts an append of `count` entries that continues at the stream's position.
     fn begin_entries(&self, count: u64) -> Result<PartialEntries, PeerWireError> {
         let left = usize::try_from(count)
             .ok()
@@ -245,6 +249,7 @@ impl SnapshotHead {
     }
 }
 
+/// Appends a message after its length, which is 8 big-endian bytes.
 fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl ByteSink) {
     put_u64(out, message_len(message, snapshot_data) as u64);
     encode_message(message, snapshot_data, out);

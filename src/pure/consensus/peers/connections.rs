@@ -63,13 +63,15 @@ impl PeerConnection {
         }
     }
 
+    /// The call of a connection that was dialed for one. Panics for any other role.
     pub(super) fn call(&mut self) -> &mut PeerCall {
         let ConnectionRole::Calling(call) = &mut self.role else { unreachable!("it was opened for a call") };
         call
     }
 
-    /// Returns the connection's next deadline. `served` is the deadline of a request being read on it. Nothing
-    /// times out before `earliest`.
+    /// Returns the connection's next deadline: for connecting, a stalled write, input from the peer, or an idle
+    /// outbound stream's next heartbeat. `served` is the deadline of a request being read on it. Nothing times out
+    /// before `earliest`.
     pub(super) fn due_at(
         &self,
         config: &PeerConfig,

@@ -23,6 +23,7 @@ pub(super) struct PeerState {
 }
 
 impl PeerState {
+    /// Makes the next timeout fire at `at` or earlier.
     pub(super) fn wake(&mut self, at: Monotonic) {
         self.next_timeout = self.next_timeout.min(at);
     }

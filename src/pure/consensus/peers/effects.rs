@@ -49,16 +49,16 @@ pub enum DialFailed {
 #[must_use]
 pub enum PeerEffect {
     /// Open a connection, then call [`super::PeerTransport::handle_connected`] or
-    /// [`super::PeerTransport::handle_dial_failed`]. The attempt must not wait for another one. It needs no timeout,
-    /// because a [`PeerEffect::Close`] ends it.
+    /// [`super::PeerTransport::handle_dial_failed`]. The attempt must not wait for another one. It needs no
+    /// timeout, because a [`PeerEffect::Close`] ends it.
     Dial {
         /// The id that the connection has from now on.
         connection: ConnectionId,
         /// The scheme, host and port to connect to.
         url: String,
     },
-    /// Write these bytes, then call [`super::PeerTransport::handle_written`]. No other write is issued for this connection
-    /// until then.
+    /// Write these bytes, then call [`super::PeerTransport::handle_written`]. No other write is issued for this
+    /// connection until then.
     Write {
         /// The connection to write to.
         connection: ConnectionId,
@@ -99,8 +99,8 @@ pub enum PeerEffect {
         /// The response, whatever its status.
         reply: Result<PeerReply, CallFailed>,
     },
-    /// A peer has responded to a probe. Pass the result to [`super::PeerTransport::compare_clock`], with this member's
-    /// time.
+    /// A peer has responded to a probe. Pass the result to [`super::PeerTransport::compare_clock`], with this
+    /// member's time.
     Probed(ProbeResponse),
     /// An event in a snapshot transfer.
     Snapshot(SnapshotEvent),
@@ -135,8 +135,8 @@ pub enum SnapshotEvent {
         /// The bytes of this part.
         bytes: Bytes,
     },
-    /// The snapshot is complete. Call [`super::PeerTransport::respond_to_snapshot`] when it is durable and Raft has the
-    /// message.
+    /// The snapshot is complete. Call [`super::PeerTransport::respond_to_snapshot`] when it is durable and Raft has
+    /// the message.
     Ends(ConnectionId),
     /// The rest of the snapshot will not arrive. Delete its parts.
     Lost(ConnectionId),

@@ -75,6 +75,7 @@ pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute
 /// replied to before the local log lists it as a member.
 fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpResponse> {
     let version = |name| match text(request, name) {
+        // etcd treats a missing version header as 2.0.
         "" => Some((2, 0)),
         text => major_minor(text),
     };
@@ -102,7 +103,9 @@ fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpR
     Ok(())
 }
 
-/// Accepts a request for a stream. `rest` is the path from the stream type on.
+/// Accepts a request for a stream. `rest` is the path from the stream type on. The sender must be a member in the
+/// log, and the request must be addressed to this member. An unknown sender that addresses this member is reported
+/// as [`PeerEffect::UnknownPeer`].
 fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     only("GET", request)?;
     admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
@@ -130,6 +133,7 @@ fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<P
     Ok(PeerRoute::Stream(StreamId { member: to, channel }))
 }
 
+/// Accepts a GET, unless it names another cluster. The cluster id may be missing.
 fn admit_hash_kv(core: &PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     only("GET", request)?;
     let cluster = text(request, "x-etcd-cluster-id");
@@ -146,7 +150,7 @@ fn only(method: &'static str, request: &Request) -> Result<(), PeerHttpResponse>
     Err(PeerHttpResponse::error(405, "Method Not Allowed").with("Allow", method.into()))
 }
 
-/// Like [`only`], but without an `Allow` header, which etcd omits for these paths.
+/// Routes a lease query, which must be a POST. Unlike [`only`], it sends no `Allow` header, as in etcd.
 fn lease(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
     if request.method == "POST" {
         Ok(PeerRoute::QueryBody(requests))
@@ -155,6 +159,7 @@ fn lease(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpRe
     }
 }
 
+/// Routes the promotion of the member with this decimal id, with the user's token. Any other id gets a 404.
 fn promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {

@@ -65,7 +65,8 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Returns true if the member's process has exited, once per run of that process.
+    /// Returns true if the member's process has exited: it was reached before, has no stream now, and nothing
+    /// listens at any of its URLs. It is true only once per run of that process.
     pub(super) fn take_gone(&mut self) -> bool {
         let has_stream = self.connected_since.is_some() || self.streams_to > 0;
         let is_rejected = self.urls.all.iter().all(|url| self.urls.rejected.contains(url));
@@ -155,6 +156,8 @@ impl PeerTable {
         !std::mem::replace(&mut peer.is_in_log, true)
     }
 
+    /// Adds a peer that the log does not list, unless it is known, removed or this member, or [`REMOTES_MAX`] is
+    /// reached.
     pub(super) fn add_remote(&mut self, remote: &MemberContact) {
         let remotes = self.known.values().filter(|peer| !peer.is_in_log).count();
         if remote.id != self.own && !self.is_removed(remote.id) && remotes < REMOTES_MAX {
@@ -187,7 +190,8 @@ impl PeerTable {
         }
     }
 
-    /// Records whether any stream from a member is open, after one was opened or closed.
+    /// Records whether any stream from a member is open, after one was opened or closed. A change is reported as an
+    /// event.
     pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, is_heard: bool) {
         let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;
@@ -210,7 +214,8 @@ impl PeerTable {
         }
     }
 
-    /// Reports that a member of another cluster was rejected.
+    /// Reports that a member of another cluster was rejected. Each is reported once, and at most [`REMOTES_MAX`] in
+    /// all.
     pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
         let events = PeerEvent::Stranger { member, cluster };
         if self.strangers.len() < REMOTES_MAX && self.strangers.insert(events.clone()) {

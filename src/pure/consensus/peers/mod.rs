@@ -12,7 +12,8 @@
 //! # Who connects to whom
 //!
 //! The receiver of messages opens the connection. Each member sends every peer two requests, one for each
-//! [`StreamKind`](crate::peer_wire::StreamKind). The responses never end, and the peer streams its messages in them:
+//! [`StreamKind`](crate::peer_wire::StreamKind). The responses never end, and the peer streams its messages in
+//! them:
 //!
 //! ```text
 //! A                                                          B
@@ -31,15 +32,15 @@
 //!
 //! # How to drive it
 //!
-//! Report what happens (`handle_*`, [`PeerTransport::send`], [`PeerTransport::respond`] ...). Then carry out the effects that
-//! [`PeerTransport::poll_effect`] returns, in order, until it returns `None`. Call [`PeerTransport::handle_timeout`] at
-//! [`PeerTransport::next_timeout`].
+//! Report what happens (`handle_*`, [`PeerTransport::send`], [`PeerTransport::respond`] ...). Then carry out the
+//! effects that [`PeerTransport::poll_effect`] returns, in order, until it returns `None`. Call
+//! [`PeerTransport::handle_timeout`] at [`PeerTransport::next_timeout`].
 //!
 //! # Components
 //!
-//! [`PeerTransport`] dispatches each event to the component concerned. A component has its own state, gets the shared
-//! `PeerState`, and calls no other component. Only [`PeerTransport`] ends connections: a component returns `AfterInput::Close`, and
-//! is then notified as for any other close. The files have no dependency cycles.
+//! [`PeerTransport`] dispatches each event to the component concerned. A component has its own state, gets the
+//! shared `PeerState`, and calls no other component. Only [`PeerTransport`] ends connections: a component returns
+//! `AfterInput::Close`, and is then notified as for any other close. The files have no dependency cycles.
 
 mod calls;
 mod config;
@@ -182,7 +183,8 @@ impl PeerTransport {
         }
     }
 
-    /// Returns true if [`PeerTransport::connected_since`] or [`PeerTransport::capabilities`] may have changed since the last call.
+    /// Returns true if [`PeerTransport::connected_since`] or [`PeerTransport::capabilities`] may have changed since
+    /// the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.core.members.has_changed)
     }
@@ -251,8 +253,8 @@ impl PeerTransport {
         self.close(now, self.requester.connections_to_leaders());
     }
 
-    /// Responds to a [`PeerEffect::Requested`]. Responses on a connection are sent in request order. Does nothing if
-    /// the connection has ended.
+    /// Responds to a [`PeerEffect::Requested`]. Responses on a connection are sent in request order. Does nothing
+    /// if the connection has ended.
     pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };
         let next = serving.respond(&mut self.core, now, request.number, response);
@@ -299,7 +301,8 @@ impl PeerTransport {
         serving.respond_to_snapshot(&mut self.core, now, result);
     }
 
-    /// Handles an accepted connection.
+    /// Registers an accepted connection and returns its id. Above `ACCEPTED_MAX`, closes the idle one that has been
+    /// silent longest.
     pub fn handle_accepted(&mut self, now: Monotonic) -> ConnectionId {
         let connection = self.core.connections.insert(now, ConnectionRole::Serving, String::new());
         self.served.insert(connection, ServedConnection::new(connection));
@@ -311,7 +314,8 @@ impl PeerTransport {
         connection
     }
 
-    /// Handles a successful dial.
+    /// Handles a successful dial. The connection's queued output can now be written, and a query connection joins
+    /// its pool.
     pub fn handle_connected(&mut self, now: Monotonic, connection: ConnectionId) {
         let Some(state) = self.core.connections.try_touch(connection) else { return };
         state.is_open = true;
@@ -333,7 +337,8 @@ impl PeerTransport {
         self.end(now, connection, why);
     }
 
-    /// Reports that the last [`PeerEffect::Write`] of this connection is done.
+    /// Reports that the last [`PeerEffect::Write`] of this connection is done. For a snapshot, this restarts the
+    /// stall timeout.
     pub fn handle_written(&mut self, now: Monotonic, connection: ConnectionId) {
         let Some(state) = self.core.connections.try_touch(connection) else { return };
         state.output.handle_written();
@@ -474,7 +479,8 @@ impl PeerTransport {
         }
     }
 
-    /// Removes a connection, if it still exists, and notifies its component.
+    /// Removes a connection, if it still exists, and notifies its component. If it was still waiting for a
+    /// response, the failure `why` is recorded for its URL, which may show that the peer is gone.
     fn end(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
         let core = &mut self.core;
         let Some(state) = core.connections.all.remove(&connection) else { return };
@@ -503,7 +509,8 @@ impl PeerTransport {
         }
     }
 
-    /// Flushes a connection's output after an event on it, and schedules its next deadline.
+    /// Flushes a connection's output after an event on it, and schedules its next deadline. A snapshot connection
+    /// with no output left requests the next part.
     fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
         let PeerState { connections, members, effects, .. } = &mut self.core;
         let Some(state) = connections.all.get_mut(&connection) else { return };

@@ -71,6 +71,7 @@ impl OutputBuffer {
         }
     }
 
+    /// Moves `copied` and the `shared` payloads to `pieces`, in output order.
     fn cut_pieces(&mut self) {
         self.uncopied_bytes += self.copied.len();
         let mut rest = Bytes::from(std::mem::take(&mut self.copied));
@@ -87,7 +88,8 @@ impl OutputBuffer {
         self.busy_since = None;
     }
 
-    /// Returns the pieces of the next write.
+    /// Takes the pieces of the next write, up to `WRITE_BYTES_MAX`, and marks the output as busy. `None` if it is
+    /// busy or empty.
     pub(super) fn poll(&mut self, now: Monotonic) -> Option<Vec<Bytes>> {
         if self.busy_since.is_some() || self.waiting_bytes() == 0 {
             return None;

@@ -36,6 +36,8 @@ impl PeerProber {
         self.warn_at.remove(&member);
     }
 
+    /// Sends the probes that are due, each on a new connection. Reports a member as silent if it has had no event
+    /// yet.
     pub(super) fn handle_timeout(&mut self, core: &mut PeerState, now: Monotonic) {
         for (&member, at) in &mut self.probe_at {
             if *at <= now {
@@ -51,6 +53,7 @@ impl PeerProber {
         }
     }
 
+    /// Records the round trip time, reports the peer's clock, and closes the connection.
     pub(super) fn handle_reply(core: &mut PeerState, done: &CompletedCall) -> AfterInput {
         core.members.count(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
         if let Some(clock) = read_clock(&done.reply.body) {
@@ -63,6 +66,8 @@ impl PeerProber {
         AfterInput::Close
     }
 
+    /// Reports a peer whose clock is too far behind `own`, this member's Unix time, at most once per
+    /// [`CLOCK_WARNING_SECONDS`].
     pub(super) fn compare_clock(
         &mut self,
         core: &mut PeerState,

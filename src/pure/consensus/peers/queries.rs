@@ -119,6 +119,7 @@ fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
     Ok(requested)
 }
 
+/// Decodes a LeaseInternalRequest, which is an envelope around a LeaseTimeToLiveRequest.
 fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
     let mut reader = FieldReader::new(message);
     let mut requested = LeaseRequest::default();

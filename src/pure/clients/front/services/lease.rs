@@ -60,6 +60,8 @@ pub(crate) fn revoke(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
+/// Queries the sequencer for a lease's remaining TTL. A request for the lease's keys first waits until its
+/// connection has no other long response.
 pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
     let wanted = if keys { RequiredAccess::LeaseKeys(lease) } else { RequiredAccess::Nothing };
@@ -68,6 +70,8 @@ pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(if keys { admitted.query_alone(query, state) } else { admitted.request_for(query, state) })
 }
 
+/// `left` is `None` for an unknown lease, which is reported with a TTL of -1, as in etcd. The call fails if its
+/// user may not read the returned keys.
 pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &CallState, left: Option<LeaseLeft>) {
     let CallState::TimeToLive { lease: id, admission } = state else {
         unreachable!("only LeaseTimeToLive asks what is left of a lease")
@@ -82,6 +86,7 @@ pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &CallState,
     to.respond(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
 }
 
+/// Queries the sequencer for all lease ids, once the connection has no other long response.
 pub(crate) fn leases(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request
@@ -128,7 +133,8 @@ pub(crate) fn keep_alive(request: &mut IncomingRequest<'_>, stream: SlabKey) -> 
     Ok(())
 }
 
-/// Responds to one keepalive on the stream whose call is `stream`.
+/// Responds to one keepalive on the stream whose call is `stream`. A rejection ends the stream, and so does the
+/// last response after a half-close.
 pub(crate) fn respond_to_keepalive(
     scope: &mut ConnectionScope<'_>,
     stream: SlabKey,

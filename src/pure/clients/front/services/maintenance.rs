@@ -27,6 +27,8 @@ use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
 /// The size that Status reports for an empty database: one page, because etcdctl divides by it.
 const EMPTY_BYTES: u64 = 4_096;
 
+/// Responds from the latest view. `errors` lists a missing leader, alarms, a full disk, full memory and a split
+/// brain.
 pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;
@@ -79,7 +81,8 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// A sole member lists its alarms locally. Everything else goes through the Raft log, as in etcd.
+/// Lists, raises or clears alarms. A sole or full member lists its alarms locally. Everything else goes through the
+/// Raft log, as in etcd.
 pub(crate) fn alarm(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
     let wanted = if alarm.action == action::GET { RequiredAccess::Nothing } else { RequiredAccess::Entry };
@@ -110,6 +113,7 @@ pub(crate) fn respond_with_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]
     to.respond(&AlarmResponse { header: to.newest_header(), alarms });
 }
 
+/// Starts hashing the key space at the current revision. [`read_hash`] responds.
 pub(crate) fn hash(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;
@@ -118,6 +122,8 @@ pub(crate) fn hash(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.read(CallState::Hash { walk: Box::new(HashWalk::new(kv, revision)), revision }))
 }
 
+/// Responds immediately if the hash of the requested revision is known, and otherwise starts computing it in
+/// slices.
 pub(crate) fn hash_kv(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let HashKvRequest { revision } = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;
@@ -133,7 +139,7 @@ pub(crate) fn hash_kv(request: &mut IncomingRequest<'_>) -> HandlerResult {
     }
 }
 
-/// Runs a slice of Hash or HashKV.
+/// Runs a slice of Hash or HashKV, and responds after the last one. `revision` is that of the response header.
 pub(crate) fn read_hash(
     to: &mut Responder<'_>,
     walk: &mut HashWalk,
@@ -165,7 +171,8 @@ fn digest(hash_kv: u32, view: &View) -> u32 {
     digest
 }
 
-/// Starts a snapshot. Its parts are produced after short responses have been sent.
+/// Starts a snapshot download once the connection may have another long response, and pins its compact revision.
+/// Its parts are produced after short responses have been sent.
 pub(crate) fn snapshot(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;
@@ -180,7 +187,7 @@ pub(crate) fn snapshot(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.leave())
 }
 
-/// Runs a slice of a snapshot.
+/// Runs a slice of a snapshot download, or waits while the stream is full. The checksum is the last message.
 pub(crate) fn read_snapshot(
     to: &mut Responder<'_>,
     read: &mut SnapshotRead,

@@ -167,6 +167,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
 
 fn respond_with_outcome(to: &mut Responder<'_>, outcome: ApplyOutcome) {
     #[cfg(any(test, feature = "testing"))]
+    // Tests inject a NOSPACE error for an entry that was in fact applied.
     if to.context.deny_every > 0 && to.view.kv.revision().unsigned_abs().is_multiple_of(to.context.deny_every)
     {
         to.end(&etchd_state::api::status::NO_SPACE);
@@ -239,7 +240,8 @@ pub(crate) fn resume(to: &mut Responder<'_>, state: CallState) {
     }
 }
 
-/// Handles messages of the watch hub for a call.
+/// Handles the watch hub's messages for a call, which is a lock or election contender, an observer, or a watch
+/// stream.
 pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     match scope.context.calls.get(call).map(|call| &call.state) {
         Some(CallState::Contender(_)) => steps::wake(scope, call),

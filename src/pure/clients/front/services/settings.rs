@@ -8,6 +8,7 @@ use etchd_state::api::codec::{Encode, decode_request};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_state::api::responses::HeaderOnly;
 
+/// Sends the change to the sequencer, with the name and address of the client that requested it.
 pub(crate) fn change(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let message: SettingsMessage = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;

@@ -17,6 +17,8 @@ use etchd_stdx::work::{SliceStep, WorkBudget};
 /// Units of work for adding up the periods of a report.
 const REPORT_UNITS: u32 = 2_000;
 
+/// Responds with the client usage in the requested window, and with this member's health. A learner also lists the
+/// members.
 pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;
@@ -37,6 +39,7 @@ pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.leave())
 }
 
+/// The leader, size, quota and alarms for a Usage response. A quota of 0 means that there is none.
 fn state(view: &View) -> MemberState {
     MemberState {
         leader_id: view.leader,
@@ -61,6 +64,7 @@ pub(super) fn members(view: &View) -> Vec<ListedMember> {
     listed.collect()
 }
 
+/// Starts adding up the stored size by prefix, at the current revision. [`read_size`] responds.
 pub(crate) fn size(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let size = decode(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;

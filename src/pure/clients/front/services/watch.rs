@@ -32,7 +32,8 @@ pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
     call
 }
 
-/// Handles a message of the watch stream with this call.
+/// Handles a create, cancel or progress request on the watch stream of `call`. Then updates the client's memory
+/// charge for its watches, and sends the queued messages.
 pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
@@ -82,7 +83,8 @@ fn stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
     }
 }
 
-/// Returns the id of the watch, if it was created.
+/// Checks a create request's permission, filters and client limits, and passes it to the hub. Registers a new watch
+/// for later permission checks, and returns its id. `None` if no watch was created.
 fn create(
     request: &mut IncomingRequest<'_>,
     hub_stream: StreamKey,
@@ -183,6 +185,7 @@ fn space_of(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_ma
     connection.session.stream_space(stream).min(unsent_bytes_max - unsent)
 }
 
+/// Sends a small message as one copy, and a large one as pieces that share the stored records.
 fn send(
     connection: &mut ClientConnection,
     stream: StreamId,
