@@ -124,7 +124,8 @@ impl RepairMarker {
     }
 
     /// Returns this marker with the members that its peers list. `list_at` requests the member list from a peer
-    /// URL, and returns `None` unless the response comes from this cluster.
+    /// URL, and returns `None` unless the response comes from this cluster. The lists that include this member are
+    /// merged, and a voter in any of them counts as a voter.
     ///
     /// # Errors
     /// The repair could not finish now, so nothing should be changed.
@@ -152,6 +153,7 @@ impl RepairMarker {
         let is_voter = !listed.get(&own).ok_or(absence)?.is_learner;
         let confirmed = RepairMarker { members: listed.into_values().collect(), ..self.clone() };
         let abstains = self.floor.is_none_or(VoteFloor::blocks_next_election);
+        // A repair needs another voter, or two if this voter cannot take part in the next election.
         if confirmed.other_voters().count() <= usize::from(is_voter && abstains) {
             return Err(RepairBlocker::TooFewVoters);
         }

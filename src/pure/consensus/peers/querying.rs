@@ -54,6 +54,8 @@ struct WaitingQuery {
 }
 
 impl PeerQueryClient {
+    /// Queues a query in the pool for its peer and kind, and sends what the pool can take. A query to an unknown
+    /// member fails as [`CallFailed::Lost`].
     pub(super) fn send_request(
         &mut self,
         core: &mut PeerState,
@@ -95,6 +97,8 @@ impl PeerQueryClient {
         pool.send(core, now, key);
     }
 
+    /// Reports the response to the connection's oldest query, and sends waiting ones. An unsolicited response
+    /// closes the connection.
     pub(super) fn handle_reply(
         &mut self,
         core: &mut PeerState,
@@ -115,7 +119,8 @@ impl PeerQueryClient {
         AfterInput::Keep
     }
 
-    /// Handles the end of a query connection. If it was the pool's last, the waiting queries fail too.
+    /// Handles the end of a query connection, and fails its in-flight queries. If it was the pool's last, the
+    /// waiting queries fail too.
     pub(super) fn end(
         &mut self,
         core: &mut PeerState,
@@ -143,7 +148,8 @@ impl PeerQueryClient {
 }
 
 impl QueryPool {
-    /// Sends the waiting queries on the least loaded connections, and opens another one if all are busy.
+    /// Sends the waiting queries on the least loaded connections, and opens another one if all are busy. Queries
+    /// that have waited too long fail instead.
     fn send(&mut self, core: &mut PeerState, now: Monotonic, PoolId { to, kind }: PoolId) {
         let busy = if kind.is_pipelined() { PIPELINED_BUSY } else { 1 };
         let most = if kind.is_pipelined() { PIPELINED_MAX } else { 1 };

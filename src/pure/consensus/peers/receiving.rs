@@ -69,7 +69,9 @@ impl StreamReceiver {
         core.members.note_streams(now, id.member, theirs.any(|(_, stream)| stream.body.is_some()));
     }
 
-    /// Takes the bytes that have arrived on a stream, and passes its messages on.
+    /// Takes the bytes that have arrived on a stream, and passes its messages on. The response headers come first,
+    /// and have the peer's capabilities. Any status but 200 closes the stream, and 410 also reports that this
+    /// member was removed.
     pub(super) fn receive(
         &mut self,
         core: &mut PeerState,
@@ -132,7 +134,7 @@ impl InboundStream {
         InboundStream { connection, input: vec![], body: None, decoder }
     }
 
-    /// Returns the next message, or an error at the end of the stream.
+    /// Returns the next message, or `None` if more bytes are needed. Fails if the stream has ended or is malformed.
     fn next(&mut self) -> Result<Option<Message>, ()> {
         let Some(body) = &mut self.body else { return Ok(None) };
         let decoder = &mut self.decoder;

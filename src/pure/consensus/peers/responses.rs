@@ -196,6 +196,7 @@ fn number(name: &str, value: i64) -> String {
     if value == 0 { String::new() } else { format!("\"{name}\":{value}") }
 }
 
+/// Encodes the members as a JSON array, sorted by id.
 fn listed(members: &[Member]) -> Vec<u8> {
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_unstable_by_key(|member| member.id);
@@ -203,7 +204,8 @@ fn listed(members: &[Member]) -> Vec<u8> {
     [b"[", &members.join(&b","[..])[..], b"]\n"].concat()
 }
 
-/// Encodes a LeaseInternalResponse: an envelope around a LeaseTimeToLiveResponse with an empty header.
+/// Encodes a LeaseInternalResponse: an envelope around a LeaseTimeToLiveResponse with an empty header. `numbers`
+/// are its integer fields, each with its field number.
 fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
     let header_bytes = 2;
     let length = header_bytes

@@ -59,6 +59,8 @@ impl MessageSender {
         self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
     }
 
+    /// The free part of the proposals' share of the message stream. Without a stream, it is the whole share while
+    /// the POST queue is less than half full, and otherwise 0.
     pub(super) fn forwarding_budget(&self, core: &PeerState, to: MemberId) -> usize {
         let space = self.stream_bytes_max / FORWARDING_PARTS;
         match self.connection(StreamId { member: to, channel: StreamKind::Message }) {
@@ -68,6 +70,8 @@ impl MessageSender {
         }
     }
 
+    /// Queues a message on its receiver's stream, or posts it if there is none. Appends prefer the append stream. A
+    /// full stream drops the message and reports the loss.
     pub(super) fn send(&mut self, core: &mut PeerState, now: Monotonic, message: Message) {
         assert_ne!(message.kind, MessageKind::Snapshot, "it has a database behind it");
         let mut stream = StreamId { member: message.to, channel: StreamKind::Append };
@@ -122,6 +126,8 @@ impl MessageSender {
         core.report_if_gone(stream.member);
     }
 
+    /// Sends a message as a POST on an idle or a new connection, or else queues it. A full queue drops it and
+    /// reports the loss.
     fn post(&mut self, core: &mut PeerState, now: Monotonic, message: Message) {
         // The member may have been removed, or may not be known yet.
         if !core.members.known.contains_key(&message.to) {

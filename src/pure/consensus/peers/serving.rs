@@ -114,6 +114,8 @@ impl ServedConnection {
         }
     }
 
+    /// Buffers received bytes and serves the requests in them. Closes the connection if more than
+    /// [`PIPELINED_BYTES_MAX`] wait behind a pending response.
     pub(super) fn receive(&mut self, core: &mut PeerState, now: Monotonic, bytes: &[u8]) -> AfterInput {
         let is_stored = matches!(&self.phase, ServingPhase::Snapshot(incoming) if incoming.is_complete());
         if (is_stored || !self.pending.is_empty()) && self.input.len() > PIPELINED_BYTES_MAX {
@@ -147,12 +149,14 @@ impl ServedConnection {
         }
     }
 
+    /// Parses and routes the next request's headers, unless it must wait for a pending response.
     fn serve_head(&mut self, core: &mut PeerState, now: Monotonic) -> ParseStep {
         let may_follow = self.pending.back().is_none_or(|last| last.is_pipelined && last.keeps_connection);
         if !may_follow || self.pending.len() >= PIPELINED_MAX {
             return Ok(Some(AfterInput::Keep));
         }
         let head = take_request(&mut self.input);
+        // The HTTP/2 preface identifies a gRPC client.
         if head.is_err() && self.input.starts_with(b"PRI * HTTP/2") {
             core.members.events.push_back(PeerEvent::Client);
         }
@@ -179,6 +183,7 @@ impl ServedConnection {
         Ok(None)
     }
 
+    /// Collects a request's body. Once it is complete, passes the query to the node or the message to Raft.
     fn serve_body(&mut self, core: &mut PeerState, now: Monotonic) -> ParseStep {
         let ServingPhase::Body(begun) = &mut self.phase else { unreachable!("told by the caller") };
         let space = begun.route.body_bytes_max() - begun.bytes.len();
@@ -203,6 +208,7 @@ impl ServedConnection {
         Ok(None)
     }
 
+    /// Passes a query to the node, and reserves its place in the order of responses.
     fn query_node(&mut self, core: &mut PeerState, query: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
@@ -213,6 +219,8 @@ impl ServedConnection {
         core.effects.push_back(PeerEffect::Requested { request, query });
     }
 
+    /// Stores the node's response to the request `number`, writes those that are ready, and continues with buffered
+    /// requests.
     pub(super) fn respond(
         &mut self,
         core: &mut PeerState,
@@ -227,6 +235,8 @@ impl ServedConnection {
         self.serve(core, now)
     }
 
+    /// Responds with 204, or with 500 and the error text, as the connection's last response. Does nothing unless a
+    /// snapshot is being received.
     pub(super) fn respond_to_snapshot(
         &mut self,
         core: &mut PeerState,

@@ -42,6 +42,8 @@ impl SnapshotSender {
         self.in_flight.values().copied().collect()
     }
 
+    /// Dials the receiver, and queues the request headers and the snapshot's header. `data` is the members as JSON.
+    /// Returns false if the member is unknown or already has a transfer.
     pub(super) fn begin(
         &mut self,
         core: &mut PeerState,
@@ -71,6 +73,7 @@ impl SnapshotSender {
         self.ready.remove(&to).then_some(PeerEffect::Snapshot(SnapshotEvent::Wanted(to)))
     }
 
+    /// Queues a part of the database as a chunk. An empty part ends the body.
     pub(super) fn send_part(&mut self, core: &mut PeerState, to: MemberId, part: &Bytes) {
         let Some(connection) = self.in_flight.get(&to) else { return };
         let output = &mut core.connections.touch(*connection).output;
@@ -83,6 +86,7 @@ impl SnapshotSender {
         }
     }
 
+    /// Ends the transfer, which has succeeded only if the status is 204, and closes its connection.
     pub(super) fn handle_reply(&mut self, core: &mut PeerState, done: &CompletedCall) -> AfterInput {
         let CompletedCall { to, reply, took, .. } = done;
         if reply.status == 204 {
@@ -104,6 +108,7 @@ impl SnapshotSender {
         self.fail(core, to, text.to_owned());
     }
 
+    /// Ends a transfer as failed, and reports `reason` unless the member's last failure had the same one.
     fn fail(&mut self, core: &mut PeerState, to: MemberId, reason: String) {
         core.members.count(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
@@ -113,7 +118,7 @@ impl SnapshotSender {
         self.finish(core, to, None);
     }
 
-    /// Ends a transfer. `took` is `None` if the snapshot did not arrive.
+    /// Ends a transfer, and reports its result to Raft. `took` is `None` if the snapshot did not arrive.
     fn finish(&mut self, core: &mut PeerState, to: MemberId, took: Option<Duration>) {
         self.in_flight.remove(&to);
         self.ready.remove(&to);
@@ -160,7 +165,8 @@ impl IncomingSnapshot {
         if self.is_paused || self.is_complete() { None } else { Some(heard_at + STALLED) }
     }
 
-    /// Passes the received bytes to the node, or returns the response that rejects the snapshot.
+    /// Passes the received bytes to the node, or returns the response that rejects the snapshot. Pauses the
+    /// connection once the disk is more than `SNAPSHOT_BYTES_AHEAD` behind.
     pub(super) fn receive(
         &mut self,
         core: &mut PeerState,
@@ -193,7 +199,8 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Consumes a part of the body, and emits the resulting effects for the node.
+    /// Consumes a part of the body, and emits the resulting effects for the node. The message at its start must be
+    /// a snapshot for this member.
     fn take(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
         let connection = self.connection;
         if let ReceiveStage::Head(head) = &mut self.stage {
@@ -220,6 +227,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
+    /// Records that `bytes` were written to disk, and resumes a paused connection once all are.
     pub(super) fn handle_kept(&mut self, core: &mut PeerState, now: Monotonic, bytes: usize) {
         if self.is_complete() {
             return;

@@ -45,7 +45,8 @@ pub(super) struct OwnState<'a> {
     pub(super) conf: &'a ConfState,
 }
 
-/// Checks the addresses and numbers of a message that came from `sender` to the member `own`.
+/// Checks the addresses and numbers of a message that came from `sender` to the member `own`. Forwarded proposals
+/// and reads must have no term, and their `from` may differ from `sender`.
 pub(super) fn check_envelope(
     message: &Message,
     sender: MemberId,
@@ -96,6 +97,7 @@ fn check_member(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejec
     if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRejected::UnknownSender) }
 }
 
+/// Requires at least one entry. Each must be a non-empty request or a valid membership change.
 fn check_proposals(message: &Message) -> Result<(), MessageRejected> {
     possible(!message.entries.is_empty(), "an empty proposal")?;
     let known = message.entries.iter().all(|entry| match entry.kind {
@@ -110,6 +112,7 @@ fn one_leader(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejecte
     possible(!own.leads || message.term != own.term, "a second leader in the same term")
 }
 
+/// Requires consecutive entries whose terms ascend up to the message's, and no second leader in this term.
 fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
@@ -126,6 +129,8 @@ fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejec
     Ok(())
 }
 
+/// Rejects a second leader in this term, and a commit index beyond this member's log, which shows that the log was
+/// lost.
 fn check_heartbeat(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     // A heartbeat of an older term gets a response, but its commit index is ignored.
@@ -135,6 +140,7 @@ fn check_heartbeat(message: &Message, own: OwnState<'_>) -> Result<(), MessageRe
     Ok(())
 }
 
+/// Requires a valid term, index and membership, and no second leader in this term.
 fn check_snapshot(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     one_leader(message, own)?;
     let meta = message

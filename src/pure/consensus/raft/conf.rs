@@ -94,6 +94,7 @@ impl ConfChange {
         while at < bytes.len() {
             let tag = take_varint(bytes, &mut at)?;
             let value = take_varint(bytes, &mut at)?;
+            // A tag is the field number shifted left by 3, plus the wire type. For field 4, `value` is the length.
             match tag {
                 0x08 => change.id = value,
                 0x10 => {

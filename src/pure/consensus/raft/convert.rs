@@ -1,5 +1,6 @@
 //! Conversions between our types and the engine's protobuf messages. Payloads are shared, never copied or parsed.
-//! The engine only inspects proposals, and those never reach it.
+//! The engine only inspects proposals, and those never reach it. A conversion whose name ends in `_back` is from
+//! the engine's type, and the others are to it.
 
 use ::raft::eraftpb::{
     self, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType, MessageType, SnapshotMetadata,
@@ -113,6 +114,7 @@ pub(super) fn message(message: Message) -> eraftpb::Message {
     out.to = message.to.0;
     out.from = message.from.0;
     out.term = message.term.0;
+    // In a vote response, `log_term` carries the term of the sender's last committed entry.
     match is_vote_response(message.kind) {
         true => out.commit_term = message.log_term.0,
         false => out.log_term = message.log_term.0,

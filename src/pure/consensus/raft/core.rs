@@ -348,7 +348,8 @@ impl Raft {
         self.engine.max_msg_size = message_bytes as u64;
     }
 
-    /// Handles a message that came from `sender`.
+    /// Validates a message that came from `sender`, and passes it to the engine. Forwarded proposals, read requests
+    /// and late append responses have their own handlers.
     ///
     /// # Errors
     /// The message was rejected. This may be reported to the sender.
@@ -394,7 +395,8 @@ impl Raft {
         self.engine.step(message).unwrap_or_else(|error| panic!("{kind:?} was refused: {error}"));
     }
 
-    /// Applies the membership change of an entry; `None` means that the change had no effect. Call it before
+    /// Applies the membership change of an entry, and returns the new membership. `None` means that the change had
+    /// no effect. A leader that is removed steps down, and its followers campaign early. Call it before
     /// [`Raft::handle_applied`] for that entry.
     ///
     /// # Errors
@@ -466,14 +468,16 @@ impl Raft {
         self.notify_engine(MessageType::MsgUnreachable, member, false);
     }
 
-    /// Passes an event to the engine as a local message.
+    /// Passes an event about a member to the engine as a local message. `reject` marks a snapshot as failed.
     pub(super) fn notify_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let message = eraftpb::Message { msg_type: kind, from: about.0, reject, ..Default::default() };
         self.step(message);
         self.settle();
     }
 
-    /// Handles the consequences of the last event.
+    /// Catches up with the engine after an event: takes its new entries, advances a repair, handles a change of
+    /// leadership, and serves waiting reads and proposals. Then a leader sends more entries, and a sole voter that
+    /// does not lead yet may campaign.
     pub(super) fn settle(&mut self) {
         self.take_appended();
         #[cfg(any(test, feature = "testing"))]
@@ -495,6 +499,7 @@ impl Raft {
         self.check_invariants();
     }
 
+    /// Advances the leader's commit index as the injected bugs M2 and M5 do.
     #[cfg(any(test, feature = "testing"))]
     fn commit_too_early(&mut self) {
         if !self.leads() {
@@ -507,6 +512,8 @@ impl Raft {
         log.committed = log.committed.max(alone).max(by_majority);
     }
 
+    /// Restarts the election timer, and records the start of a term that this member leads. If the leader or the
+    /// term has changed, also clears the windows, drops the waiting reads, and reports the new leader.
     fn leadership_changed(&mut self, before: LeadershipState) {
         let now = self.leadership;
         self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
@@ -524,6 +531,7 @@ impl Raft {
         }
     }
 
+    /// Subtracts the newly committed entries from the leader's `uncommitted_bytes`.
     fn count_committed(&mut self) {
         let committed = LogIndex(self.engine.raft_log.committed);
         if self.counted == committed {

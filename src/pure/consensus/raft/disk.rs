@@ -91,8 +91,9 @@ impl PendingWrites {
         self.given
     }
 
-    /// Handles a report at the tick `now`. An entry that a write in flight overwrites does not count: the disk is
-    /// about to lose it, and a later write may bring back the same index and term.
+    /// Removes the writes that are reported as durable at the tick `now`, and returns how far the log is durable.
+    /// An entry that a write in flight overwrites does not count: the disk is about to lose it, and a later write
+    /// may bring back the same index and term.
     pub(super) fn report(
         &mut self,
         persisted: PersistedPosition,

@@ -106,6 +106,8 @@ impl ElectionTimer {
         self.draw();
     }
 
+    /// Draws a timeout between one and two election timeouts, plus `reluctance`. While a fast election lasts, its
+    /// timeout is used instead.
     fn draw(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let fast_election = self.fast_election.filter(|fast_election| self.now < fast_election.until);
@@ -136,7 +138,8 @@ pub(super) fn engine(config: &RaftConfig, log: RaftLog) -> ::raft::Raft<RaftLog>
 }
 
 impl Raft {
-    /// Handles a tick, which is one heartbeat interval.
+    /// Handles a tick, which is one heartbeat interval. A leader sends heartbeats, checks its quorum, and checks
+    /// its disk and windows. Any other member campaigns once its timeout has passed.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
         self.probe_voters();
@@ -145,6 +148,7 @@ impl Raft {
         }
         match self.role() {
             RaftRole::Leader => {
+                // This tick runs the quorum check, which clears `recent_active`.
                 if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
                     let active = self.engine.prs().iter().filter(|(_, progress)| progress.recent_active);
                     self.were_active = active.map(|(id, _)| *id).collect();
@@ -189,6 +193,7 @@ impl Raft {
         }
         let voters = self.conf_state().voters.iter().filter(|voter| **voter != member);
         let rank = voters.clone().take_while(|voter| **voter != self.config.id).count() as u64;
+        // A member that avoids leading takes its turn after all others.
         let rank = if self.config.avoids_leading { rank + voters.count() as u64 } else { rank };
         let until = self.elections.now + self.elections.election_ticks;
         self.elections.fast_election = Some(FastElection { until, timeout: 1 + rank * RANK_TICKS });
@@ -229,6 +234,7 @@ impl Raft {
         self.settle();
     }
 
+    /// Starts an election or a pre-vote and restarts the timer, if [`Raft::may_campaign`] allows it.
     pub(super) fn campaign(&mut self) {
         if !self.may_campaign() {
             return;
@@ -250,8 +256,8 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member leads and should transfer leadership because its disk is stuck. If all disks
-    /// are slow, a transfer gains nothing.
+    /// Returns true if this member leads and should transfer leadership because its disk is stuck. If all disks are
+    /// slow, a transfer gains nothing. The timeout is longer while the other responsive voters are not a quorum.
     pub fn is_disk_stuck(&self) -> bool {
         let is_needed =
             self.followers().filter(|voter| voter.is_responsive).count() < self.conf_state().quorum();

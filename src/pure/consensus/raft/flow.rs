@@ -83,7 +83,9 @@ impl FlowControl {
 }
 
 impl Raft {
-    /// Accounts for what the engine has sent, and lets it send more to members whose windows have space.
+    /// Accounts for what the engine has sent, and lets it send more to members whose windows have space. A probe
+    /// above [`PROBE_BYTES_MAX`] loses its entries. A member that has reached its limit for this turn is paused
+    /// until [`Raft::resume`].
     pub(super) fn fill_windows(&mut self) {
         let Raft { flow, engine, config, .. } = self;
         let last = engine.raft_log.last_index();
@@ -121,6 +123,7 @@ impl Raft {
                 let is_paused = is_behind && window.uncollected > APPEND_BYTES / 2;
                 flow.is_paused |= is_paused;
                 let has_space = !is_paused && !window.is_full(flow.bytes_max);
+                // Empty the engine's own window, and let it hold one message or none.
                 progress.ins.free_to(u64::MAX);
                 progress.ins.set_cap(usize::from(has_space));
                 if follows && has_space && is_behind {
@@ -203,7 +206,7 @@ impl Raft {
         }
     }
 
-    /// Reports whether a snapshot was delivered. Every [`Effect::SendSnapshot`](super::RaftEffect::SendSnapshot) needs
+    /// Reports whether a snapshot was delivered. Every [`super::RaftEffect::SendSnapshot`] needs
     /// such a report. The first failure is retried at once, and further ones with exponential backoff.
     pub fn handle_snapshot_sent(&mut self, member: MemberId, arrived: bool) {
         if !arrived && let Some(window) = self.flow.windows.get_mut(&member.0) {

@@ -115,6 +115,7 @@ impl RaftLog {
         self.conf = conf;
     }
 
+    /// Advances the applied index, and drops the membership changes up to it from `changes`.
     pub(super) fn set_applied(&mut self, index: LogIndex) {
         assert!(self.applied <= index && index <= self.last().1, "applied moves forward, in the log");
         self.applied = index;

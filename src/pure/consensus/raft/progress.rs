@@ -43,7 +43,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Reports that the persisted snapshot at `index` has replaced the old state.
+    /// Reports that the persisted snapshot at `index` has replaced the old state. This also ends any doubt about
+    /// the members, and the effect of `--force-new-cluster`.
     pub fn handle_snapshot_applied(&mut self, index: LogIndex) {
         self.installing.take_if(|newest| *newest == index);
         // The membership now comes from a leader, and not from a flag or an earlier release.
@@ -53,7 +54,8 @@ impl Raft {
         self.settle();
     }
 
-    /// Reports that entries up to `index` were applied.
+    /// Reports that entries up to `index` were applied. Evicts up to two entries from memory, and lets a sole voter
+    /// campaign.
     pub fn handle_applied(&mut self, index: LogIndex) {
         assert!(index <= self.applying, "applied is what was given to apply");
         self.engine.raft_log.store.set_applied(index);
@@ -84,7 +86,7 @@ impl Raft {
     }
 
     /// Sets the memory budget in bytes for applied entries that are retained for absent members. Beyond
-    /// `LOG_BYTES_KEPT`, only the last [`Config::catch_up_entries`](super::RaftConfig::catch_up_entries) are retained.
+    /// `LOG_BYTES_KEPT`, only the last [`super::RaftConfig::catch_up_entries`] are retained.
     /// The excess over `LOG_BYTES_KEPT` also raises the size at which the log is full.
     pub fn set_catch_up_budget(&mut self, bytes: usize) {
         self.catch_up_budget = bytes;
@@ -133,6 +135,9 @@ impl Raft {
         may_forget
     }
 
+    /// True if the first entry in memory may be evicted. It must be applied and durable. Within the log budget, a
+    /// member with peers keeps `log_bytes_kept` bytes, the last `catch_up_entries` within the catch-up budget, and
+    /// entries that a member still lacks.
     fn may_forget(&self) -> bool {
         let log = &self.engine.raft_log.store;
         let first = log.before().1.next();
@@ -165,8 +170,9 @@ impl Raft {
             })
     }
 
-    /// Handles an append response that was overtaken by a later one from the same member. Returns false if it is
-    /// not late.
+    /// Handles an append response that was overtaken by a later one from the same member. A late rejection resumes
+    /// after the last acknowledged entry, and a late acknowledgement only raises the match index. Returns false if
+    /// the response is not late.
     pub(super) fn take_late_response(&mut self, response: &Message) -> bool {
         if !self.leads() || response.term != self.term() {
             return false;
@@ -238,6 +244,8 @@ impl Raft {
         (self.disk.durable_commit(), self.disk.given_commit())
     }
 
+    /// Emits one write with the new entries, the hard state and any snapshot. A new commit index alone causes a
+    /// write only if it commits a membership change.
     fn collect_persist(&mut self) {
         // After a restart, the next leader commits ordinary entries again. A membership change decides who can
         // elect that leader, so its commit needs a write of its own.
@@ -271,8 +279,9 @@ impl Raft {
         self.effects.push_back(RaftEffect::Persist(PersistRequest { ticket, snapshot, hard_state, entries }));
     }
 
-    /// Moves the entries that the engine has appended to the log. For the engine they are stable from then
-    /// on, which does not mean that they are durable.
+    /// Moves the entries that the engine has appended to the log. For the engine they are stable from then on,
+    /// which does not mean that they are durable. Conflicting entries are truncated, and a snapshot that the engine
+    /// has accepted empties the log.
     pub(super) fn take_appended(&mut self) {
         let log = &mut self.engine.r.raft_log;
         if let Some(snapshot) = log.unstable_snapshot() {
@@ -304,6 +313,7 @@ impl Raft {
         log.unstable.entries_size = 0;
     }
 
+    /// Turns the engine's outgoing messages into effects, each with the ticket that it must wait for.
     fn collect_messages(&mut self) {
         if self.engine.msgs.is_empty() {
             return;
@@ -334,7 +344,8 @@ impl Raft {
         if speaks_for_log { self.disk.all() } else { self.disk.promise() }
     }
 
-    /// Returns the index up to which entries may be applied.
+    /// Returns the index up to which entries may be applied: they are committed, and durable here or allowed early.
+    /// It stops before a membership change whose commit is not durable.
     fn applicable(&self) -> LogIndex {
         let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
         // A single member drops entries from memory as it hands them out.
@@ -343,6 +354,8 @@ impl Raft {
         log.change_after(durable_commit).map_or(to, |change| to.min(LogIndex(change.0 - 1)))
     }
 
+    /// Emits the entries that may be applied now, unless a snapshot is being installed. A single member moves them
+    /// out of the log, and any other clones them.
     fn collect_apply(&mut self) {
         let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;

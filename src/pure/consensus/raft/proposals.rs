@@ -39,7 +39,8 @@ impl Raft {
         self.deferred.bytes
     }
 
-    /// Handles proposals that another member forwarded.
+    /// Handles proposals that another member forwarded. The leader appends them, with at most one membership change
+    /// pending. A follower forwards them, and between leaders they are deferred.
     pub(super) fn handle_proposals(&mut self, message: Message) -> Result<(), MessageRejected> {
         if self.is_between_leaders() {
             return self.defer(message);
@@ -65,6 +66,7 @@ impl Raft {
         self.leader().is_none() || self.leads() && self.engine.lead_transferee.is_some()
     }
 
+    /// Keeps proposals for the next leader, up to `uncommitted_bytes_max`.
     fn defer(&mut self, message: Message) -> Result<(), MessageRejected> {
         let bytes: usize = message.entries.iter().map(|entry| entry.payload.len()).sum();
         let deferred = &mut self.deferred;
@@ -79,7 +81,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Passes the waiting proposals on to the new leader.
+    /// Passes the deferred proposals on once there is a leader, or drops them all after an election timeout.
     pub(super) fn forward_deferred(&mut self) {
         if self.deferred.messages.is_empty() {
             return;
@@ -135,6 +137,8 @@ impl Raft {
         self.propose_entries([entry].into_iter())
     }
 
+    /// Appends the entries if this member leads. Otherwise forwards them in messages of up to `MESSAGE_BYTES_MAX`,
+    /// and stops after the entry that uses up the forwarding budget.
     fn propose_entries(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), ProposeRejected> {
         if self.leads() {
             self.may_append()?;
@@ -164,6 +168,7 @@ impl Raft {
         Ok(())
     }
 
+    /// Fails if this leader is transferring leadership, is no longer a voter, or has too many uncommitted bytes.
     fn may_append(&self) -> Result<(), ProposeRejected> {
         let is_voter = self.conf_state().voters.contains(&self.config.id);
         if self.engine.lead_transferee.is_some() || !is_voter {
@@ -175,7 +180,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Appends proposals as the engine would, without first wrapping each in a message.
+    /// Appends and broadcasts proposals as the engine would, without first wrapping each in a message.
     fn append(&mut self, entries: impl Iterator<Item = Entry>) {
         let before = self.last_index();
         self.append_entries(entries);
@@ -185,6 +190,8 @@ impl Raft {
         }
     }
 
+    /// Appends entries to the log with the current term and the next indexes, and counts them as uncommitted. Sends
+    /// nothing.
     pub(super) fn append_entries(&mut self, entries: impl Iterator<Item = Entry>) {
         let term = self.term();
         let core = &mut self.engine.r;
@@ -197,6 +204,7 @@ impl Raft {
             self.uncommitted_bytes += entry.payload.len();
             core.raft_log.store.append(Entry { term, index, ..entry });
         }
+        // The entries have bypassed the engine's unstable buffer, which must start after them.
         core.raft_log.unstable.offset = core.raft_log.store.last().1.next().0;
     }
 }

@@ -6,8 +6,8 @@
 //! The leader confirms its leadership with a round of heartbeats, which carry their own context, never the
 //! requester's. etcd retries a request with the same context until it gets a response. A late heartbeat response
 //! for the first attempt could then confirm the second attempt, and with it every earlier read, although another
-//! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::number`]), and strips it
-//! from the response.
+//! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::number`]), and
+//! strips it from the response.
 
 use std::collections::VecDeque;
 
@@ -66,9 +66,9 @@ impl Raft {
     }
 
     /// Requests the read index for a linearizable read that has already begun. The result is an
-    /// [`RaftEffect::ReadReady`] or a [`RaftEffect::ReadDropped`]. If a message is lost, there is no result, and the
-    /// caller must retry. `context` must be unique across all reads of all members, because a late response to one
-    /// read would count for another.
+    /// [`RaftEffect::ReadReady`] or a [`RaftEffect::ReadDropped`]. If a message is lost, there is no result, and
+    /// the caller must retry. `context` must be unique across all reads of all members, because a late response to
+    /// one read would count for another.
     ///
     /// # Errors
     /// No leader is known.
@@ -93,7 +93,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Handles a leader's own read, or one that another member forwarded.
+    /// Queues a read on the leader, unless `READS_WAITING_MAX` are waiting. Any other member forwards it.
     pub(super) fn handle_read(&mut self, message: Message) -> Result<(), MessageRejected> {
         if !self.leads() {
             return self.forward(message);
@@ -106,7 +106,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Passes reads to the engine when it can handle them, and collects its results.
+    /// Passes the queued reads to the engine once the leader knows the commit index, and reports the read indexes
+    /// that have arrived for this member's own reads.
     pub(super) fn serve_reads(&mut self) {
         if !self.reads.early.is_empty() && self.knows_committed() {
             for mut message in std::mem::take(&mut self.reads.early) {

@@ -1,8 +1,8 @@
 //! Keeps a member that has discarded corrupt data from breaking the promises that it made with its old log.
 //!
 //! Its empty log would grant any vote, and could elect a leader that lacks acknowledged entries. So it has a
-//! [`VoteFloor`], which stands in for the old log until the new one is at least as up to date. Decision 0036 has the
-//! reasoning.
+//! [`VoteFloor`], which stands in for the old log until the new one is at least as up to date. Decision 0036 has
+//! the reasoning.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,9 @@ impl Raft {
         self.engine.raft_log.store.term_at(self.persisted()).map(|term| (term, self.persisted()))
     }
 
-    /// Handles a message before the engine sees it.
+    /// During a repair, drops the messages whose response could break an old promise: all of them until the floor
+    /// is known, and then vote requests below the floor and messages from a leader of the floor's term or earlier.
+    /// Pre-vote responses are consumed to learn the voters' terms.
     ///
     /// # Errors
     /// The engine must not get the message.
@@ -131,6 +133,7 @@ impl Raft {
         if is_dropped { Err(MessageRejected::Repairing) } else { Ok(()) }
     }
 
+    /// Records a voter's term. Once all have reported theirs, an unknown floor is set above the highest.
     fn note_term(&mut self, voter: MemberId, term: Term) {
         let settles_for_majority = self.has_bug(|bugs| bugs.trusts_majority_term);
         let Some(repair) = &mut self.config.repair else { return };
@@ -159,6 +162,7 @@ impl Raft {
             return self.settle();
         }
         if let Some((successor, _)) = successors.find(|(_, term)| term.is_some()) {
+            // In this message, `from` names the transferee.
             let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader.from);
             let message = Message { kind, from, to, term: leader.term, ..Message::default() };
             self.events.push_back(RaftEffect::Send { message, after: None });

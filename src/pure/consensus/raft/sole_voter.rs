@@ -111,10 +111,14 @@ impl Raft {
         Ok(())
     }
 
+    /// Restarts the wait before a sole voter may elect itself.
     fn listen_again(&mut self) {
         (self.sole_voter.listens_since, self.sole_voter.listened_before) = (Some(self.elections.now()), 0);
     }
 
+    /// True if this sole voter must drop a message from another leader or candidate. It drops all once it leads or
+    /// with `--force-new-cluster`. Before that, it drops those of a leader whose term is not later than one in
+    /// which it voted for itself, and those of an unknown candidate unless it started empty.
     fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.responds_to_foreign_leader {

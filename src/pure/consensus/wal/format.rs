@@ -463,6 +463,7 @@ pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], bro
         // All frames are intact, so the padding is what is broken.
         return !is_zero(&sector[at..]);
     }
+    // Bytes 4 to 8 of a frame hold the length of its payload.
     let frame_end =
         sector.get(at + 4..at + 8).map(|length| at + FRAME_HEADER_BYTES + u32_at(length, 0) as usize);
     used <= SECTOR_BYTES || frame_end.is_some_and(|end| end <= SECTOR_BYTES)
@@ -481,6 +482,7 @@ pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
         u64_at(head, 40) == expected.batch_number,
     ];
     let is_whole = u32_at(head, 0) == crc32c::crc32c(&head[4..]);
+    // The checksum is wrong, and at most one of the known fields differs.
     !is_whole && agree.iter().filter(|agrees| **agrees).count() + 1 >= agree.len()
 }
 

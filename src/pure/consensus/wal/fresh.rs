@@ -60,8 +60,9 @@ pub(super) struct FreshSpec {
     pub(super) last: (Term, LogIndex),
 }
 
-/// Builds one batch from each group of frames. The identity and the hard state precede the first group's frames.
-/// If there is no group, one batch holds only these two.
+/// Builds a fresh segment with one batch for each group of frames, and the point at which a writer resumes after
+/// it. The identity and the hard state precede the first group's frames. If there is no group, one batch holds only
+/// these two.
 pub(super) fn frame_fresh(
     config: &WalConfig,
     spec: &FreshSpec,
@@ -103,6 +104,7 @@ pub(super) fn frame_fresh(
     }
     let end = spec.first_lsn.plus(batches.len() as u64);
     let filled = (SEGMENT_HEADER_BYTES + batches.len()) as u64;
+    // The small first size is used only if half of it stays free.
     let segment_bytes = if filled <= config.segment_bytes_first / 2 {
         config.segment_bytes_first
     } else {

@@ -211,7 +211,7 @@ impl NoLog {
     }
 
     /// Creates the WAL of a new member. `salt` is random, which keeps a client's payload from looking like a
-    /// batch. Pass the second value to [`Writer::resume`](super::WalWriter::resume) once the first is on disk.
+    /// batch. Pass the second value to [`super::WalWriter::resume`] once the first is on disk.
     pub fn create(
         &self,
         config: &WalConfig,
@@ -274,9 +274,9 @@ pub struct RecoveredWal {
     pub has_suspect_end: bool,
     /// The writes to carry out before a message is sent or an entry counts as persisted.
     pub fresh: FreshSegment,
-    /// The value for [`Writer::resume`](super::WalWriter::resume) after those writes.
+    /// The value for [`super::WalWriter::resume`] after those writes.
     pub resume: ResumePoint,
-    /// The value for [`Writer::resume`](super::WalWriter::resume) if the disk has no space for a fresh segment. The
+    /// The value for [`super::WalWriter::resume`] if the disk has no space for a fresh segment. The
     /// WAL then continues in the segment in which it ended. This is allowed only if everything that was read is
     /// known to be durable.
     pub in_place: ResumePoint,
@@ -295,7 +295,7 @@ pub enum RecoveryOutcome {
 /// A recovery in progress. Segments are read one at a time:
 ///
 /// ```text
-/// let mut recovery = Recovery::new(config, start, first blocks of all files)?;
+/// let mut recovery = WalRecovery::new(config, start, first blocks of all files)?;
 /// while let Some(number) = recovery.poll_segment() {
 ///     if recovery.skip_segment(its size) { continue }      optional: saves reading
 ///     recovery.handle_segment(number, its whole file)?;
@@ -420,6 +420,7 @@ impl WalRecovery {
                 used: None,
             });
         }
+        // Each segment ends at the lowest position at which a later one begins.
         let mut end = Lsn(u64::MAX);
         for segment in segments.iter_mut().rev() {
             segment.end = end;
@@ -472,8 +473,9 @@ impl WalRecovery {
         is_covered
     }
 
-    /// Processes the whole file of the segment that [`WalRecovery::poll_segment`] returned. No reference to the image
-    /// is kept, so startup holds only one in memory at a time.
+    /// Replays the batches in the whole file of the segment that [`WalRecovery::poll_segment`] returned. Past the
+    /// end of the WAL, it only scans for durability claims. No reference to the image is kept, so startup holds
+    /// only one in memory at a time.
     ///
     /// # Errors
     /// The WAL is certainly corrupt.
@@ -525,7 +527,8 @@ impl WalRecovery {
         }
     }
 
-    /// Returns the verdict after the last segment.
+    /// Returns the verdict after the last segment, with the recovered state and a fresh segment to which the
+    /// unproven tail moves. The WAL must reach `mark`, unless that is a copy.
     ///
     /// # Errors
     /// The WAL is corrupt at a position that was durable.
@@ -636,6 +639,8 @@ impl WalRecovery {
         self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
 
+    /// True if the WAL may have lost its tail: it ends in a torn batch, less than a block of its segment is left,
+    /// or the next segment is missing although it should have been created by now.
     fn is_suspect_end(&self, stop: ScanStop) -> bool {
         let size_of = |number| self.segments.iter().find(|it| it.number == number).map(|it| it.bytes);
         let bytes = size_of(stop.segment).unwrap_or(0);
@@ -771,7 +776,8 @@ impl WalRecovery {
         }
     }
 
-    /// Adds a valid batch to the state.
+    /// Applies the frames of a valid batch, advances the position past it, and adds it to the tail. Fails if a
+    /// frame is impossible.
     fn accept(
         &mut self,
         batch: &BatchHeader,
@@ -848,7 +854,8 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// Decides from the durability claims so far whether the stop is a corruption.
+    /// Fails if reading stopped below a position that was claimed to be durable, or at a batch that was once
+    /// complete.
     fn evaluate(&self, stop: ScanStop) -> Result<(), WalError> {
         let is_corruption = self.lsn < self.durable_to || stop.was_whole;
         if is_corruption && !self.config.injected_bugs.cuts_at_corruption() {
@@ -922,7 +929,7 @@ impl FrameState {
     }
 
     /// Applies an entry. An entry whose index is already there overrides all from that index on, but never a
-    /// committed one.
+    /// committed one. Returns false for such an entry, for a gap, and for a term that decreases.
     fn accept_entry(&mut self, frame: &WalFrame<'_>) -> bool {
         let index = frame.index;
         if index > self.last.1.next() || index <= self.settled {

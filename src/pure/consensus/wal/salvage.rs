@@ -41,8 +41,9 @@ struct SalvagedWalSegment {
     first_lsn: Option<Lsn>,
 }
 
-/// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of
-/// its file.
+/// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of its
+/// file. Single flipped bits are corrected, and unreadable frames are skipped. `mark` only shows whether the end is
+/// missing.
 pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<EndMark>) -> SalvagedLog {
     let mut segments: Vec<SalvagedWalSegment> = segments
         .into_iter()
@@ -148,6 +149,8 @@ enum BatchHead {
 }
 
 impl BatchPosition {
+    /// Classifies the bytes at this position. A header with one flipped bit is corrected, and counted in
+    /// `repaired`.
     fn header(&self, repaired: &mut usize) -> BatchHead {
         let is_own = |header: &BatchHeader| {
             (header.segment, header.salt, header.lsn) == (self.segment, self.salt, self.lsn)
@@ -209,7 +212,7 @@ fn payload_bytes(frame: &[u8]) -> Option<usize> {
     usize::try_from(u32::from_le_bytes(*frame.get(4..)?.first_chunk()?)).ok()
 }
 
-/// Returns the frame at the front of `rest`, without its padding.
+/// Returns the frame at the front of `rest`, without its padding, if its checksum matches.
 fn whole_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
     let end = FRAME_HEADER_BYTES + payload_bytes(rest)?;
     let stored = u32::from_le_bytes(*rest.first_chunk()?);
@@ -236,6 +239,7 @@ fn repaired_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes
 }
 
 impl SalvagedLog {
+    /// Records an intact frame. An entry also clears `is_cut`, which covers only losses after the last entry.
     fn take(&mut self, frame: &WalFrame<'_>) {
         match frame.kind {
             FrameKind::Identity => self.identity = frame.identity().or(self.identity),
@@ -258,7 +262,8 @@ impl SalvagedLog {
         self.entries.range(applied.next()..)
     }
 
-    /// The first and the last index of each gap in the entries after `applied`.
+    /// The first and the last index of each gap in the entries after `applied`. Committed entries that are missing
+    /// at the end count as a gap.
     pub fn gaps_after(&self, applied: LogIndex) -> Vec<(LogIndex, LogIndex)> {
         let mut gaps = Vec::new();
         let mut next = applied.next();

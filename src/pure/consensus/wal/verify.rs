@@ -64,7 +64,9 @@ pub struct IntactWalState {
 }
 
 impl IntactWalState {
-    /// Adds the segments in the order of their numbers. `image` is `None` if the file cannot be read.
+    /// Scans a segment for the identity, the membership changes and the WAL's end. The end is known only if the
+    /// last segment in use ends cleanly, and has a hard state after its last corruption. Segments must be added in
+    /// the order of their numbers. `image` is `None` if the file cannot be read.
     pub fn add(&mut self, config: &WalConfig, number: u64, image: Option<&[u8]>) {
         let Some(image) = image else { return self.end = None };
         let segment = header_of(number, image);
@@ -125,7 +127,8 @@ impl IntactWalState {
         }
     }
 
-    /// The floor, if the WAL's end is known. A manifest has recorded that it was durable up to `durable_to`.
+    /// The floor, if the WAL's end is known and reaches both `mark` and `durable_to`, up to which a manifest has
+    /// recorded the WAL as durable.
     pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<VoteFloor> {
         let (last, floor) = self.end?;
         let is_short = last.lsn.plus(u64::from(last.bytes)) < durable_to

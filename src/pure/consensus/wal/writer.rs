@@ -48,7 +48,8 @@ pub struct WalWriter {
     /// Segments that are corrupt on disk. The writer leaves them as soon as possible, and never reuses them.
     corrupt: Vec<u64>,
     next: NextSegment,
-    /// Whether the last attempt to create a segment failed. Unlike [`NextSegment::Failed`], it lasts through retries.
+    /// Whether the last attempt to create a segment failed. Unlike [`NextSegment::Failed`], it lasts through
+    /// retries.
     has_segment_failed: bool,
     /// End of the batches that have been formed.
     lsn: Lsn,
@@ -350,8 +351,9 @@ impl WalWriter {
         self.corrupt.contains(&self.segment.number)
     }
 
-    /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`,
-    /// which must not change until the write is done.
+    /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`, which
+    /// must not change until the write is done. It is a batch, or the next segment's header if the current one is
+    /// full or corrupt.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
         // A checkpoint can start the WAL at the next segment only once that has a batch.
         let has_next = matches!(self.next, NextSegment::Ready(next) if self.fits(next));
@@ -379,7 +381,8 @@ impl WalWriter {
         write
     }
 
-    /// Handles the end of a write that returned `bytes` without an error. Returns what is on disk now.
+    /// Handles the end of a write that returned `bytes` without an error. Returns what is on disk now. After a
+    /// segment's header, the writer moves to that segment.
     ///
     /// # Errors
     /// A short write counts as a failed one.
@@ -465,7 +468,8 @@ impl WalWriter {
         self.spares_kept = 0;
     }
 
-    /// Returns a segment to remove: one that is not needed and can't be used for a new one either.
+    /// Returns a segment to remove: one that is not needed and can't be used for a new one either. Spares beyond
+    /// the number to keep are removed too.
     pub fn poll_surplus(&mut self) -> Option<u64> {
         let bytes = self.config.segment_bytes;
         let of_use = |(_, size): &&(u64, u64)| *size == bytes;
@@ -473,6 +477,7 @@ impl WalWriter {
             Some(position) => position,
             None if self.spare.len() > self.spares_kept => 0,
             None => {
+                // This ends the effect of `give_back_spares`.
                 self.spares_kept = SPARE_SEGMENTS_MAX;
                 return None;
             }
@@ -550,9 +555,9 @@ impl WalWriter {
         self.lacks_space() && self.segment_bytes_left() <= SPACE_RESERVE_BYTES
     }
 
-    /// Returns the bytes, counted by [`WalWriter::cost_of`], that are sure to fit. There is no limit unless the next
-    /// segment could not be created. In that case the node rejects proposals that cost more with `etcdserver: no
-    /// space`. No accepted entry is lost: those that do not fit wait.
+    /// Returns the bytes, counted by [`WalWriter::cost_of`], that are sure to fit. There is no limit unless the
+    /// next segment could not be created. In that case the node rejects proposals that cost more with
+    /// `etcdserver: no space`. No accepted entry is lost: those that do not fit wait.
     pub fn spare_capacity(&self) -> u64 {
         match self.next {
             NextSegment::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
@@ -568,8 +573,8 @@ impl WalWriter {
         (self.segment.bytes - self.segment.offset).saturating_sub(self.entries.cost_bytes)
     }
 
-    /// Returns true if the pending entries cost at most `bytes_max`, counted by [`WalWriter::cost_of`], and fit in an
-    /// existing segment. They then reach the disk however full it is.
+    /// Returns true if the pending entries cost at most `bytes_max`, counted by [`WalWriter::cost_of`], and fit in
+    /// an existing segment. They then reach the disk however full it is.
     pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
         let next = if let NextSegment::Ready(next) = self.next { next.bytes } else { 0 };
         let space = next.max(self.segment.bytes - self.segment.offset).saturating_sub(SPACE_RESERVE_BYTES);
@@ -652,6 +657,8 @@ impl WalWriter {
         Some(BatchPlan { entries, bytes, hard_state })
     }
 
+    /// Encodes the planned batch into `out`, takes its entries and tickets from the queue, marks it as in flight,
+    /// and advances the write position.
     fn form_batch(&mut self, plan: &BatchPlan, out: &mut impl BatchBuffer) -> WriteBatch {
         let buffer = out.lend(plan.bytes);
         assert_eq!(buffer.len(), plan.bytes, "the buffer has the size that was asked for");
@@ -739,6 +746,8 @@ impl WalWriter {
         write
     }
 
+    /// `claims` is the position that the write proves durable. `needs_proof` is true if it holds something to
+    /// acknowledge, and `opens` is set if it is a segment's header.
     fn take_off(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
         assert!(self.flight.is_none(), "at most one write is in flight");
         self.writes += 1;
@@ -776,6 +785,8 @@ impl WalWriter {
         }
     }
 
+    /// Builds the request for the segment `number`, large enough for the next entry. A spare of that size is taken
+    /// for recycling.
     fn need(&mut self, number: u64) -> NeedSegment {
         let bytes = self.config.segment_bytes.max(self.first_entry_bytes());
         let spare = self.spare.iter().position(|(_, size)| *size == bytes);

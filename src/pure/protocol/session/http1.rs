@@ -161,6 +161,8 @@ impl Http1Session {
         }
     }
 
+    /// Ends an RPC that is past its deadline, and starts the next request. Closes a connection that has been too
+    /// long in its headers, in a rejected body, or idle during shutdown.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         self.check_deadline(now);
         self.resume(now);
@@ -172,6 +174,7 @@ impl Http1Session {
         }
     }
 
+    /// The deadline of the current phase. After a response it is already due, so that the next request starts.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         match &self.phase {
             Http1Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
@@ -184,12 +187,15 @@ impl Http1Session {
         }
     }
 
+    /// Reads any WebSocket input, and returns the next event of the current RPC, or else the next HTTP request.
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
         self.read_socket();
         let stream = self.last_stream;
         self.poll_json().or_else(|| self.ready.take().map(|request| SessionEvent::Http { stream, request }))
     }
 
+    /// True while a request is being read. During a response, only while little input is buffered or a WebSocket
+    /// needs more, and the output is below its limit.
     pub(super) fn wants_read(&self) -> bool {
         match &self.phase {
             Http1Phase::Head { .. } | Http1Phase::Body { .. } | Http1Phase::Rejected { .. } => true,
@@ -225,6 +231,7 @@ impl Http1Session {
         self.unfinished_bytes() + self.written_bytes() + json + self.account.total()
     }
 
+    /// The memory of the input buffer, the current request's headers and body, and the WebSocket's input.
     pub(super) fn unfinished_bytes(&self) -> usize {
         let socket = self.socket.as_ref().map_or(0, |socket| socket.held_bytes());
         self.input.capacity() + self.head_bytes + self.body.capacity() + socket
@@ -236,7 +243,8 @@ impl Http1Session {
         self.pressure.rejects(own, own)
     }
 
-    /// Lets an incomplete request wait for its next bytes, if there is memory for it.
+    /// Returns `Ok(false)` if there is memory for an incomplete request to wait for its next bytes. Otherwise fails
+    /// with 429 for the client's own limit, or 503 for any other.
     fn wait_for_more(&self) -> Result<bool, Http1Error> {
         match self.lack_of_memory() {
             None => Ok(false),
@@ -249,6 +257,7 @@ impl Http1Session {
         &mut self.bounds
     }
 
+    /// True between two requests, with nothing left to send.
     pub(super) fn is_silent(&self) -> bool {
         matches!(self.phase, Http1Phase::Head { since: None }) && !self.has_unsent()
     }
@@ -274,10 +283,13 @@ impl Http1Session {
         matches!(self.phase, Http1Phase::Closed)
     }
 
+    /// Makes the next response the last, and closes the connection at `idle_until` if it is idle.
     pub(super) fn go_away_graceful(&mut self, idle_until: Monotonic) {
         self.idle_until = Some(idle_until);
     }
 
+    /// Moves the output to `transmit`, and writes more JSON while that has space. A long line of a stream is
+    /// measured first, one slice per call.
     pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
         loop {
             transmit.take_copied(&mut self.output);
@@ -297,6 +309,8 @@ impl Http1Session {
         }
     }
 
+    /// Writes the status line and headers, and `Connection` if needed. The caller adds the framing header and the
+    /// blank line.
     fn write_head(&mut self, status: u16, fields: &[(&str, &str)], response: ResponseState) {
         self.settle_tail();
         write!(self.output, "HTTP/1.1 {status} {}\r\n", reason(status)).expect("memory takes all");
@@ -333,6 +347,7 @@ impl Http1Session {
         }
     }
 
+    /// Ends a response, and closes the connection unless it is kept alive.
     fn note_response(&mut self, response: ResponseState) {
         self.head_bytes = 0;
         self.phase = if !response.keep || self.stopping { Http1Phase::Closed } else { Http1Phase::Responded };
@@ -382,6 +397,8 @@ impl Http1Session {
         }
     }
 
+    /// Writes the error response that the rejection hook chooses, and counts the limit that was hit. The connection
+    /// closes, after the rest of the body has been discarded if that is well-formed.
     fn reject(&mut self, status: u16, now: Monotonic) {
         self.bounds.note(match status {
             429 => ClientLimit::ClientBytes,
@@ -412,7 +429,8 @@ impl Http1Session {
         .expect("memory takes all");
     }
 
-    /// Discards the received bytes of a rejected body.
+    /// Discards the received bytes of a rejected body. Closes the connection at the body's end or at the byte
+    /// limit.
     fn skip_body(&mut self) {
         let Http1Phase::Rejected { body, bytes_left, .. } = &mut self.phase else {
             unreachable!("called in this phase")
@@ -424,7 +442,8 @@ impl Http1Session {
         }
     }
 
-    /// Returns true if a request's headers, or empty lines before them, were taken from the input.
+    /// Returns true if a request's headers, or empty lines before them, were taken from the input. A declared body
+    /// that is too long fails with 413, and `Expect: 100-continue` gets its interim response.
     fn read_head(&mut self) -> Result<bool, Http1Error> {
         let Some((request, body)) = self.head.take(&mut self.input)? else {
             // Empty lines alone do not start a request.
@@ -451,7 +470,7 @@ impl Http1Session {
         Ok(true)
     }
 
-    /// Returns true when the body is complete.
+    /// Collects the body. Once it is complete, queues the request for the application and returns true.
     fn read_body(&mut self) -> Result<bool, Http1Error> {
         let Http1Phase::Body { body, .. } = &mut self.phase else { unreachable!("called in this phase") };
         let space = self.body_bytes_max - self.body.len();
@@ -478,6 +497,8 @@ impl Http1Session {
 
 /// The caller must call [`Http1Session::resume`] after the end of a response.
 impl HttpWriter for Http1Session {
+    /// Writes a complete response, unless a chunked one has begun. On a WebSocket, sends the body as the last
+    /// message.
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Http1Phase::Responding(response) = self.phase else { return };
         if response.chunked {
@@ -515,6 +536,8 @@ impl HttpWriter for Http1Session {
         self.phase = Http1Phase::Responding(response);
     }
 
+    /// Writes a part as a chunk of its own, or as a piece of the measured `long_chunk`. HTTP/1.0 has no chunk
+    /// framing, and a WebSocket gets text frames.
     fn chunk(&mut self, chunk: &[u8]) {
         let Http1Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {

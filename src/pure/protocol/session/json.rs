@@ -222,7 +222,7 @@ impl JsonExchange {
         self.sizes.change(before, UnwrittenSizes::of(&**message));
     }
 
-    /// Ends the response after its messages.
+    /// Ends the response after its messages. The events that were not taken are dropped.
     pub(super) fn set_end(&mut self, code: Code, text: &str) {
         self.end = Some((code, text.to_owned()));
         self.events = VecDeque::new();
@@ -327,7 +327,8 @@ impl JsonExchange {
         if self.is_unary { self.write_unary(to) } else { self.write_stream(to) }
     }
 
-    /// Writes the next part of a unary response. Returns true at its end.
+    /// Writes the next part of a unary response. Returns true at its end. An error replaces the message, or aborts
+    /// a response that has begun.
     fn write_unary(&mut self, to: &mut impl HttpWriter) -> bool {
         if let Some((code, text)) = self.end.as_ref().filter(|(code, _)| *code != Code::Ok) {
             if self.has_begun {
@@ -336,6 +337,7 @@ impl JsonExchange {
             }
             let (status, body) = (self.writer.status)(*code, text);
             let mut fields = self.fields(&[CONTENT_TYPE]);
+            // grpc-gateway puts the error text into this header.
             if status == 401 {
                 fields.push(("WWW-Authenticate", text));
             }
@@ -381,6 +383,7 @@ impl JsonExchange {
         true
     }
 
+    /// Writes a chunk, after the headers of a 200 response if they are not written yet.
     fn write_part(&mut self, to: &mut impl HttpWriter, part: &[u8]) {
         if !std::mem::replace(&mut self.has_begun, true) {
             let mut fields = self.fields(&[CONTENT_TYPE, OF_GRPC]);
@@ -407,6 +410,8 @@ impl Http1Session {
         self.json = Some(Box::new(JsonExchange::new(stream, call, events)));
     }
 
+    /// Returns a requested `Writable` once half of the send limit is free, and otherwise the next event unless
+    /// messages are held.
     pub(super) fn poll_json(&mut self) -> Option<SessionEvent> {
         let has_space = self.unsent_bytes() <= STREAM_SEND_BYTES_MAX / 2;
         let json = self.json.as_mut()?;
@@ -488,7 +493,7 @@ impl Http1Session {
             && self.json.as_ref().is_some_and(|json| json.is_before_long_line())
     }
 
-    /// Measures a part of that message.
+    /// Measures a part of that message. Once its length is known, it is set up as `long_chunk`.
     pub(super) fn measure_json(&mut self) {
         let bytes = self.json.as_mut().and_then(|json| json.measure_line());
         self.long_chunk = bytes.map(|bytes| 0..bytes);

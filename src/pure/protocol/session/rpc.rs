@@ -204,6 +204,7 @@ impl RpcSession {
         }
     }
 
+    /// Parses the bytes, or queues them in `unread` while reading is paused.
     pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
         for part in bytes.chunks(RECEIVE_BUFFER_BYTES) {
             if self.connection.is_closed() {
@@ -220,6 +221,7 @@ impl RpcSession {
         }
     }
 
+    /// Parses one queued part. Returns false if there is none, or if reading is still paused.
     pub(super) fn handle_unread(&mut self, now: Monotonic) -> bool {
         self.drop_dead_events();
         if self.unread.is_empty() || !self.wants_read() {
@@ -240,6 +242,7 @@ impl RpcSession {
         !self.unread.is_empty()
     }
 
+    /// Parses frames and handles their events. A connection that closes as a result has all its requests cancelled.
     fn read(&mut self, now: Monotonic, bytes: &[u8]) {
         let mut input = bytes;
         while let Some(received) = self.connection.handle_bytes(now, &mut input, &mut self.head) {
@@ -292,6 +295,7 @@ impl RpcSession {
         self.connection.is_backlogged()
     }
 
+    /// Closes the connection, discards the unread input, and cancels all requests.
     pub(super) fn handle_disconnect(&mut self) {
         self.connection.close(ResetCode::NoError, "");
         let unread = mem::take(&mut self.unread).iter().map(Vec::len).sum();
@@ -301,6 +305,7 @@ impl RpcSession {
         }
     }
 
+    /// Ends the requests that are past their deadline, and runs the timers of long messages and of the connection.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         while let Some(stream) = self.deadlines.pop_due(now) {
             self.deadline_passed(stream, now);
@@ -327,6 +332,7 @@ impl RpcSession {
             .min()
     }
 
+    /// The next stream for which the application gets a `Writable` event.
     #[inline]
     fn poll_space(&mut self) -> Option<StreamId> {
         while let Some(stream) = self.connection.poll_space() {
@@ -337,6 +343,8 @@ impl RpcSession {
         None
     }
 
+    /// Returns the next event, `Writable` first. The others wait while the connection is delayed. New calls move to
+    /// `held_calls` while the client is behind, and go first once it has caught up.
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });
@@ -400,8 +408,9 @@ impl RpcSession {
         !self.held_calls.is_empty() && self.delayed_until.is_none() && self.takes_calls()
     }
 
-    /// Converts a dequeued event. Returns `None` if its request ended before the application saw it, so that no
-    /// work is done for it. A request that the application knows gets all of its events.
+    /// Converts a dequeued event, releases its window and memory, and decompresses its message. If that fails, so
+    /// does the request, and the result is `Undone`. Returns `None` if the request ended before the application saw
+    /// it, so that no work is done for it. A request that the application knows gets all of its events.
     #[inline(always)]
     fn take(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
@@ -453,6 +462,7 @@ impl RpcSession {
             _ => {
                 let meta = mem::take(&mut call.meta);
                 let bytes = meta.text_bytes();
+                // The application may keep large metadata, so it stays charged until the stream ends.
                 if bytes > KEPT_CAPACITY_BYTES {
                     call.cold().taken_meta_bytes = bytes;
                     self.connection.account.charge(MemoryPurpose::Watches, bytes);
@@ -467,6 +477,7 @@ impl RpcSession {
         })
     }
 
+    /// Appends the next bytes to send, and drops all deadlines once no stream is left.
     pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
         self.connection.poll_transmit(transmit);
         if self.connection.streams_live() == 0 {
@@ -514,6 +525,7 @@ impl RpcSession {
         self.connection.app_mut(key).expect("found alive").cold().is_held = true;
     }
 
+    /// Ends a hold, and parses the input that arrived during it. Returns false if the stream was not held.
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.find_outstanding(stream) else { return false };
         let call = self.connection.app_mut(key).expect("found alive");
@@ -562,6 +574,7 @@ impl RpcSession {
         self.deadlines.len()
     }
 
+    /// The name, current size and limit of each bounded resource.
     #[cfg(test)]
     pub(super) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         let mut levels = self.connection.levels(now);
@@ -589,6 +602,7 @@ impl RpcSession {
         key.map_or(0, |key| self.connection.stream_unsent(key) + self.json_unwritten(key))
     }
 
+    /// Requests a `Writable` event, from the JSON exchange if the stream has one. False if the stream has ended.
     pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
         let key = self.connection.find(stream);
         if let Some(key) = key
@@ -608,7 +622,9 @@ impl RpcSession {
         }
     }
 
-    /// Handles the headers of a request. If its message follows in `input`, that is consumed at once.
+    /// Handles the headers of a request: passes a non-gRPC one on as HTTP, rejects an invalid one with trailers,
+    /// and reports a client stream at once. If a unary message follows in `input`, that is consumed too. `end` is
+    /// true if the request has no body.
     fn opened(&mut self, now: Monotonic, stream: StreamId, key: SlabKey, end: bool, input: &mut &[u8]) {
         if self.accepts_http
             && let Some(request) = self.head.take_http()
@@ -670,6 +686,8 @@ impl RpcSession {
         });
     }
 
+    /// Passes a DATA frame's bytes to the HTTP body or the message assembler, or buffers them while the stream is
+    /// held.
     fn data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         match self.connection.app_mut(key) {
             Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
@@ -689,8 +707,8 @@ impl RpcSession {
         }
     }
 
-    /// Handles a part of a request's body. `owed` is the number of its bytes that still have to be given back
-    /// to the connection's window.
+    /// Assembles messages from a part of a gRPC body, and gives back the window that no queued event holds. `owed`
+    /// is the number of its bytes that still have to be given back to the connection's window.
     fn take_data(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
         // The bytes whose memory is free again, minus those held by queued events.
@@ -795,7 +813,8 @@ impl RpcSession {
         self.release_long(call.long());
     }
 
-    /// Handles a complete message. Returns the number of its bytes whose window is held by an event.
+    /// Queues the event for a complete message. A server stream's only message waits for the end of the request,
+    /// and a second one fails it. Returns the number of bytes whose window is held by an event.
     fn message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
         if let Err(status) = check_flag(framed.flag, call.encoding) {
@@ -838,7 +857,8 @@ impl RpcSession {
         self.push_message(stream, EventKind::Call, framed);
     }
 
-    /// Handles the end of a request.
+    /// Handles the client's half-close: reports a server stream's call or `HalfClosed`, and fails a request whose
+    /// message is missing or incomplete. A held stream only records it.
     fn ended(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
@@ -876,6 +896,8 @@ impl RpcSession {
         }
     }
 
+    /// Releases the memory of a stream that was reset or lost. Queues `Cancelled` if the application knows the
+    /// request and has not responded.
     fn gone(&mut self, stream: StreamId, call: StreamCall) {
         self.forget(&call);
         if call.phase == CallPhase::Reported && call.delivered {
@@ -908,6 +930,8 @@ impl RpcSession {
         self.connection.app_mut(key).expect("found alive").deadline = deadline;
     }
 
+    /// Ends a request whose deadline has passed with `DeadlineExceeded`. The application gets an event if it knows
+    /// the request and has not responded.
     fn deadline_passed(&mut self, stream: StreamId, now: Monotonic) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
@@ -944,6 +968,7 @@ impl RpcSession {
         });
     }
 
+    /// Queues an event, and charges its memory and the window that it holds.
     #[inline]
     fn queue(&mut self, pending: PendingEvent) {
         self.connection.account.charge(MemoryPurpose::Events, pending.memory());
