@@ -131,7 +131,8 @@ impl Http1Session {
         }));
     }
 
-    /// Reads frames until there is an event for the application.
+    /// Reads frames until there is an event for the application. Closes the connection, and cancels the RPC, on a
+    /// close frame, a protocol error or a lack of memory.
     pub(super) fn read_socket(&mut self) {
         if !self.is_responding() {
             return;
@@ -192,7 +193,7 @@ impl Http1Session {
         }
     }
 
-    /// Sends a close frame with the reason.
+    /// Counts the limit that the client hit, and sends a close frame with the reason.
     fn reject_socket(&mut self, bound: ClientLimit, CloseReason(code, text): CloseReason) {
         self.bounds().note(bound);
         write_frame(

@@ -120,7 +120,7 @@ pub fn partial_success(response: &[u8]) -> Option<(u64, String)> {
     (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// Decides whether a rejected request may be retried, and returns the minimum delay. `details` is the error's
+/// The minimum delay before a rejected request is retried; `None` if it must not be. `details` is the error's
 /// `google.rpc.Status`, in which a `RetryInfo` may give that delay.
 pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};

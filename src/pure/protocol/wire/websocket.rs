@@ -115,7 +115,7 @@ pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], CloseReason> {
     }
 }
 
-/// A frame of a client.
+/// A frame as a client sends it. `first` is its first byte, with the FIN bit and the opcode.
 #[cfg(any(test, feature = "testing"))]
 pub fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();

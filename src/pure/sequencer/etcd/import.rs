@@ -107,7 +107,7 @@ impl std::error::Error for ImportError {}
 /// An import in progress. Usage:
 ///
 /// ```text
-/// let mut import = Import::new(source, options)?;
+/// let mut import = EtcdImport::new(source, options)?;
 /// import.resume(manifest and last segment of an interrupted import)?;
 /// while let Some(segment) = import.next_segment()? {
 ///     // write the segment; then import.manifest() is valid
@@ -159,10 +159,10 @@ pub struct ImportedState {
 }
 
 impl<'a> EtcdImport<'a> {
-    /// Checks whether the source can be imported with these options.
+    /// Prepares an import: derives the member's identity, the members and the log from `options.import_as`.
     ///
     /// # Errors
-    /// The reason why it cannot.
+    /// The source cannot be imported with these options.
     pub fn new(source: EtcdSource<'a>, options: ImportOptions) -> Result<EtcdImport<'a>, ImportError> {
         let EtcdSource {
             member,
@@ -208,6 +208,7 @@ impl<'a> EtcdImport<'a> {
                 (identity, applied)
             }
             (import_as, Some(identity)) => {
+                // The member continues as the sole voter, and any other members count as removed.
                 let (mut own, others): (Vec<Member>, Vec<Member>) =
                     membership.members.drain(..).partition(|member| member.id == identity.member.0);
                 if !others.is_empty() && *import_as == ImportAs::Itself {
@@ -370,6 +371,7 @@ impl<'a> EtcdImport<'a> {
         let manifest = self.manifest();
         let (term, last) = self.entries.last().map_or(self.applied, |entry| (entry.term, entry.index));
         let HardState { term: seen, vote, commit: known } = self.identity.hard_state;
+        // Without other members to consult, every entry counts as committed.
         let commit = if self.keeps_others { known.max(self.applied.1) } else { last };
         let hard_state = HardState { term: seen.max(term), vote, commit };
         ImportedState { manifest, replicated: self.replicated, hard_state, entries: self.entries }

@@ -74,8 +74,8 @@ pub struct RollbackData {
 }
 
 impl RollbackData {
-    /// Applies the committed entries of `log` to `state`, the checkpoint from which the log continues. `log`
-    /// must have passed [`raft::StartState::check`].
+    /// Applies the committed entries of `log` to `state`, the checkpoint from which the log continues. Stops early
+    /// at an entry that adds a second learner. `log` must have passed [`raft::StartState::check`].
     ///
     /// # Errors
     /// A committed entry cannot be decoded.

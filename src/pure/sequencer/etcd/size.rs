@@ -22,7 +22,7 @@ const GROWTH_MAX: u64 = 8;
 
 impl EtcdSource<'_> {
     /// Returns the memory usage of a member with this data, if it would reject writes. `bytes` is the size of the
-    /// database, and `before` the usage without any data.
+    /// database, and `before` the usage without any data. The records are read only if they may not fit.
     pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
         let data = with(bytes.saturating_mul(GROWTH_MAX))

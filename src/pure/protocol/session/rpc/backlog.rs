@@ -33,6 +33,8 @@ impl WindowBacklog {
 }
 
 impl RpcSession {
+    /// Credits the client with the bytes that waiting events hold beyond `HELD_BYTES_MAX`, up to
+    /// `EXTRA_WINDOW_BYTES_MAX`. Does nothing under memory pressure.
     pub(crate) fn extend_window(&mut self) {
         let WindowBacklog { bytes, extension } = &mut self.backlog;
         let wanted = bytes.saturating_sub(HELD_BYTES_MAX).min(EXTRA_WINDOW_BYTES_MAX);
@@ -44,7 +46,8 @@ impl RpcSession {
         }
     }
 
-    /// Returns the window of events that have left the queues. The extension is taken back first.
+    /// Returns the window of events that have left the queues. The extension is taken back first. That may let
+    /// queued long messages be admitted.
     #[inline]
     pub(super) fn release_window(&mut self, bytes: usize) {
         let repaid = self.backlog.extension.min(bytes);

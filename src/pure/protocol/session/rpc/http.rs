@@ -82,7 +82,8 @@ impl StreamCall {
 }
 
 impl RpcSession {
-    /// Begins a request whose headers have arrived.
+    /// Begins a request whose headers have arrived. `end` is true if it has no body. Rejects it if it announces
+    /// too long a body or exceeds a memory limit, and sends `100 Continue` if the client expects that.
     pub(super) fn open_http(&mut self, key: SlabKey, request: Request, end: bool) {
         let length = request.field("content-length").and_then(|value| std::str::from_utf8(value).ok());
         let length = length.and_then(|length| length.parse().ok());
@@ -115,7 +116,7 @@ impl RpcSession {
         }
     }
 
-    /// Handles a part of the body.
+    /// Appends a part of the body, which is the last one if `end` is set. Rejects a request that grows too large.
     pub(super) fn take_body(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         self.connection.credit(bytes.len() as i64);
         let Some(call) = self.connection.app_mut(key) else { return };
@@ -137,7 +138,7 @@ impl RpcSession {
         }
     }
 
-    /// Handles the end of a request: the application can take it.
+    /// Queues a complete request for the application, unless it was already queued or rejected.
     pub(super) fn end_http(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
@@ -159,7 +160,8 @@ impl RpcSession {
         self.push_message(stream, what, FramedMessage { flag: 0, bytes });
     }
 
-    /// Gives a complete request to the application.
+    /// Builds the event that passes a complete request to the application, and releases the charge for its
+    /// headers.
     pub(super) fn give_http(
         &mut self,
         key: SlabKey,
@@ -186,6 +188,8 @@ impl RpcSession {
         self.write_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
     }
 
+    /// Sends the whole response to an HTTP request. Does nothing if the request has one already, or became a JSON
+    /// RPC.
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_none()) {
@@ -215,9 +219,11 @@ impl RpcSession {
         http
     }
 
+    /// Turns an HTTP request into an RPC, and queues the events that a gRPC request with its messages would cause.
     pub(crate) fn begin_json(&mut self, stream: StreamId, mut json: JsonCall) {
         let Some(key) = self.find_outstanding(stream) else { return };
         self.set_deadline(key, stream, json.deadline);
+        // The body is complete, so a request stream is half-closed at once. Other RPCs take only the last message.
         let is_endless = json.kind == RpcKind::ClientStream;
         if is_endless {
             self.connection.set_endless(key);
@@ -268,7 +274,8 @@ impl RpcSession {
         self.respond_json(key, |json| json.set_end(code, text));
     }
 
-    /// Aborts the response to a non-gRPC request before all of it was sent.
+    /// Aborts the response to a non-gRPC request by resetting its stream. A JSON RPC that has not sent its headers
+    /// yet ends with `code` and `text` instead.
     pub(super) fn cut_http(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
         let json = self.connection.app_mut(key).and_then(StreamCall::json_mut);
         if json.is_some_and(|json| !json.has_begun()) {
@@ -288,6 +295,7 @@ impl RpcSession {
         self.connection.account.release(purpose, charged);
         while json.has_output() && self.connection.stream_unsent(key) < WRITTEN_BYTES_MAX {
             let mut to = HttpStream { connection: &mut self.connection, key, is_bodyless };
+            // Once the response has ended, the stream no longer needs the exchange.
             if json.write_next(&mut to) {
                 return;
             }
@@ -360,7 +368,7 @@ impl HttpWriter for HttpStream<'_> {
     }
 }
 
-/// The header block of a response.
+/// The header block of a response. `body_bytes` becomes `content-length`, unless the status forbids a body.
 fn head_block(status: u16, fields: &[(&str, &str)], body_bytes: Option<usize>) -> Vec<u8> {
     let mut block = Vec::with_capacity(256);
     encoder::field(&mut block, b":status", status.to_string().as_bytes());

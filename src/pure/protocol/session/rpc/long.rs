@@ -66,7 +66,8 @@ impl LongMessages {
 }
 
 impl RpcSession {
-    /// Admits a message that does not fit into its stream's window, or queues it.
+    /// Queues a message that does not fit into its stream's window, and admits it if it may be. For an admitted
+    /// message, records its progress and lends more window if padding has used some.
     pub(super) fn open_window(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);
@@ -80,6 +81,7 @@ impl RpcSession {
             LongMessage::None if missing > window => {
                 self.set_long(key, LongMessage::Queued);
                 self.long.waiting.push_back(key);
+                // Drop the keys of ended streams, so that resets cannot grow the queue without bound.
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
                     self.long.waiting.retain(|key| {
@@ -112,6 +114,7 @@ impl RpcSession {
     }
 
     /// Admits long messages in the order in which they began. None is admitted while the window is extended.
+    /// Admitting a message lends its stream the window that it lacks.
     pub(super) fn admit_long(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
             if let Some(call) = self.connection.app(key).filter(|call| call.long() == LongMessage::Queued) {

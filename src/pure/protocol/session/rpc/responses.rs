@@ -14,6 +14,7 @@ use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, COPIED_SHARED_PIECE_BYTE
 use etchd_stdx::slab::SlabKey;
 
 impl RpcSession {
+    /// Sends the headers, the only message and an OK status, in one step if possible.
     pub(crate) fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
@@ -40,6 +41,7 @@ impl RpcSession {
         }
     }
 
+    /// Sends the concatenation of `pieces` as one message.
     pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
@@ -58,7 +60,8 @@ impl RpcSession {
         self.queue_pieces(key, pieces);
     }
 
-    /// Returns false, and does nothing, if the response must be compressed.
+    /// Begins a message of `length` bytes, which must follow through `append_pieces`. Returns false, and does
+    /// nothing, if the response must be compressed.
     pub(crate) fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
         let Some(key) = self.find_outstanding(stream) else { return true };
         if self.respond_json(key, |json| json.begin_message(length)) {
@@ -107,10 +110,12 @@ impl RpcSession {
         self.connection.unsent_streams().collect()
     }
 
+    /// A number that changes when bytes of the stream are sent; `None` if nothing is queued on it.
     pub(crate) fn stream_progress(&mut self, stream: StreamId) -> Option<u64> {
         self.connection.find(stream).and_then(|key| self.connection.stream_progress(key))
     }
 
+    /// Passes a stream's unsent pieces to `visit`, including those not yet converted to JSON.
     pub(crate) fn visit_unsent(&mut self, stream: StreamId, mut visit: impl FnMut(&mut [ResponsePiece])) {
         let Some(key) = self.connection.find(stream) else { return };
         visit(self.connection.queued_pieces(key));
@@ -136,6 +141,7 @@ impl RpcSession {
         gzip
     }
 
+    /// Ends a response with this status after its queued messages, and releases the request's memory.
     pub(super) fn end_response(&mut self, key: SlabKey, code: Code, text: &str) {
         if self.has_json(key) {
             return self.end_json(key, code, text);

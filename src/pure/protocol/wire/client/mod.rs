@@ -177,6 +177,7 @@ impl GrpcClient {
         self.start(path, metadata, message, true)
     }
 
+    /// Opens the next stream, and sends the headers and as much of the request as the windows allow.
     fn start(
         &mut self,
         path: &str,
@@ -187,6 +188,7 @@ impl GrpcClient {
         if self.is_leaving {
             return Err("the server accepts no more requests on this connection");
         }
+        // Client streams have odd ids.
         self.stream += if self.stream == 0 { 1 } else { 2 };
         let mut block = Vec::new();
         let scheme = if self.is_secure { "https" } else { "http" };
@@ -284,6 +286,7 @@ impl GrpcClient {
         Ok(self.responses.pop_front())
     }
 
+    /// Handles one frame. Returns the call's result if the frame ends it. Streamed messages go to `responses`.
     fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
@@ -358,6 +361,7 @@ impl GrpcClient {
         self.is_waiting && head.stream == self.stream
     }
 
+    /// Handles a HEADERS or CONTINUATION frame. Returns the call's result if it completes the trailers.
     fn handle_block(
         &mut self,
         head: FrameHead,

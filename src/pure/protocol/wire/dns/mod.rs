@@ -42,12 +42,12 @@ pub enum DnsOutcome {
     Foreign,
 }
 
-/// Encodes a query for the SRV records of a name; `None` if the name is invalid.
+/// Encodes a query with id `number` for the SRV records of a name; `None` if the name is invalid.
 pub fn query(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::SRV)
 }
 
-/// Encodes a query for the PTR records of a name; `None` if the name is invalid.
+/// Encodes a query with id `number` for the PTR records of a name; `None` if the name is invalid.
 pub fn query_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::PTR)
 }
@@ -107,6 +107,7 @@ pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -
         let (priority, port) = (service.priority, service.port);
         services.push(SrvRecord { priority, port, host: service.target.to_string() });
     }
+    // An empty answer proves nothing unless the server is authoritative or has recursed.
     let knows = PacketFlag::AUTHORITATIVE_ANSWER;
     let recursion_available = PacketFlag::RECURSION_AVAILABLE;
     if services.is_empty() {

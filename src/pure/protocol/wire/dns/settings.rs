@@ -55,6 +55,7 @@ impl ResolverSettings {
         settings
     }
 
+    /// Applies one word of an `options` line. Numbers are clamped to the limits in resolv.conf(5).
     fn set(&mut self, option: &str) {
         let (name, number) = option.split_once(':').unwrap_or((option, ""));
         let number = number.parse::<u32>().unwrap_or_default();

@@ -371,6 +371,7 @@ impl HeadReader {
         }
     }
 
+    /// Returns the message encoding, or the HTTP status and the gRPC status of the first check that fails.
     fn evaluate(&mut self) -> Result<MessageEncoding, (u16, Status)> {
         let reject = |http, code, text: String| Err((http, Status::new(code, text)));
         if self.hosts > 1 {
@@ -407,6 +408,7 @@ impl HeadReader {
         Ok(encoding)
     }
 
+    /// Fails with `Unimplemented` unless the path names a known RPC.
     fn check_target(&self) -> Result<(), (u16, Status)> {
         let path = String::from_utf8_lossy(&self.path);
         let (service, method) = path.strip_prefix('/').and_then(|p| p.rsplit_once('/')).unwrap_or_default();
@@ -424,6 +426,7 @@ impl HeadReader {
         self.path.extend_from_slice(path);
     }
 
+    /// `value` is the subtype if the content type is `valid`, and otherwise the whole value, for the error text.
     fn content_type(&mut self, valid: bool, value: &[u8]) {
         if valid {
             self.content_type_valid = true;
@@ -435,6 +438,7 @@ impl HeadReader {
         }
     }
 
+    /// `None` is an unsupported encoding, whose `name` is kept for the error text.
     fn encoding(&mut self, encoding: Option<MessageEncoding>, name: &[u8]) {
         self.encoding = encoding;
         if encoding.is_none() {
@@ -443,6 +447,7 @@ impl HeadReader {
         }
     }
 
+    /// Parses a `grpc-timeout` field. A malformed value is recorded, and rejects the request later.
     fn timeout(&mut self, value: &[u8]) {
         self.timeouts += 1;
         match parse_timeout(value) {
@@ -595,6 +600,7 @@ impl FieldSink for HeadReader {
     }
 }
 
+/// The tag of a `:path` field. For a known RPC, bits 16 and 17 hold its kind, and the lower ones its route.
 fn classify_path(resolver: PathResolver, path: &[u8]) -> u32 {
     let slashes = path.iter().filter(|b| **b == b'/').count();
     if path.first() != Some(&b'/') || slashes < 2 {
@@ -614,6 +620,7 @@ fn classify_path(resolver: PathResolver, path: &[u8]) -> u32 {
     }
 }
 
+/// The RPC that `classify_path` has packed into a tag.
 fn unpack_rpc(tag: u32) -> PathTarget {
     let kind = match tag >> 16 & 3 {
         0 => RpcKind::Unary,

@@ -48,7 +48,8 @@ struct UnfinishedMessage {
 }
 
 impl MessageAssembler {
-    /// Reads bytes from the front of `input` up to the end of one message.
+    /// Reads bytes from the front of `input` up to the end of one message. Returns `None` if the input ends first,
+    /// and keeps the part for the next call.
     pub fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<FramedMessage>, TooLong> {
         if self.inside.is_none() {
             // Most messages arrive in one part.
@@ -126,7 +127,7 @@ impl UnfinishedMessage {
     }
 }
 
-/// The length in a prefix.
+/// The length in a prefix, or an error if it exceeds `bytes_max`.
 fn length_of([_, length @ ..]: [u8; PREFIX_BYTES], bytes_max: usize) -> Result<usize, TooLong> {
     let length = u32::from_be_bytes(length);
     if length as usize > bytes_max { Err(TooLong(length)) } else { Ok(length as usize) }

@@ -77,7 +77,7 @@ fn parse_state(state: &[u8]) -> Option<String> {
     Some(members.join(","))
 }
 
-/// True for `vendor` and for `tenant@vendor`.
+/// True for a valid `tracestate` key, `vendor` or `tenant@vendor`. The length limits are the specification's.
 fn is_key(key: &str) -> bool {
     let is_part = |part: &str, bytes_max: usize| {
         let rest = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/');

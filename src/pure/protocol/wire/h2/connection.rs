@@ -336,7 +336,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Has to be called at [`H2Connection::next_timeout`] or later.
+    /// Starts draining, closes a connection whose handshake, frame or keepalive has timed out, or sends a
+    /// keepalive PING. Has to be called at [`H2Connection::next_timeout`] or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
         if let ConnectionPhase::Warned { until } = self.phase
             && until <= now
@@ -404,6 +405,7 @@ impl<T: Default> H2Connection<T> {
         if self.phase != ConnectionPhase::Open {
             return;
         }
+        // The highest possible stream id excludes no request that is in flight (RFC 9113, section 6.8).
         frame::write_goaway(&mut self.output, WINDOW_MAX as u32, H2ErrorCode::NoError, b"graceful_stop");
         frame::write_ping(&mut self.output, DRAIN_PING);
         self.phase = ConnectionPhase::Warned { until };
@@ -576,7 +578,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Starts the second phase of a graceful shutdown.
+    /// Sends the final GOAWAY, and closes the connection if no stream is left.
     fn drain(&mut self) {
         frame::write_goaway(&mut self.output, self.stream_last, H2ErrorCode::NoError, b"graceful_stop");
         self.phase = ConnectionPhase::Draining { last: self.stream_last };
@@ -589,11 +591,13 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
+    /// True if the final GOAWAY has excluded the stream.
     fn is_beyond_drain(&self, id: u32) -> bool {
         matches!(self.phase, ConnectionPhase::Draining { last } if id > last)
     }
 
-    /// Removes a stream and its queue.
+    /// Removes a stream and its queue, and releases their memory. A draining connection closes with its last
+    /// stream.
     pub(super) fn remove(&mut self, key: SlabKey, finish: FinishKind) -> Option<H2Stream<T>> {
         let stream = self.streams.remove(key, finish)?;
         if finish == FinishKind::Early {

@@ -7,7 +7,7 @@ use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// True if a client's first bytes could start a TLS handshake, that is, if they match the type and major version
-/// of a TLS record (RFC 8446, section 5.1).
+/// of a TLS record (RFC 8446, section 5.1). `input` must not be empty.
 pub fn looks_like_tls(input: &[u8]) -> bool {
     const HANDSHAKE: u8 = 22;
     const MAJOR_VERSION: u8 = 3;

@@ -89,6 +89,7 @@ impl ResetExemption {
     pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
         let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
         if self.marked_at + age <= now {
+            // If the previous input is old enough, so are all streams. Otherwise only those of the last mark are.
             self.old_up_to = if before + age <= now { stream_last } else { self.marked };
             self.marked = stream_last;
             self.marked_at = now;

@@ -46,6 +46,7 @@ pub(super) enum BlockKind {
 pub(super) struct MalformedHead;
 
 impl<'a, S: FieldSink> HeaderValidator<'a, S> {
+    /// For request headers, also starts a new request in `sink`. Other blocks never reach the sink.
     pub(super) fn new(sink: &'a mut S, part: BlockKind) -> HeaderValidator<'a, S> {
         if part == BlockKind::Head {
             sink.begin();

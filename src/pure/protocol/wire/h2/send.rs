@@ -62,6 +62,7 @@ impl<T: Default> H2Connection<T> {
         self.queue_copied(key, true, write);
     }
 
+    /// With `begins_frame`, the bytes that `write` appends start a new DATA frame.
     #[inline]
     fn queue_copied(&mut self, key: SlabKey, begins_frame: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(length) = self.with_outbound(key, |out| {
@@ -81,7 +82,8 @@ impl<T: Default> H2Connection<T> {
         self.note_queued(key, length, length);
     }
 
-    /// Calls `queue` with the send queue of a live stream.
+    /// Calls `queue` with the send queue of a live stream, which is created if necessary. The response must not
+    /// have ended.
     fn with_outbound<R>(&mut self, key: SlabKey, queue: impl FnOnce(&mut OutboundData) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
@@ -92,6 +94,7 @@ impl<T: Default> H2Connection<T> {
         Some(queue(out))
     }
 
+    /// Counts `length` newly queued bytes that take `memory` bytes, and schedules the stream for sending.
     fn note_queued(&mut self, key: SlabKey, length: usize, memory: usize) {
         let stream = self.streams.get_mut(key).expect("called for a live stream");
         stream.out.as_mut().expect("it was queued just now").bytes += length;
@@ -222,7 +225,7 @@ impl<T: Default> H2Connection<T> {
         self.streams.get(key).map_or(0, H2Stream::queue_bytes)
     }
 
-    /// A number that changes when bytes of the stream are sent.
+    /// A number that changes when bytes of the stream are sent; `None` if nothing is queued on it.
     pub fn stream_progress(&self, key: SlabKey) -> Option<u64> {
         // The first count saturates, and the second one restarts whenever the queue is empty.
         let stream = self.streams.get(key)?;
@@ -337,6 +340,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
+    /// Moves the encoded frames in `output` to `transmit`, and restarts the count of unread control replies.
     fn flush_output(&mut self, transmit: &mut Transmit) {
         if !self.output.is_empty() {
             self.output_capacity = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
@@ -345,7 +349,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Sends at most `wanted` bytes, with one DATA frame per message. False if the transmit is out of parts.
+    /// Sends at most `wanted` bytes, with one DATA frame per message. Notifies a producer that waits for space,
+    /// and ends the response if its last byte was sent. False if the transmit is out of parts.
     fn send_data(&mut self, key: SlabKey, wanted: usize, transmit: &mut Transmit) -> bool {
         // Frames that wait in the output have to be sent before this data.
         self.flush_output(transmit);
@@ -403,6 +408,8 @@ impl<T: Default> H2Connection<T> {
         true
     }
 
+    /// Charges sent DATA to the connection's window, and credits the rate limits for the frames that it may
+    /// provoke.
     fn note_data(&mut self, bytes: usize, frames: u32) {
         self.send_window -= bytes as i64;
         self.counters.data_bytes_sent += bytes as u64;
@@ -411,7 +418,7 @@ impl<T: Default> H2Connection<T> {
         self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
-    /// Ends a response whose queue is empty.
+    /// Ends a response whose queue is empty, unless `end` is `Unknown`.
     fn write_end(&mut self, key: SlabKey, end: ResponseEnd) {
         let id = self.streams.get(key).expect("called for a live stream").id;
         match end {
@@ -438,6 +445,7 @@ impl<T: Default> H2Connection<T> {
         debug_assert!(removed.is_some());
     }
 
+    /// Writes a header block, preceded by an HPACK table size update if the peer is owed one.
     fn write_block(&mut self, id: u32, block: &[u8], end: bool) {
         self.ping_guard.forgive();
         if std::mem::take(&mut self.peer.table_update_owed) {

@@ -318,6 +318,7 @@ impl<T> StreamTable<T> {
         Some(stream)
     }
 
+    /// Records how a stream was finished, and forgets the oldest record if there are too many.
     pub(super) fn remember(&mut self, id: u32, finish: FinishKind) {
         if self.finished.len() >= FINISHED_STREAMS_REMEMBERED {
             self.finished.pop_front();
@@ -325,6 +326,7 @@ impl<T> StreamTable<T> {
         self.finished.push_back((id, finish));
     }
 
+    /// How a stream was finished; `None` if it is live, was never opened, or is no longer remembered.
     pub(super) fn finish_of(&self, id: u32) -> Option<FinishKind> {
         self.finished.iter().rev().find(|(finished, _)| *finished == id).map(|(_, finish)| *finish)
     }

@@ -119,6 +119,8 @@ impl HpackDecoder {
         self.repeatable.clear();
         let mut rest = block;
         let mut left = Some(HEADER_LIST_BYTES_MAX);
+        // A first byte of 1xxxxxxx is an indexed field, 001xxxxx a table size update, 01xxxxxx a literal that
+        // enters the table, and 000xxxxx one that does not (section 6).
         let mut updates_left = HPACK_SIZE_UPDATES_MAX;
         while let Some(&first) = rest.first() {
             if first & 0x80 != 0 {
@@ -268,6 +270,7 @@ impl HpackDecoder {
         Ok(())
     }
 
+    /// Passes a literal field to `sink` if it fits into `left`. With `keep`, it also enters the dynamic table.
     fn literal(
         &mut self,
         name_index: usize,
@@ -288,7 +291,8 @@ impl HpackDecoder {
         Ok(())
     }
 
-    /// Decodes the name and value of a literal into `scratch`, and returns the length of the name.
+    /// Decodes the name and value of a literal into `scratch`, and returns the length of the name. `name_index` is
+    /// 0 if the name is a literal, too.
     fn read_literal(&mut self, name_index: usize, rest: &mut &[u8]) -> Result<usize, HpackError> {
         self.scratch.clear();
         match name_index.checked_sub(1) {

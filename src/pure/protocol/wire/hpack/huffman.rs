@@ -115,6 +115,7 @@ const fn build_accepting(tree: &[[u16; 2]; STATES]) -> [bool; STATES] {
     accepting
 }
 
+/// Builds the transition table by following each possible nibble through the tree from each inner node.
 const fn build_steps() -> [[HuffmanStep; 16]; STATES] {
     let tree = build_tree();
     let accepting = build_accepting(&tree);

@@ -102,6 +102,7 @@ impl BodyFraming {
 }
 
 impl ChunkState {
+    /// Does the work of [`BodyFraming::take`] for a chunked body.
     fn take(
         &mut self,
         input: &mut Vec<u8>,

@@ -81,6 +81,7 @@ pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, BodyFraming)
     take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
 }
 
+/// Takes a request head of at most `bytes_max` bytes from `input`, and validates its Host and framing fields.
 fn take_request_within(
     input: &mut Vec<u8>,
     bytes_max: usize,
@@ -137,7 +138,8 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFr
     Ok(Some((response, body)))
 }
 
-/// The length of a complete head; `None` if it is incomplete.
+/// The length of a complete head; `None` if it is incomplete. Fails with 431 if it is too large, or else with 400
+/// if it is malformed.
 fn complete(
     parsed: httparse::Result<usize>,
     input_bytes: usize,

@@ -78,12 +78,12 @@ pub struct ProtoField<'a> {
 /// Walks the fields of one message.
 ///
 /// ```
-/// use etchd_protocol::wire::protobuf::{Reader, Value};
-/// let mut reader = Reader::new(b"\x0a\x03foo\x10\x07");
+/// use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
+/// let mut reader = FieldReader::new(b"\x0a\x03foo\x10\x07");
 /// while let Some(field) = reader.next().unwrap() {
 ///     match (field.number, field.value) {
-///         (1, Value::Bytes(name)) => assert_eq!(name, b"foo"),
-///         (2, Value::Varint(count)) => assert_eq!(count, 7),
+///         (1, FieldValue::Bytes(name)) => assert_eq!(name, b"foo"),
+///         (2, FieldValue::Varint(count)) => assert_eq!(count, 7),
 ///         _ => {} // unknown
 ///     }
 /// }
@@ -158,6 +158,7 @@ impl<'a> FieldReader<'a> {
         Ok(value)
     }
 
+    /// Reads a field's number and wire type.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn key(&mut self) -> Result<(u32, u8), DecodeError> {
         let key = self.varint()?;
@@ -220,6 +221,7 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
         done = 8;
     }
     for index in done..10 {
+        // The tenth byte may hold only the 64th bit.
         let byte = *bytes.get(index).filter(|byte| index < 9 || **byte <= 1)?;
         value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {

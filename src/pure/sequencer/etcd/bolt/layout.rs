@@ -122,7 +122,8 @@ impl<K: BoltKey> PagePacker<K> {
         complete
     }
 
-    /// Ends the current bucket. A small one is stored inline.
+    /// Ends the current bucket. Returns its root and its last pages. A small one is stored inline, and has no
+    /// pages.
     pub(crate) fn end(&mut self) -> (BucketRoot, Vec<PackedPage<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
@@ -196,7 +197,7 @@ impl<K: BoltKey> PagePacker<K> {
         id
     }
 
-    /// Allocates the page number for a page of this many bytes.
+    /// Allocates a page of this many bytes, with its overflow pages, and returns its number.
     fn allocate(&mut self, bytes: usize) -> u64 {
         let id = self.next_page;
         self.next_page += bytes.div_ceil(PAGE_BYTES) as u64;

@@ -181,6 +181,8 @@ impl<'a> BoltDatabase<'a> {
         Some(root.map(|root| BucketPairs(pairs(root))))
     }
 
+    /// Validates and returns a leaf or branch page, including its overflow pages. Pages 0 and 1 are the meta
+    /// pages.
     fn page(&self, id: u64) -> Result<TreePage<'a>, BoltError> {
         let error = |error| BoltError::Page { page: id, error };
         if id < 2 || id >= self.pages {
@@ -213,6 +215,8 @@ const PAGE_BYTES_MIN: u64 = 1 << 10;
 const PAGE_BYTES_MAX: u64 = 1 << 24;
 
 impl MetaPage {
+    /// Parses the meta page at offset `from`. Fails with `NotBolt` if there is none, and `NoMeta` if it is
+    /// corrupt.
     fn at(bytes: &[u8], from: usize) -> Result<MetaPage, BoltError> {
         let page = bytes.get(from..).and_then(|rest| rest.get(..PAGE_HEADER_BYTES + META_BYTES + 8));
         let page = page
@@ -279,7 +283,7 @@ impl<'a> PageCursor<'a> {
         PageCursor { page, next: 0, data_at: PAGE_HEADER_BYTES + usize::from(page.count) * ELEMENT_BYTES }
     }
 
-    /// Reads a field of the next element.
+    /// Reads the 32-bit word with this index in the next element.
     fn field(&self, index: usize) -> u32 {
         u32_at(self.page.bytes, PAGE_HEADER_BYTES + usize::from(self.next) * ELEMENT_BYTES + 4 * index)
     }
@@ -295,7 +299,8 @@ impl<'a> PageCursor<'a> {
         Ok(data)
     }
 
-    /// Returns slices of these lengths, starting at `position` relative to the next element.
+    /// Returns slices of these lengths, starting at `position` relative to the next element, and advances
+    /// `data_at` past them. Fails if they leave the page or overlap earlier data.
     fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], BoltError> {
         let page = &self.page;
         let error = BoltError::Page { page: page.id, error: PageError::Element(self.next) };
@@ -334,8 +339,8 @@ struct LeafElements<'a> {
 }
 
 impl<'a> LeafElements<'a> {
-    /// `leave` gets the byte range of each page that the walk has finished with. That excludes the root, which may
-    /// be inline in another page.
+    /// The next element in key order. `leave` gets the byte range of each page that the walk has finished with.
+    /// That excludes the root, which may be inline in another page.
     fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<LeafElement<'a>>, BoltError> {
         while let Some(frame) = self.open.last_mut() {
             let (page, number) = (frame.page, frame.next);

@@ -148,6 +148,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         })
     }
 
+    /// Encodes completed pages into the output. A leaf takes the pairs collected so far.
     fn write(&mut self, pages: Vec<PackedPage<Vec<u8>>>) {
         for page in pages {
             match page {
@@ -219,7 +220,7 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
     }
 }
 
-/// Appends bytes to the last piece if it is a piece of copied bytes.
+/// Copies bytes into the last piece, or into a new one if the last piece is a held value.
 fn append<V>(pieces: &mut Vec<FilePiece<V>>, bytes: &[u8]) {
     if let Some(FilePiece::Bytes(last)) = pieces.last_mut() {
         return last.extend_from_slice(bytes);

@@ -84,6 +84,7 @@ impl<'a> KeyRecord<'a> {
         KeyRecord::parse(key, value).ok_or_else(|| SchemaError::Pair { bucket: "key", key: key.to_vec() })
     }
 
+    /// Decodes an `mvccpb.KeyValue`; `None` if it is malformed, or if its numbers contradict its revision key.
     fn parse(revision_key: &[u8], message: &'a [u8]) -> Option<KeyRecord<'a>> {
         let (main, sub, is_tombstone) = RevisionKey::parse(revision_key)?;
         let (mut key, mut value): (&[u8], &[u8]) = (&[], &[]);

@@ -63,6 +63,8 @@ pub(super) enum ReadStep<'a, T> {
 }
 
 impl<T: Default> H2Connection<T> {
+    /// Continues reading the preface, of which `matched` bytes have arrived. The handshake timeout starts with its
+    /// first byte.
     pub(super) fn read_preface(
         &mut self,
         now: Monotonic,
@@ -89,6 +91,7 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Done)
     }
 
+    /// Reads a frame header. Also reads and handles the payload, unless the frame is DATA.
     pub(super) fn read_head<'a>(
         &mut self,
         now: Monotonic,
@@ -183,6 +186,7 @@ impl<T: Default> H2Connection<T> {
         self.partial.len() == bytes
     }
 
+    /// Handles a frame other than DATA once its payload is complete, and buffers the payload until then.
     #[inline]
     pub(super) fn read_payload(
         &mut self,
@@ -244,6 +248,8 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Done)
     }
 
+    /// Validates the header of a DATA frame and charges the windows. The window of a skipped frame is credited
+    /// back.
     fn begin_data(&mut self, now: Monotonic, head: FrameHead) -> Result<DataPart, H2Error> {
         let length = head.length as usize;
         if head.stream == 0 {
@@ -275,7 +281,8 @@ impl<T: Default> H2Connection<T> {
         Ok(DataPart { key: key?, ..part })
     }
 
-    /// Finds the stream of a DATA frame; `None` if the frame has to be skipped.
+    /// Finds the stream of a DATA frame, and charges the frame to its window; `None` if the frame has to be
+    /// skipped.
     fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<SlabKey>, H2Error> {
         let Some(key) = self.streams.find(head.stream) else {
             self.absent(now, head.stream, "DATA")?;
@@ -301,6 +308,7 @@ impl<T: Default> H2Connection<T> {
         Ok(Some(key))
     }
 
+    /// Passes on the available payload of a DATA frame. Padding is skipped and credited back to the windows.
     pub(super) fn read_data<'a>(
         &mut self,
         mut part: DataPart,
@@ -342,6 +350,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
+    /// Reports a part of a request's body, after checking it against `content-length`.
     fn data<'a>(&mut self, key: SlabKey, bytes: &'a [u8], end: bool) -> Result<ReadStep<'a, T>, H2Error> {
         let Some(stream) = self.streams.get_mut(key) else {
             // Our response finished the stream while this frame was being read.
@@ -442,6 +451,7 @@ impl<T: Default> H2Connection<T> {
             None if id > self.stream_last && !self.is_beyond_drain(id) => BlockKind::Head,
             None => BlockKind::Ignored,
         };
+        // Fast path: the sink has cached a block with the same outline, which was valid and had no content-length.
         let outlined = if part == BlockKind::Head { self.decoder.outline(block, S::VARYING) } else { None };
         if let Some(outlined) = outlined
             && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
@@ -471,6 +481,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
+    /// Opens the stream of a request, or resets it if there are too many streams or the shard is out of memory.
+    /// `verdict` is the result of validating the headers, with their content-length.
     fn open(
         &mut self,
         id: u32,
@@ -543,6 +555,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
+    /// Removes the stream that an RST_STREAM names. This counts against the reset limit, unless the stream is old
+    /// or the client has read its share of the response.
     fn reset_received(
         &mut self,
         now: Monotonic,
@@ -573,6 +587,7 @@ impl<T: Default> H2Connection<T> {
         self.charge_late(now)
     }
 
+    /// Fails with `what` as the text if the client has never opened this stream.
     fn check_not_idle(&self, id: u32, what: &'static str) -> Result<(), H2Error> {
         if id == 0 || id.is_multiple_of(2) || id > self.stream_last && !self.is_beyond_drain(id) {
             return Err(H2Error::protocol(what));
@@ -580,6 +595,7 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
+    /// Grows a send window. An update that neither unblocks data nor returns sent bytes is a frame without effect.
     fn window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         let bytes: [u8; 4] = payload
             .try_into()
@@ -653,6 +669,7 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
+    /// Acknowledges a PING and enforces the PING policy. The acknowledgement of `DRAIN_PING` starts draining.
     fn ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
             return Err(H2Error::protocol("PING on a stream"));
@@ -690,11 +707,12 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
-    /// Charges for a frame on a closed stream.
+    /// Counts a frame on a closed stream as one without effect, once the allowance for late frames is used up.
     fn charge_late(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
     }
 
+    /// Counts a frame without effect, and fails if there were too many.
     fn charge_cheap(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.cheap_frames.take(now) {
             return Ok(());
@@ -702,6 +720,7 @@ impl<T: Default> H2Connection<T> {
         Err(H2Error::Bound(ClientLimit::CheapFrames, "too many frames without effect"))
     }
 
+    /// Counts a control reply in the output, and fails if the client has left too many unread.
     fn count_reply(&mut self) -> Result<(), H2Error> {
         self.control_replies += 1;
         if self.control_replies > CONTROL_REPLIES_MAX {
@@ -710,7 +729,7 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
-    /// Responds to a peer's error with RST_STREAM or GOAWAY.
+    /// Responds to a peer's error with RST_STREAM or GOAWAY. Returns `Gone` if that reset a live stream.
     pub(super) fn punish(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
         let (id, code) = match fault {
             H2Error::Connection(code, text) => {
