@@ -87,8 +87,8 @@
 //! 5. A thread converts a stored database, replaces the checkpoint and loads it (`install_received`,
 //!    `edge/member/import/received.rs`). If memory or disk is too small for both states, the node first drops
 //!    the old one and publishes views without data.
-//! 6. The node swaps the state (`SequencerNode::replace_state`). Each shard moves its reads, watchers and lock waiters
-//!    to the new store (`pure/clients/front/generations.rs`).
+//! 6. The node swaps the state (`SequencerNode::replace_state`). Each shard moves its reads, watchers and lock
+//!    waiters to the new store (`pure/clients/front/generations.rs`).
 //!
 //! Killing the process at any step leaves either the old state or the new one, and loses no vote or
 //! acknowledged entry.

@@ -52,7 +52,7 @@ impl RaftSnapshot {
     }
 
     /// The members at the time of the snapshot. `stored` is the database's list, and supplies what the snapshot
-    /// lacks.
+    /// lacks. Raft's configuration overrides both on who is a member and who votes.
     pub fn members_or(&self, stored: EtcdMembership) -> EtcdMembership {
         let mut membership = match self.membership.clone() {
             Some(own) => {

@@ -51,7 +51,8 @@ impl SnapshotGenerator {
         self.pairs.records.compact_revision()
     }
 
-    /// Measures the file, which must be done first. Returns its size in bytes.
+    /// Continues measuring the file for one slice. This must finish before `read`, and then returns the size in
+    /// bytes.
     ///
     /// # Panics
     /// When the snapshot has been measured before.
@@ -62,6 +63,7 @@ impl SnapshotGenerator {
         loop {
             let measure =
                 |record: &RecordRef| plan.pair(key_of(record).as_bytes().len(), record.stored_value().len());
+            // Fast path: the records of the key space are measured in bulk, instead of being returned one by one.
             let next = match BUCKETS.get(pairs.bucket) {
                 Some(name @ &"key") => {
                     pairs.records.visit(view, work, measure).map(|()| pairs.end_bucket(name))
@@ -291,6 +293,7 @@ impl SnapshotPairs {
         SnapshotPairs { tables, leases: view.leases.clone(), records, bucket: 0, small: None, next_lease: 1 }
     }
 
+    /// The next pair or end of a bucket. Only the key space can return `More`, when the slice is over.
     fn next(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<NextPair> {
         let Some(name) = BUCKETS.get(self.bucket) else { return SliceStep::Done(NextPair::End) };
         let pair = match *name {

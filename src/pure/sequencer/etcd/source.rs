@@ -184,7 +184,8 @@ impl<'a> EtcdSource<'a> {
         })
     }
 
-    /// Reads a data directory.
+    /// Reads a data directory. As in etcd, the newest Raft snapshot that the WAL records as committed is used, and
+    /// a received database replaces `db` if that is older than the snapshot.
     ///
     /// # Errors
     /// A file is corrupt, or the files are inconsistent with each other.
@@ -217,7 +218,8 @@ impl<'a> EtcdSource<'a> {
         Ok(source)
     }
 
-    /// Reads the WAL entries that follow the database, and derives the members from both.
+    /// Reads the WAL entries that follow the database, and derives the members from both. `entries` ends at the
+    /// commit index unless the member is the sole voter.
     pub(super) fn resume(
         &mut self,
         log: &EtcdWal,
@@ -277,6 +279,8 @@ impl<'a> EtcdSource<'a> {
         Some(conf_state).filter(|conf_state| !conf_state.voters.is_empty())
     }
 
+    /// Applies an entry to `membership` if it changes the members or the cluster version. If it `is_new`, that is,
+    /// not in the database yet, it is also added to `entries`, with a payload only if it changes other state.
     fn take(
         &mut self,
         entry: Entry,

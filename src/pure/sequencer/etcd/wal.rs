@@ -211,7 +211,8 @@ impl EtcdWal {
         }
     }
 
-    /// Reads a record, and returns the position of the next one.
+    /// Verifies a record against the running `crc` and the first `identity` (member and cluster), updates both,
+    /// and stores its contents. Returns the position of the next record.
     fn take(
         &mut self,
         segment: &EtcdWalSegment,
@@ -359,7 +360,7 @@ impl SnapshotMetadata {
     }
 }
 
-/// Reads the first three fields of a message that consists of numbers.
+/// Reads a message of varint fields 1 to 3, where a missing one is 0. Returns `None` if it has any other field.
 pub(super) fn numbers(message: &[u8]) -> Option<[u64; 3]> {
     let mut numbers = [0; 3];
     let mut reader = FieldReader::new(message);

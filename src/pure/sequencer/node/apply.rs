@@ -107,7 +107,7 @@ impl ApplyProgress {
     }
 
     /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
-    /// entry is left, or there is not enough memory for the next one.
+    /// entry is left, or the next one has to wait for memory or for a fetch.
     pub(super) fn next(
         &mut self,
         core: &mut NodeState,
@@ -120,6 +120,8 @@ impl ApplyProgress {
         next
     }
 
+    /// Does the work of [`ApplyProgress::next`]: begins a deferred operation, continues a half-applied one, or
+    /// takes the next committed entry.
     #[inline]
     fn resume(
         &mut self,
@@ -150,6 +152,7 @@ impl ApplyProgress {
         let entry = core.committed.front().expect("it was just seen");
         self.units = 0;
         work.charge(3);
+        // Fast path: a plain put is applied straight from the payload, without an owned request.
         let put = match entry.kind {
             EntryKind::Normal => log_payload::decode_put(&entry.payload),
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => None,
@@ -200,7 +203,7 @@ impl ApplyProgress {
         Some(self.apply_other(core, entry, request, work))
     }
 
-    /// Continues the entry that is half applied.
+    /// Continues the entry that is half applied. Returns `Applied` once it has ended.
     fn step(
         &mut self,
         core: &mut NodeState,
@@ -227,7 +230,9 @@ impl ApplyProgress {
         core.applier.prefetch(next.filter_map(|entry| log_payload::peek_put_key(&entry.payload)));
     }
 
-    /// Applies an entry that is not a plain put, if it is short.
+    /// Applies an entry that is not a plain put, if it is short. A potentially long one is deferred until a view
+    /// is published, and a membership change is left to the node. `request` is `None` unless the payload is a
+    /// request in the current format.
     fn apply_other(
         &mut self,
         core: &mut NodeState,
@@ -282,7 +287,8 @@ impl ApplyProgress {
     }
 }
 
-/// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6.
+/// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6. Other v2
+/// requests are dropped. Panics if the entry cannot be decoded.
 fn apply_legacy(core: &mut NodeState, entry: &Entry, work: &mut WorkBudget) -> ApplyOutcome {
     match entries::decode(entry) {
         Ok(EntryContent::Operation(operation)) => {

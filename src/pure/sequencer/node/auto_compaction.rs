@@ -76,6 +76,7 @@ impl AutoCompactor {
         }
     }
 
+    /// In periodic mode, records the current revision and drops the sample that has left the retention period.
     fn note(&mut self, revision: Revision) {
         let AutoCompaction::Periodic(retention) = self.kept else { return };
         let notes_max = retention.as_nanos() / self.interval().as_nanos() + 1;
@@ -86,7 +87,7 @@ impl AutoCompactor {
     }
 
     /// Returns the revision to compact to, if it is time and this member leads. This is repeated until
-    /// [`AutoCompactor::succeeded`] is called.
+    /// [`AutoCompactor::succeeded`] is called. Also samples `revision` and schedules the next check.
     fn poll(&mut self, revision: Revision, leads: bool, now: Monotonic) -> Option<Revision> {
         if self.next_timeout().is_none_or(|next| next > now) {
             return None;
@@ -115,7 +116,7 @@ impl AutoCompactor {
         (self.kept != AutoCompaction::Off).then_some(self.next)
     }
 
-    /// Compacts if it is time.
+    /// Proposes a compaction if one is due and the previous one is no longer in flight.
     pub(super) fn turn(&mut self, core: &mut NodeState) {
         let (present, leads, now) = (core.applier.store().revision(), core.leads(), core.now);
         let Some(revision) = self.poll(present, leads && self.awaited_until <= now, now) else { return };

@@ -329,13 +329,15 @@ impl NodeState {
         self.wait_with_reserve(id, waiter, 0);
     }
 
-    /// Like [`NodeState::wait_for`], and reserves `bytes` of memory until then.
+    /// Like [`NodeState::wait_for`], and reserves `bytes` of memory until then. On a sole member it has no
+    /// deadline.
     pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
         self.requests.wait(id, waiter, bytes, deadline);
     }
 
-    /// Updates `is_alone`. Requests that a single member has accepted can get lost once it has a peer.
+    /// Updates `is_alone`. Once a sole member has a peer, its pending requests can get lost, so they get
+    /// deadlines.
     pub(super) fn update_is_alone(&mut self) {
         let is_alone = self.is_whole_cluster();
         if std::mem::replace(&mut self.is_alone, is_alone) && !is_alone {
@@ -408,7 +410,8 @@ impl NodeState {
         if self.stop == StopState::No { RequestRejection::TimedOut } else { RequestRejection::Stopped }
     }
 
-    /// Why a proposal was not applied in time.
+    /// The rejection for a proposal that was not applied in time: `Stopped` while stopping, `LeaderFailed` if a
+    /// leader was lost within the request timeout, and otherwise `TimedOut`.
     pub(super) fn timeout_rejection(&self) -> RequestRejection {
         let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout(), self.now);
         if lost_leader && self.stop == StopState::No {

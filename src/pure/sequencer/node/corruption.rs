@@ -69,7 +69,7 @@ impl RunningComparison {
         self.own.expect("the others are asked with it")
     }
 
-    /// The members whose data differs, according to this comparison.
+    /// The members whose hash is comparable with this member's and differs. Empty if a mismatch is inconclusive.
     fn others(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
         let own = self.own();
         let theirs = self.responses.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
@@ -109,7 +109,8 @@ impl CorruptionChecker {
         self.is_start_same
     }
 
-    /// Begins a comparison that is due, if this member leads.
+    /// Begins a comparison that is due. Only the leader makes the periodic ones, but any member compares during a
+    /// CORRUPT alarm.
     pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
         if self.running.is_some() {
             return;
@@ -118,6 +119,7 @@ impl CorruptionChecker {
             return self.begin(core, hashes, ComparedData::Alarm);
         }
         let (checks, now) = (core.policy.corruption_checks, core.now);
+        // Returns `Some` if the timer has expired, and then restarts it. An unset timer is only started.
         let is_due = |at: &mut Option<Monotonic>, interval: Option<Duration>| {
             let next = now + interval?;
             at.replace(at.filter(|at| *at > now).unwrap_or(next)).filter(|at| *at <= now)
@@ -132,6 +134,8 @@ impl CorruptionChecker {
         }
     }
 
+    /// True if a CORRUPT alarm calls for a comparison now, in which case the next one is scheduled with
+    /// exponential backoff. Resets that schedule while there is no alarm that this member could repair.
     #[inline]
     fn is_due_for_alarm(&mut self, core: &NodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
@@ -148,6 +152,8 @@ impl CorruptionChecker {
         at <= core.now
     }
 
+    /// Starts a comparison. Compactions use their known hashes. The others first request this member's hash: of
+    /// the current revision (0), or of the middle of the range that is being bisected.
     fn begin(&mut self, core: &mut NodeState, hashes: &mut HashCache, what: ComparedData) {
         let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
@@ -167,6 +173,7 @@ impl CorruptionChecker {
         self.running.as_mut().expect("only a comparison asks for this")
     }
 
+    /// Compares the newest compaction that is left, or ends the comparison if there is none.
     fn compare_next(&mut self, core: &mut NodeState) {
         match self.running().earlier.pop() {
             Some(own) => self.compare(core, own),
@@ -188,7 +195,7 @@ impl CorruptionChecker {
         }
     }
 
-    /// Handles a member's response; `None` if the query failed.
+    /// Handles a member's response; `None` if the query failed. The last response leads to the evaluation.
     pub(super) fn handle_hash(
         &mut self,
         core: &mut NodeState,
@@ -209,7 +216,9 @@ impl CorruptionChecker {
         }
     }
 
-    /// Evaluates the comparison once all members have responded.
+    /// Acts on a comparison once all members have responded, and reports each difference. An outvoted member stops
+    /// in order to be repaired. Otherwise the result decides startup, raises the CORRUPT alarm, or during an alarm
+    /// clears it or narrows the bisection.
     pub(super) fn evaluate(&mut self, core: &mut NodeState) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
         let (what, own) = (running.what, running.own());
@@ -278,6 +287,8 @@ impl CorruptionChecker {
         }
     }
 
+    /// Raises alarms for the minority if the hashes of a compaction differ. If they are equal but some are
+    /// missing, goes on to an earlier compaction.
     fn check_compaction(&mut self, core: &mut NodeState) {
         let running = self.running();
         if running.is_vague {

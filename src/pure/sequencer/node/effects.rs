@@ -19,8 +19,8 @@ use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, JobToken, StoredFile};
 use etchd_store::mvcc::RetiredMemory;
 
-/// An event that the loop reports with `SequencerNode::handle_event`. Requests, messages and disk completions have their
-/// own methods.
+/// An event that the loop reports with `SequencerNode::handle_event`. Requests, messages and disk completions have
+/// their own methods.
 pub enum NodeEvent {
     /// Another member has responded to a [`NodeEffect::Query`], or the query failed.
     Responded {

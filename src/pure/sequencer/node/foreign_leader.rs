@@ -46,7 +46,8 @@ impl ForeignLeader {
         self.silence.as_ref().map(|silence| silence.next_tick)
     }
 
-    /// Handles a message that Raft has ignored as the sole voter.
+    /// Handles a message that Raft has ignored as the sole voter. It is counted and logged at intervals. One from
+    /// a leader makes this member superseded, unless it was restored or forced to continue.
     pub(super) fn ignored(&mut self, core: &mut NodeState, from: MemberId, kind: MessageKind) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
         if !core.leads() || core.raft.commits_change_after(core.applied) {
@@ -67,6 +68,8 @@ impl ForeignLeader {
         }
     }
 
+    /// Ends the exemption of a restored member once it has a second voter, and lets a superseded member serve
+    /// again after `SILENT_ELECTIONS` silent election timeouts.
     pub(super) fn turn(&mut self, core: &mut NodeState) {
         // Before it is ready, the member may be replaying the membership from before the restore.
         if core.policy.is_restored && core.is_ready() && !core.raft.is_sole() {

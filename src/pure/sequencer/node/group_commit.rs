@@ -18,6 +18,7 @@ const UNCOMMITTED_MIN: u64 = 3;
 const PROPOSALS_MAX: usize = 32;
 
 /// The latest time until which the queued proposals wait, or `None` if there are none or they need not wait.
+/// `writing_since` is the start of the WAL write in flight.
 pub(super) fn waits_until(core: &NodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {

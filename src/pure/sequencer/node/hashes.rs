@@ -71,8 +71,8 @@ impl HashCache {
         self.requested.push_back((requester, revision));
     }
 
-    /// Drops everything that refers to the store, which a snapshot is replacing. This member's own requests
-    /// restart with the new store.
+    /// Drops everything that refers to the store, which a snapshot is replacing. Other members' requests fail, and
+    /// this member's own restart with the new store.
     pub(super) fn begin_install(&mut self, core: &mut NodeState) {
         for (requester, revision) in std::mem::take(self).requested {
             match requester {
@@ -96,7 +96,8 @@ impl HashCache {
             || !self.requested.is_empty() && !self.lets_cleaner_go_first
     }
 
-    /// Continues for a slice. Returns a requested hash when it is complete.
+    /// Continues for a slice. The hash of a compaction goes first, and is only stored. Returns a requested hash
+    /// when it is complete.
     pub(super) fn step(
         &mut self,
         store: &mut Store,

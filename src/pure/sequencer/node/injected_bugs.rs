@@ -150,6 +150,7 @@ const RECEIVED_MAX: usize = 16;
 
 #[cfg(any(test, feature = "testing"))]
 impl MessageLog {
+    /// Records an outgoing vote, vote request or acknowledgement, if the log is on.
     pub(super) fn note_effect(&mut self, effect: Option<&NodeEffect>) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         if let Some(NodeEffect::Send(message)) = effect
@@ -163,7 +164,8 @@ impl MessageLog {
         }
     }
 
-    /// Proposals are left out, because no network duplicates them. They would take effect twice, as in etcd.
+    /// Keeps a copy of a message for duplication, if the log is on. Snapshots are left out. So are proposals,
+    /// because no network duplicates them. They would take effect twice, as in etcd.
     pub(super) fn note_received(&mut self, message: &Message) {
         if self.is_on && !matches!(message.kind, MessageKind::Propose | MessageKind::Snapshot) {
             self.received.truncate(RECEIVED_MAX - 1);

@@ -84,6 +84,7 @@ impl InstallProgress {
         !self.replaced.is_empty() || self.freeing.is_some()
     }
 
+    /// Continues in the new WAL, and starts loading the snapshot.
     pub(super) fn wal_replaced(
         &mut self,
         core: &mut NodeState,
@@ -124,7 +125,7 @@ impl InstallProgress {
         self.stage = Some(InstallStage::Releasing(None));
     }
 
-    /// Keeps a state that was replaced until its last view is gone.
+    /// Keeps a state that was replaced until its last view is gone, and starts the next store generation.
     pub(super) fn retire(&mut self, core: &mut NodeState, old: Applier) {
         self.generation += 1;
         self.replaced.push(old);
@@ -173,6 +174,7 @@ impl InstallProgress {
         None
     }
 
+    /// Passes a replaced state without views to the background thread, once that has freed the previous one.
     #[cold]
     fn free_replaced(&mut self, core: &mut NodeState) {
         self.freeing.take_if(|freeing| freeing.strong_count() == 0);

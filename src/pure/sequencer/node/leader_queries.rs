@@ -98,7 +98,7 @@ impl LeaderQueries {
         }
     }
 
-    /// Serves the query if this member can. Otherwise queues it until the leader has responded.
+    /// Serves the query if this member can do so now. Otherwise queues it for [`LeaderQueries::turn`].
     pub(super) fn send_request(
         &mut self,
         core: &mut NodeState,
@@ -137,8 +137,9 @@ impl LeaderQueries {
         }
     }
 
-    /// Sends due queries to the leader, or serves them if this member leads by now. Returns true if another turn
-    /// must follow at once.
+    /// Sends due queries to the leader, or serves them if this member leads by now. Fails those that have timed
+    /// out, and those of other members that this one cannot serve promptly. Returns true if another turn must
+    /// follow at once.
     pub(super) fn turn(
         &mut self,
         core: &mut NodeState,
@@ -182,7 +183,7 @@ impl LeaderQueries {
         leader.listing.is_spent()
     }
 
-    /// Handles the leader's response to a client's query, or the query's failure.
+    /// Passes the leader's response on to the client. A failed query is retried, unless its client has gone.
     pub(super) fn handle_response(
         &mut self,
         core: &mut NodeState,
@@ -291,6 +292,7 @@ impl LeaderServices<'_> {
     }
 }
 
+/// Fails a query: with `NoLeader` if none is known, and otherwise as timed out or stopped.
 fn give_up(core: &mut NodeState, waiting: &PendingLeaderQuery) {
     let rejection = if core.has_leader() { core.late_rejection() } else { RequestRejection::NoLeader };
     notify(core, waiting.recipient, &waiting.query, SequencerReply::Rejected(rejection));
@@ -312,7 +314,8 @@ pub(super) fn notify(
     }
 }
 
-/// Converts a reply for a client to the response for another member.
+/// Converts a reply for a client to the response for another member. Every rejection becomes "not the primary
+/// lessor", which that member retries.
 fn peer_response_of(query: &PeerQuery, reply: SequencerReply) -> PeerResponse {
     match (query, reply) {
         (_, SequencerReply::Renewed(0) | SequencerReply::Remaining(None)) => {
@@ -335,7 +338,8 @@ pub(super) fn renewed(core: &mut NodeState, recipient: ReplyRecipient, lease: Le
     notify(core, recipient, &PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl));
 }
 
-/// Responds to a query that any member can serve.
+/// Responds to a `Members`, `Versions` or `IsDowngradeEnabled` query, which any member can serve. Panics on
+/// others.
 pub(super) fn immediate_response(core: &NodeState, query: &PeerQuery) -> PeerResponse {
     match query {
         PeerQuery::Members => PeerResponse::Members(core.members().to_vec()),

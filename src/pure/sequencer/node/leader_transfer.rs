@@ -79,6 +79,7 @@ impl LeaderTransfer {
         let has = |voter: &FollowerContact, index: Option<&LogIndex>| {
             voter.is_responsive && index.is_none_or(|index| voter.matched >= *index)
         };
+        // A voter keeps up if it has what was committed one tick before the latest.
         let keeps_up = |voter: &FollowerContact| has(voter, self.committed.get(1));
         // Under steady writes a distant voter always lags, but it catches up before the transfer times out.
         let can_catch_up = |voter: &FollowerContact| has(voter, self.committed.back());
@@ -211,6 +212,7 @@ impl LeaderTransfer {
     }
 }
 
+/// Starts a transfer in Raft, and reports it unless it is to this member or already in progress.
 fn transfer(core: &mut NodeState, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
     let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
     core.raft.transfer_leader(to)?;

@@ -89,8 +89,8 @@ impl LeaseExpiry {
         });
     }
 
-    /// Returns the keepalives that were waiting for a revoke. They must go to the next leader, which may keep
-    /// their leases.
+    /// Drops the leader's state, and returns the keepalives that were waiting for a revoke. They must go to the
+    /// next leader, which may keep their leases.
     pub(super) fn leader_changed(&mut self, core: &NodeState) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         self.noting.clear();
@@ -100,6 +100,7 @@ impl LeaseExpiry {
         std::mem::take(&mut self.keepalives)
     }
 
+    /// Counts an applied grant, and on the leader starts the lease's deadline.
     pub(super) fn granted(&mut self, core: &mut NodeState, id: LeaseId, ttl: i64) {
         core.counters.leases_granted += 1;
         core.counters.lease_ttls.observe(ttl as f64);
@@ -108,6 +109,8 @@ impl LeaseExpiry {
         }
     }
 
+    /// Counts an applied revoke, drops the lease's deadline, and replies with TTL 0 to the keepalives that waited
+    /// for it.
     pub(super) fn revoked(&mut self, core: &mut NodeState, id: LeaseId) {
         core.counters.leases_revoked += 1;
         if let Some(deadlines) = &mut self.deadlines {
@@ -143,9 +146,9 @@ impl LeaseExpiry {
         }
     }
 
-    /// Records a WAL write that has just completed. A slow one counts as a stall only if keepalives are queued
-    /// behind the writes of their connections. For the clients of other members, a long backlog in the log is the
-    /// only sign of that.
+    /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow. That
+    /// counts as a stall only if keepalives are queued behind the writes of their connections. For the clients of
+    /// other members, a long backlog in the log is the only sign of that.
     pub(super) fn note_write(&mut self, core: &NodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {

@@ -66,7 +66,8 @@ impl ListCheck {
         self.caught_up_to = requested;
     }
 
-    /// Evaluates the responses so far, and queries again when that is due.
+    /// Starts the check once a member that doubts its list has caught up. Then evaluates the responses so far, and
+    /// queries again when that is due.
     pub(super) fn turn(&mut self, core: &mut NodeState, reads: &mut ReadIndex) {
         if self.send_at.is_some() {
             match self.difference(core) {

@@ -75,7 +75,8 @@ impl MembershipChanges {
         !self.wanted.is_empty()
     }
 
-    /// Proposes a membership change, if enough members would be left for a quorum.
+    /// Queues a membership change for proposal if it passes `may_change`. Otherwise notifies `waiter` of the
+    /// rejection.
     pub(super) fn change(&mut self, core: &mut NodeState, change: ConfChange, waiter: RequestWaiter) {
         let Err(rejection) = MembershipChanges::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
@@ -150,7 +151,9 @@ impl MembershipChanges {
         self.promote_at = Some(core.now + PROMOTION_RETRY);
     }
 
-    /// Checks whether enough members would be left for a quorum.
+    /// Rejects a duplicate peer URL, a new member that could not reach this one, and the promotion of an unknown
+    /// or lagging learner. With `--strict-reconfig-check`, also checks that enough members have started and are
+    /// connected for a quorum.
     fn may_change(core: &NodeState, change: &ConfChange) -> Result<(), RequestRejection> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
@@ -218,7 +221,7 @@ impl MembershipChanges {
         if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(RequestRejection::Unhealthy) }
     }
 
-    /// Handles a change whose client has gone. If no leader has the change yet, it is dropped.
+    /// Times out the pending change of a client that has gone. If no leader has the change yet, it is dropped.
     pub(super) fn give_up(&self, core: &mut NodeState, ticket: Ticket) {
         let is_its =
             |id: &u64| matches!(core.requests.waiter(*id), Some(RequestWaiter::Client(of)) if *of == ticket);
@@ -251,7 +254,8 @@ impl MembershipChanges {
     }
 
     /// Removes the next of the members left behind by `leave_others`. Returns false if none is left. They are
-    /// removed one at a time before this member publishes its attributes.
+    /// removed one at a time before this member publishes its attributes. If this member is a learner, it first
+    /// promotes itself.
     pub(super) fn remove_next_former(&mut self, core: &mut NodeState) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
@@ -268,7 +272,8 @@ impl MembershipChanges {
         true
     }
 
-    /// Applies a membership change. Returns the id of its request, if it has one, and the outcome.
+    /// Applies a membership change to the state and to Raft. If it removes this member, its exit is scheduled.
+    /// Returns the id of its request, if it has one, and the outcome. Panics if the change cannot be decoded.
     pub(super) fn apply(&mut self, core: &mut NodeState, entry: &Entry) -> (Option<u64>, ApplyOutcome) {
         let change = ConfChange::decode(&entry.payload);
         let (learners_max, members) = (core.policy.learners_max, core.members().len());
@@ -312,7 +317,8 @@ impl MembershipChanges {
     }
 
     /// Keeps a removed member running while the only remaining voter requests its vote. That voter has not learned
-    /// that the removal is committed, and could never be elected alone.
+    /// that the removal is committed, and could never be elected alone. A message that shows the commit shortens
+    /// the wait again.
     pub(super) fn see_message(&mut self, core: &NodeState, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;

@@ -10,9 +10,9 @@
 //! WAL.
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
-//! [`SequencerNode`] determines the order of the steps in a turn. Each component has its own state, methods and timers, and
-//! gets the shared [`NodeState`]. If a component needs another one, the node passes it as an argument. There are no
-//! cyclic dependencies between the files.
+//! [`SequencerNode`] determines the order of the steps in a turn. Each component has its own state, methods and
+//! timers, and gets the shared [`NodeState`]. If a component needs another one, the node passes it as an argument.
+//! There are no cyclic dependencies between the files.
 
 mod apply;
 mod apply_times;
@@ -347,7 +347,9 @@ impl SequencerNode {
         }
     }
 
-    /// Handles a message of another member.
+    /// Passes a message of another member to Raft. A forwarded membership change may be queued instead, and
+    /// entries may be held or dropped for lack of memory. Proof that this member has lost part of its log is a
+    /// fatal error.
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
@@ -404,8 +406,9 @@ impl SequencerNode {
         Ok(())
     }
 
-    /// Responds to another member's query. Returns `None` if the response follows later as a [`NodeEffect::Response`]
-    /// for `request`. `signed_for` is the user of the signed token that came with the query.
+    /// Responds to another member's query. Returns `None` if the response follows later as a
+    /// [`NodeEffect::Response`] for `request`. `signed_for` is the user of the signed token that came with the
+    /// query.
     pub fn respond_to_member(
         &mut self,
         request: PeerRequest,
@@ -793,9 +796,10 @@ impl SequencerNode {
         self.core.applier.store().orphans().created()
     }
 
-    /// Cleans for a slice. `oldest_pinned` is the lowest revision that a running read or watch still needs.
-    /// The caller has waited until every shard has seen the view with the current compact revision. Returns
-    /// true if the next slice needs no pause: a client or the quota waits for the space, or no client is served yet.
+    /// Runs one slice of cleaning, or of a pending hash, whose result goes to its requester. `oldest_pinned` is
+    /// the lowest revision that a running read or watch still needs. The caller has waited until every shard has
+    /// seen the view with the current compact revision. Returns true if the next slice needs no pause: a client or
+    /// the quota waits for the space, or no client is served yet.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
@@ -879,6 +883,8 @@ impl SequencerNode {
 
 /// The steps of a turn, and the consequences of an event in one part for the others.
 impl SequencerNode {
+    /// Runs the components' timers, ticks Raft, and fails the requests and reads that have timed out or can no
+    /// longer complete.
     fn do_what_is_due(&mut self) {
         let core = &mut self.core;
         core.update_is_alone();
@@ -983,6 +989,7 @@ impl SequencerNode {
         self.storage.request_segments(&mut self.core);
     }
 
+    /// Notifies every component that depends on the leader, and retries the keepalives that waited for a revoke.
     fn leader_changed(&mut self, term: Term, leader: Option<MemberId>) {
         let core = &mut self.core;
         // As with etcd, the time between two leaders does not count.
@@ -1082,12 +1089,14 @@ impl SequencerNode {
         self.give_up_reads(readers, reject);
     }
 
-    /// Returns true if another turn has to follow at once.
+    /// Runs [`LeaderQueries::turn`]. Returns true if another turn has to follow at once.
     fn turn_leader_queries(&mut self) -> bool {
         let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
         leader_queries.turn(core, leases, read_index, membership)
     }
 
+    /// Serves or queues a query that only the leader can serve. On a leader, a keepalive extends its lease at
+    /// once.
     fn query_leader(&mut self, recipient: ReplyRecipient, query: PeerQuery) {
         let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
         if let PeerQuery::RenewLease(id) = query {
@@ -1101,6 +1110,7 @@ impl SequencerNode {
         self.apply.has_work(&self.core) && !self.storage.memory.is_blocking()
     }
 
+    /// Applies committed entries for one slice, which is limited by work units and by the growth of the store.
     fn apply_entries(&mut self) {
         if !self.apply.may_go_on() || self.storage.memory.is_blocking() {
             return;
@@ -1220,7 +1230,8 @@ impl SequencerNode {
         }
     }
 
-    /// Times out the requests with a deadline up to `until`. `reject` gets those that were never proposed.
+    /// Times out the requests with a deadline up to `until`. `reject` gets the plain client requests that were
+    /// never proposed.
     fn give_up_requests(
         &mut self,
         until: Monotonic,
@@ -1282,6 +1293,7 @@ impl SequencerNode {
         }
     }
 
+    /// Fails linearizable reads. `reject` gets those of clients, with `TimedOut`.
     fn give_up_reads(
         &mut self,
         readers: Vec<ReadIndexRequester>,
@@ -1299,8 +1311,9 @@ impl SequencerNode {
         }
     }
 
-    /// Publishes this member's attributes to the cluster if its startup has reached this step, and nothing else
-    /// has to be done first.
+    /// Proposes this member's attributes if its startup is at the step `reached`, and starts auto-compaction. A
+    /// sole member also proposes the cluster version. If the data must be compared or former members removed
+    /// first, it starts that instead.
     fn publish_if(&mut self, reached: StartupSequence) {
         let core = &mut self.core;
         if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {
@@ -1325,7 +1338,8 @@ impl SequencerNode {
         own.into_iter().for_each(|operation| core.propose(operation, Some(RequestWaiter::Published)));
     }
 
-    /// Publishes a new view if something has changed, and then releases the replies.
+    /// Publishes a new view if something has changed, and then releases the replies. Both wait while an entry is
+    /// half applied. Retired memory is passed on in any case.
     fn flush(&mut self) {
         let retired = self.core.applier.store_mut().take_retired();
         let is_busy = self.core.applier.is_busy();

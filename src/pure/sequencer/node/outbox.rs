@@ -21,7 +21,7 @@ pub(super) struct MessageOutbox {
 }
 
 impl MessageOutbox {
-    /// Sends a message as soon as `after` is on disk.
+    /// Sends a message as soon as `after` is on disk, unless it is a redundant acknowledgement.
     pub(super) fn send(&mut self, core: &mut NodeState, message: Message, after: Option<PersistTicket>) {
         if self.acknowledges_only_a_commit(&message, core.raft.committed()) {
             return;
@@ -34,7 +34,7 @@ impl MessageOutbox {
 
     /// True for an acknowledgement that only repeats the last one, in response to a new commit index. It would
     /// wake the leader for nothing. A leader that missed the last one resends after its next heartbeat, without a
-    /// new commit, and gets a response.
+    /// new commit, and gets a response. Also records the message for the next call.
     fn acknowledges_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {

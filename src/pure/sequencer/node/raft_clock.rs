@@ -15,7 +15,7 @@ impl RaftClock {
         self.next_tick
     }
 
-    /// Returns true if Raft was ticked.
+    /// Ticks Raft if a heartbeat interval has passed, and counts late heartbeats. Returns true if Raft was ticked.
     pub(super) fn turn(&mut self, core: &mut NodeState) -> bool {
         if core.is_alone && core.leads() {
             self.next_tick = None;

@@ -160,6 +160,7 @@ impl ReadIndex {
             u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
     }
 
+    /// Starts a round for all waiting readers. A leader must be known.
     fn begin_round(&mut self, core: &mut NodeState) {
         self.is_wanted = false;
         self.paused_until = (core.now < self.frequent_until).then(|| core.now + KEEPALIVE_SPACING);
@@ -217,7 +218,7 @@ impl ReadIndex {
         self.waiting.drain(..).chain(known).chain(requested).map(|(_, reader)| reader).collect()
     }
 
-    /// Notes that a keepalive has arrived.
+    /// Makes keepalives count as frequent if this one has arrived during a round.
     pub(super) fn note_keepalive(&mut self, now: Monotonic) {
         if !self.rounds.is_empty() {
             self.frequent_until = now + FREQUENT_FOR;

@@ -27,6 +27,7 @@ impl SelfRepair {
         core.found_corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
     }
 
+    /// Stops a member that has found corruption, or else keeps the marker of an ongoing repair up to date.
     #[inline]
     pub(super) fn turn(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         if core.found_corruption.is_some() {
@@ -36,6 +37,7 @@ impl SelfRepair {
         }
     }
 
+    /// Makes the corruption fatal. A leader first tries to transfer leadership, for at most an election timeout.
     #[cold]
     fn stop(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         if self.stops_at.is_none() {
@@ -48,6 +50,8 @@ impl SelfRepair {
         }
     }
 
+    /// Rewrites the marker if Raft's floor has changed. Ends the repair and removes the marker once the member is
+    /// ready and, after a hash mismatch, the CORRUPT alarm is cleared.
     #[cold]
     fn update_marker(&mut self, core: &mut NodeState) {
         let is_ready = core.is_ready();
@@ -70,7 +74,8 @@ impl SelfRepair {
         core.start_job(JobToken::RepairMarker, FileJob::WriteRepairMarker(content));
     }
 
-    /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter.
+    /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter. The
+    /// job that removes the marker completes the repair.
     pub(super) fn marker_written(&mut self, core: &mut NodeState) {
         self.is_writing = false;
         if core.repair.is_none() {

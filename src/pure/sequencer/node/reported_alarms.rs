@@ -41,7 +41,8 @@ impl ReportedAlarms {
         }
     }
 
-    /// Reports the alarms that the entry `index` has raised or cleared, unless the entry is replayed.
+    /// Reports the alarms that the entry `index` has raised or cleared, unless the entry is replayed. A new
+    /// NOSPACE alarm also reports the largest prefixes.
     pub(super) fn changed(&mut self, core: &mut NodeState, index: LogIndex) {
         let alarms = core.applier.alarms().list(kind::NONE);
         let before = std::mem::replace(&mut self.active, alarms);
@@ -108,6 +109,7 @@ impl ReportedAlarms {
     }
 }
 
+/// The alarms of `others` that are not among `these`.
 fn missing_from(these: &[AlarmMember], others: &[AlarmMember]) -> Vec<AlarmMember> {
     others.iter().filter(|alarm| !these.contains(alarm)).copied().collect()
 }

@@ -126,6 +126,7 @@ impl PendingRequests {
         self.waiters.get(&id).map(|(waiter, _)| waiter)
     }
 
+    /// Removes a request's waiter, and releases its memory reservation.
     #[inline]
     pub(super) fn take_waiter(&mut self, id: u64) -> Option<RequestWaiter> {
         let (waiter, reserved_bytes) = self.waiters.remove(&id)?;
@@ -138,7 +139,7 @@ impl PendingRequests {
         self.reserved_bytes
     }
 
-    /// The number of those requests.
+    /// The number of requests with a waiter.
     pub(super) fn waiters(&self) -> usize {
         self.waiters.len()
     }

@@ -124,7 +124,8 @@ impl RuntimeSettings {
 }
 
 impl SettingsChange {
-    /// Reads the message of a request, in which zero and the empty text leave a setting as it is.
+    /// Reads the message of a request, in which zero and the empty text leave a setting as it is. A negative
+    /// number removes a limit or turns a feature off.
     ///
     /// # Errors
     /// The status for an invalid message.

@@ -160,7 +160,8 @@ impl ShadowVerifier {
         [comparison, caught_up, write_at].into_iter().flatten().min()
     }
 
-    /// Starts the work that is due.
+    /// Writes the verdict if that is due. Then ends the running comparison if it is decided, or starts the next
+    /// hash or comparison. A promoted shadow only reports its promotion, once.
     pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
         self.write(core);
         if !core.is_shadow() {
@@ -221,7 +222,8 @@ impl ShadowVerifier {
             LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
 
-    /// Takes the hash of a compaction.
+    /// Queues the hash of a compaction, to be compared after the configured delay. A full queue drops its oldest
+    /// hash.
     pub(super) fn compaction_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
         if self.compactions.len() == WAITING_MAX {
             self.compactions.remove(0);
@@ -232,6 +234,8 @@ impl ShadowVerifier {
         }
     }
 
+    /// Starts a comparison with all voters, or for the current data (`is_of_present`) with only one follower at
+    /// first.
     fn compare(&mut self, core: &mut NodeState, own: OwnHash, is_of_present: bool) {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
@@ -257,6 +261,7 @@ impl ShadowVerifier {
         self.send_request(core, voters);
     }
 
+    /// Requests the hash and the member list from each of these voters.
     fn send_request(&mut self, core: &mut NodeState, voters: Vec<MemberId>) {
         let running = self.running.as_mut().expect("a comparison asks");
         let revision = requested_revision(running.own.hash);
@@ -284,7 +289,8 @@ impl ShadowVerifier {
         self.end_if_decided(core);
     }
 
-    /// Handles a voter's response; `None` if the query failed.
+    /// Handles a voter's hash; `None` if the query failed. A hash that is not comparable with the shadow's is
+    /// ignored.
     pub(super) fn handle_hash(
         &mut self,
         core: &mut NodeState,
@@ -320,6 +326,7 @@ impl ShadowVerifier {
         }
     }
 
+    /// Records, reports and writes the result of the comparison, and schedules the next one of the current data.
     fn end(&mut self, core: &mut NodeState, finding: ShadowFinding) {
         let PendingComparison { own, is_of_present, .. } =
             self.running.take().expect("it has not ended before");
@@ -372,7 +379,8 @@ impl ShadowVerifier {
     }
 
     /// Schedules the next comparison of the current data. It substitutes for compactions that can't be compared:
-    /// older releases of etcd store no hashes, and newer ones lose them at a restart.
+    /// older releases of etcd store no hashes, and newer ones lose them at a restart. The flags describe the
+    /// comparison that has just ended; an undecided one brings the next one sooner.
     fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {
@@ -421,6 +429,7 @@ fn requested_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }
 
+/// Compares the voters' hashes with the shadow's. A mismatch at a revision without live keys is inconclusive.
 fn classify(own: OwnHash, responses: &[(MemberId, u32)]) -> ShadowFinding {
     let same = responses.iter().filter(|(_, hash)| *hash == own.hash.hash).count();
     match (same, responses.iter().copied().find(|(_, hash)| *hash != own.hash.hash)) {

@@ -24,6 +24,7 @@ pub(super) struct CommitTimeline {
 }
 
 impl CommitTimeline {
+    /// Records a WAL write that ran from `began` to `now`, and made the log durable up to `to`.
     pub(super) fn written(&mut self, to: LogIndex, began: Monotonic, now: Monotonic) {
         // An empty write, or one that replaces entries, reaches no further than the one before it.
         while self.writes.back().is_some_and(|(last, ..)| *last > to) {

@@ -68,7 +68,7 @@ pub(super) struct ReclaimStatus {
 }
 
 /// The reservations for other members, and the requests that wait.
-/// [`Requests`](crate::node::requests::Requests) has this member's own reservations.
+/// [`PendingRequests`](crate::node::requests::PendingRequests) has this member's own reservations.
 #[derive(Default)]
 pub(crate) struct WriteAdmission {
     /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
@@ -81,7 +81,8 @@ pub(crate) struct WriteAdmission {
 }
 
 impl WriteAdmission {
-    /// Checks a client's request.
+    /// Decides whether a client's request fits in memory. It is decoded for an exact estimate only if it is not
+    /// plain or little memory is left.
     #[inline]
     pub(super) fn check_own(
         &self,
@@ -130,6 +131,8 @@ impl WriteAdmission {
         (core.requests.reserved_bytes() + self.forwarded_bytes).max(core.raft.uncommitted_bytes() as u64)
     }
 
+    /// Decodes a request and checks its estimated memory: alone, and then beside the reservations. It is too large
+    /// only if it does not fit alone. `is_own` is true for a client of this member, whose response counts, too.
     #[cold]
     fn classify(
         &self,

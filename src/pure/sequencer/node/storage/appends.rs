@@ -28,8 +28,9 @@ pub(super) struct AppendReservations {
 }
 
 impl AppendReservations {
-    /// Truncates an append message to the entries that fit. Returns `None` if nothing useful remains. The
-    /// leader resends the rest, as after a lost message.
+    /// Truncates an append message to the entries that fit. Returns `None` if nothing useful remains. The leader
+    /// resends the rest, as after a lost message. Memory is reserved for the entries that stay. If the next entry
+    /// does not fit although the whole log is applied, appends are blocked.
     pub(super) fn admit(
         &mut self,
         core: &NodeState,

@@ -6,8 +6,8 @@
 //! - on defragmentation;
 //! - after an entry that adds a learner, which a restart must not replay with another `--max-learners`.
 //!
-//! Cleaning rewrites segments in memory, and the next checkpoint writes their files. The cleaner pauses when it is too
-//! far ahead of them.
+//! Cleaning rewrites segments in memory, and the next checkpoint writes their files. The cleaner pauses when it is
+//! too far ahead of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -189,8 +189,9 @@ impl CheckpointScheduler {
         self.retry_at.or(self.pause_at)
     }
 
-    /// Begins a checkpoint if one is due, and continues the current one. `delays_writes` is true if
-    /// writes wait for the memory that it frees.
+    /// Begins a checkpoint if one is due, continues the current one, and removes surplus WAL segments. Clients get
+    /// their replies once nothing is left to remove. `delays_writes` is true if writes wait for the memory that a
+    /// checkpoint frees.
     pub(super) fn turn(
         &mut self,
         core: &mut NodeState,
@@ -257,6 +258,7 @@ impl CheckpointScheduler {
             || log.writer.would_release(log.writer.start_after(core.applied))
     }
 
+    /// Captures the state for a checkpoint, and assigns the waiting clients to it. Writing starts in `turn`.
     fn begin(&mut self, core: &mut NodeState, log: &WalDriver) {
         self.begun_at = log.writer.end();
         self.applied = core.applied;
@@ -281,7 +283,7 @@ impl CheckpointScheduler {
         self.want();
     }
 
-    /// Handles the end of a step of the current checkpoint.
+    /// Handles the end of a step of the current checkpoint. A durable checkpoint releases the WAL before it.
     ///
     /// # Errors
     /// There was no space for the checkpoint, which is then retried later.

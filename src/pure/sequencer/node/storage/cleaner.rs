@@ -133,6 +133,8 @@ impl CleanerDriver {
         }
     }
 
+    /// Ends a pass, and returns the replies to the compactions that it covers. Only a forced pass completes
+    /// defragmentations and demands for space.
     fn finish(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);

@@ -35,6 +35,8 @@ impl AutoDisarm {
         ids.find(|id| *id == core.config.member_id || is_orphan(id))
     }
 
+    /// Proposes to clear an alarm once the data has stayed below the threshold for `CALM`. Demands a cleaning pass
+    /// if only dead records keep it above.
     pub(crate) fn turn(&mut self, core: &mut NodeState, cleaner: &mut CleanerDriver) {
         // During startup, the size is that of an earlier state.
         let Some(member_id) = AutoDisarm::alarm(core).filter(|_| core.is_ready()) else {

@@ -111,6 +111,7 @@ impl WalDriver {
     }
 
     /// Requests the segments that the WAL will need. `owed` returns the disk bytes that a new one must leave free.
+    /// Also starts the idle timer if an empty batch is needed.
     pub(super) fn request_segments(
         &mut self,
         core: &mut NodeState,
@@ -174,7 +175,7 @@ impl WalDriver {
         if self.writing_since.is_none() { self.written_at } else { None }
     }
 
-    /// Handles the completion of a write, which is durable now.
+    /// Handles the completion of a write, which is durable now, and schedules the idle batch and the end mark.
     ///
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.

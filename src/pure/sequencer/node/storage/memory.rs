@@ -62,7 +62,8 @@ impl RemainingBudget {
         }
     }
 
-    /// Bytes that requests may take if they are admitted now.
+    /// Bytes that requests may take if they are admitted now. `is_local` is false for those that another member
+    /// has forwarded.
     pub(crate) fn for_writes(&self, core: &NodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
@@ -276,7 +277,9 @@ impl MemoryPolicy {
         }
     }
 
-    /// Handles a new measurement. Returns true if a segment should be evicted to its file.
+    /// Handles a new measurement: recomputes the budget and the state, unblocks an entry that now fits, requests a
+    /// checkpoint or pauses the cleaner if too much is not durable, and updates the limits of Raft and the store.
+    /// Returns true if a segment should be evicted to its file.
     pub(super) fn measured(
         &mut self,
         core: &mut NodeState,
@@ -398,8 +401,8 @@ impl MemoryPolicy {
         matches!(self.blocked, Some(BlockedEntry { step: EntryStage::Append(_), .. }))
     }
 
-    /// True if a put whose log entry has size `bytes` may be applied. The reserve covers the version chunk that it
-    /// may allocate.
+    /// True if a put whose log entry has size `bytes` may be applied. Otherwise it is blocked until the next
+    /// measurement. The reserve covers the version chunk that it may allocate.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &NodeState, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
@@ -407,7 +410,7 @@ impl MemoryPolicy {
     }
 
     /// Decides whether any other entry may be applied. `has_response` returns whether a client of this member
-    /// waits for it.
+    /// waits for it. An entry that does not fit is blocked, and a large response is charged to the budget.
     pub(crate) fn may_apply(
         &mut self,
         core: &NodeState,
