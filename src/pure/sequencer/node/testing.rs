@@ -88,7 +88,7 @@ impl<'a> TestNode<'a> {
         std::mem::take(&mut self.core.message_log.sent)
     }
 
-    /// Delivers one of the last messages a second time.
+    /// Delivers the `nth` of the recently received messages a second time. The index wraps around.
     pub fn repeat_message(self, nth: usize) {
         let received = &self.core.message_log.received;
         if !received.is_empty() {
@@ -131,7 +131,7 @@ impl<'a> TestNode<'a> {
 }
 
 impl NodeState {
-    /// Applies the injected bug M37 to committed entries.
+    /// Applies the injected bug M37 to committed entries: a put at every 16th index gets a different value.
     pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         if !self.bugs.shadow_changes_values {
             return entries;
@@ -147,7 +147,8 @@ impl NodeState {
         entries
     }
 
-    /// Applies the injected bug M25.
+    /// Applies the injected bug M25: during replay, a compacted store takes its revision from its newest live
+    /// key.
     pub(super) fn forget_revision_by_bug(&mut self) {
         if self.bugs.revision_of_newest_key && self.startup == StartupSequence::Replaying {
             self.applier.store_mut().forget_revision();

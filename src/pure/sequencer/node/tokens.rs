@@ -44,12 +44,14 @@ impl MemberTokens {
         self.0.table()
     }
 
+    /// Restarts the idle timeout of these tokens.
     pub(super) fn used(&mut self, tokens: &[Arc<str>], now: Monotonic) {
         tokens.iter().for_each(|token| self.0.used(token, now));
     }
 
     /// Updates the tokens after the auth operation in entry `index`. As in etcd, tokens from before a restart are
     /// invalid, but those from logins at other members are valid, even if this member was down or starting then.
+    /// For a login, this also completes the token in `response`.
     pub(super) fn auth_applied(&mut self, core: &NodeState, index: LogIndex, response: &mut AuthOutcome) {
         let is_new = core.is_ready() || index > core.reported_to;
         match response {
@@ -65,7 +67,8 @@ impl MemberTokens {
         }
     }
 
-    /// True if the user of a token may change the cluster. `signed_for` is the user of a signed token.
+    /// True if authentication is off, or the user of a token has the role root. `signed_for` is the user of a
+    /// signed token. Without it, `token` is looked up as a simple token.
     pub(super) fn is_admin(&self, core: &NodeState, signed_for: Option<&str>, token: &str) -> bool {
         let auth = core.applier.auth();
         let user = signed_for.or_else(|| self.table().find(token).map(|(_, user)| &**user));

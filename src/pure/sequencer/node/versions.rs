@@ -57,7 +57,8 @@ impl PeerVersions {
         core.query_others(QueryOrigin::Version, &PeerQuery::Versions);
     }
 
-    /// Handles the version of another member, such as `3.5.1`.
+    /// Records the version of another member, such as `3.5.1`. Once the leader knows all versions, it proposes
+    /// what [`decide`] returns.
     pub(super) fn handle_version(&mut self, core: &mut NodeState, member: MemberId, version: &str) {
         let Some(version) = major_minor(version) else { return };
         self.known.retain(|(known, _)| *known != member);
@@ -74,7 +75,7 @@ impl PeerVersions {
 }
 
 /// The operation to propose, given the other members' versions: the next cluster version, or the end of a
-/// downgrade.
+/// downgrade. The end of a downgrade is also reported.
 pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) -> Option<LogOperation> {
     let own = major_minor(&core.config.cluster_version).expect("it is a version");
     let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
@@ -87,6 +88,7 @@ pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) ->
                 core.report(NodeReport::Downgraded(version_text(target)));
                 return Some(LogOperation::DowngradeInfoSet(DowngradeInfoSet::default()));
             }
+            // The version is lowered only from the one just above the target.
             let above = (major, minor + 1);
             (decided == Some(above) && (have_all || least == above)).then_some(target)
         }
@@ -97,6 +99,7 @@ pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) ->
     next.map(|version| LogOperation::ClusterVersionSet(version_text(version)))
 }
 
+/// True if the version policy allows raising the cluster's version. `has_others` is false for a single member.
 fn may_rise(core: &NodeState, has_others: bool) -> bool {
     match core.policy.version_policy {
         VersionPolicy::Keep => false,
@@ -121,7 +124,8 @@ pub(super) fn downgrade_applied(core: &mut NodeState) {
     }
 }
 
-/// Handles a new cluster version, set by the entry `index`. `from` is the previous one.
+/// Reports a new cluster version, set by the entry `index`, and runs [`check_own`]. `from` is the previous
+/// version.
 pub(super) fn changed(core: &mut NodeState, index: LogIndex, from: Option<Arc<str>>) {
     if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {
         core.report_effect(index, NodeReport::ClusterVersion { from, to });
@@ -129,8 +133,9 @@ pub(super) fn changed(core: &mut NodeState, index: LogIndex, from: Option<Arc<st
     check_own(core);
 }
 
-/// Compares the cluster's version with that of this member, once it is ready. Before that, the log may still
-/// contain the downgrade that has allowed this member to replace a newer one.
+/// Sets a fatal error if this member is older than the cluster's version, and updates `was_downgraded`. It does
+/// nothing until the member is ready. Before that, the log may still contain the downgrade that has allowed this
+/// member to replace a newer one.
 pub(super) fn check_own(core: &mut NodeState) {
     let own = major_minor(&core.config.cluster_version);
     // Replayed entries do not count, because their downgrade may have ended long ago.

@@ -195,7 +195,7 @@ pub fn check_decodable(
     Ok(())
 }
 
-// `None` means that the message is not canonical.
+/// Returns `None` if the message is not canonical, or has more than `depth` levels, including its own.
 fn check(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
     let depth = depth.checked_sub(1)?;
     let mut last = 0;
@@ -213,6 +213,7 @@ fn check(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
             return None;
         }
         let zero_allowed = field.label != FieldLabel::Single;
+        // The low bits are the wire type: 0 for a varint, and 2 for a length-delimited value.
         match (field.kind, key & 7) {
             (FieldType::Int64 | FieldType::Uint64 | FieldType::Bool | FieldType::Enum, 0) => {
                 let value = varint(&mut rest)?;

@@ -62,6 +62,7 @@ impl<'a> DecodeSource<'a> {
     /// True for an operation of a bounded transaction at the depth limit: a transaction inside it could not nest
     /// another one.
     fn is_deepest_txn(self) -> bool {
+        // Each nested transaction takes two levels: the `TxnRequest` and its `RequestOp`.
         self.ops_left != UNBOUNDED && self.depth.levels() <= 3
     }
 
@@ -416,6 +417,7 @@ impl Encode for PutView<'_> {
         pb::bytes_field_len(1, self.key.len())
             + pb::bytes_field_len(2, self.value.len())
             + pb::int_field_len(3, self.lease)
+            // A flag that is set takes one byte for its key and one for its value.
             + 2 * (usize::from(self.prev_kv)
                 + usize::from(self.ignore_value)
                 + usize::from(self.ignore_lease))
@@ -544,6 +546,7 @@ impl Encode for Compare {
         self.result.write(1, out);
         self.target.write(2, out);
         self.key.write(3, out);
+        // The field number 0 means that no integer operand has to be written.
         let (number, operand) = match &self.operand {
             CompareOperand::None => (0, 0),
             CompareOperand::Version(operand) => (4, *operand),
@@ -587,6 +590,7 @@ fn merge_op(op: &mut RequestOp, from: DecodeSource<'_>) -> Result<bool, DecodeEr
                 is_rejected = true;
             }
             4 => {
+                // The earlier result counts only if this field merges into the same transaction.
                 is_rejected &= matches!(op, RequestOp::Txn(_));
                 is_rejected |= merge_txn(become_txn(op), from.nested(message)?)?;
             }
@@ -605,6 +609,7 @@ fn is_leaf_rejected(op: &RequestOp) -> bool {
     validate::check_leaf(op).is_err()
 }
 
+/// Merges field `number` (1 for a range, 2 for a put, 3 for a delete) into `op`, replacing any other variant.
 #[inline(never)]
 fn merge_leaf(op: &mut RequestOp, number: u32, from: DecodeSource<'_>) -> Result<(), DecodeError> {
     match (number, &*op) {
@@ -684,6 +689,8 @@ fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, Decod
     Ok(first != ErrorLocation::None)
 }
 
+/// Decodes and appends a compare, and returns the error that it causes in a bounded transaction. A list that is
+/// already too long does not grow.
 #[inline(never)]
 fn push_compare(compares: &mut Vec<Compare>, from: DecodeSource<'_>) -> Result<ErrorLocation, DecodeError> {
     let compare: Compare = decode_from(from)?;
@@ -745,6 +752,7 @@ fn push_op<'t, 's>(
     (ops.last_mut().expect("just pushed"), DecodeSource { ops_left, ..from }, count > from.ops_left)
 }
 
+/// Empties an operation that follows the first error, because validation never reaches it.
 #[inline(never)]
 fn forget_after(op: &mut RequestOp, is_after_fault: bool) {
     if is_after_fault {
@@ -792,6 +800,7 @@ fn measure_txn(txn: &TxnRequest, lengths: &mut Vec<usize>) -> usize {
     total
 }
 
+/// Appends a transaction's fields. `lengths` are those from `measure_txn`, without the transaction's own.
 fn write_txn(txn: &TxnRequest, lengths: &mut impl Iterator<Item = usize>, out: &mut Vec<u8>) {
     for compare in &txn.compare {
         put_message(out, 1, compare);

@@ -265,7 +265,8 @@ fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
     }
 }
 
-/// Writes the request's field and the header in ascending order of their numbers.
+/// Builds a payload from the header and the field `number`, in ascending order of their numbers. `request`
+/// appends the field's `length` bytes.
 #[inline]
 fn around(
     header: &EntryHeader<'_>,
@@ -368,6 +369,7 @@ pub fn decode(payload: &Bytes) -> Result<InternalRequest, PayloadError> {
             _ => {}
         }
     }
+    // An id in the field of older versions overrides that of the header.
     let header = match (header, old_id) {
         (Some(header), 0) => header,
         (None, 0) => return Err(PayloadError::NoId),

@@ -462,6 +462,7 @@ impl LogOperation {
             LogOperation::DeleteRange(request) => request.range_end.is_empty(),
             LogOperation::Txn(txn) => txn.is_bounded(),
             LogOperation::LeaseRevoke(_) => false,
+            // A `Range` is bounded because apply does not execute it.
             LogOperation::Range(_)
             | LogOperation::Put(_)
             | LogOperation::Compaction(_)

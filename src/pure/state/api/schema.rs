@@ -65,6 +65,7 @@ impl Schema {
         schema
     }
 
+    /// Adds the messages, enums and RPCs of one `.proto` file, which has one declaration per line.
     fn add(&mut self, file: &str) {
         let mut package = "";
         // Blocks that are open at this line, each with its keyword and its name.
@@ -109,6 +110,7 @@ impl Schema {
                 [.., kind, name, "=", number] => {
                     let message = format!("{package}.{}", message.expect("in a message"));
                     let primitive = ["bytes", "string", "int64", "uint64", "uint32", "bool"].contains(&kind);
+                    // Primitive types and names that already have a package are kept as they are.
                     let local = primitive || kind.starts_with("mvccpb.") || kind.contains("pb.");
                     let field = SchemaField {
                         name: name.to_owned(),

@@ -125,7 +125,7 @@ fn check_structure(txn: &TxnRequest, budget: usize, level: usize) -> Result<(), 
     Ok(())
 }
 
-/// Checks an operation that is not a transaction.
+/// Checks an operation that is not a transaction. A transaction always passes.
 pub(super) fn check_leaf(op: &RequestOp) -> Result<(), Status> {
     match op {
         RequestOp::Range(range) => validate_range(range),

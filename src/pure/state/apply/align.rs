@@ -14,7 +14,7 @@ use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
 const COMPARED_MAX: Revision = 200;
 
 /// Returns the last entry whose effect is in the state. Later entries that wrote nothing may have been applied
-/// too, but reapplying them is harmless. If no entry wrote the newest revision, the log begins after the state.
+/// too, but reapplying them is harmless. If no entry wrote the newest revision, returns the index before the log.
 pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
     let transactions = last_transactions(view);
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
@@ -27,6 +27,7 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
         let wrote = operation.as_ref().is_some_and(|operation| fits(operation, newest));
         wrote.then(|| agree(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
     };
+    // Among the entries that could have written the newest revision, the one with the most matches wins.
     let candidates = (0..operations.len()).filter_map(agreement);
     // On a tie the earliest entry is safest: reapplying entries in the same order gives the same values.
     let best = candidates.reduce(|best, next| if next.0 >= best.0 { next } else { best });
@@ -35,6 +36,7 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
 
 /// The records of the newest revisions, newest first. `None` is a revision that was compacted away entirely.
 fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
+    // Revision 1 is the empty store, so the first record has revision 2.
     let first = (view.revision() - COMPARED_MAX).max(1) + 1;
     let mut cursor = LogCursor::at(first);
     let (mut transactions, mut next) = (VecDeque::new(), first);
@@ -79,6 +81,7 @@ fn agree(
     Some(count)
 }
 
+/// True for a put that depends on no lease and no existing key, so that it creates a revision in any state.
 fn always_writes(operation: &LogOperation) -> bool {
     matches!(
         operation,

@@ -34,6 +34,8 @@ impl DeleteRun {
         DeleteRun { keys, wants_previous: request.prev_kv, after: None, deleted: DeleteResult::default() }
     }
 
+    /// Deletes keys, and detaches them from their leases, until none is left or the budget is spent. The caller
+    /// ends the store's transaction.
     pub(crate) fn step(&mut self, applier: &mut Applier, work: &mut WorkBudget) -> SliceStep<DeleteResult> {
         if let KeyRange::Point(key) = self.keys.clone() {
             self.delete_one(&key, applier, work);

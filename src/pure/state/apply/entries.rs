@@ -118,7 +118,8 @@ pub fn decode(entry: &Entry) -> Result<EntryContent, EntryError> {
 }
 
 /// Decodes a request of the old v2 API, which releases up to 3.5 use to publish member attributes and the cluster
-/// version. Returns `None` if the payload is not such a request.
+/// version. Returns `None` if the payload is not such a request. Returns `Some(None)` if it is one, but
+/// malformed.
 fn decode_v2(payload: &[u8]) -> Option<Option<EntryContent>> {
     let [method, path, value] = v2_request(payload)?;
     Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(EntryContent::Nothing) })
@@ -127,9 +128,12 @@ fn decode_v2(payload: &[u8]) -> Option<Option<EntryContent>> {
 /// True if the entry sets a client's key through the v2 API. etchd drops such keys.
 pub fn sets_v2_key(entry: &Entry) -> bool {
     entry.kind == EntryKind::Normal
+        // The v2 store keeps the keys of clients under `/1`.
         && matches!(v2_request(&entry.payload), Some([b"PUT" | b"POST", [b'/', b'1', ..], _]))
 }
 
+/// The method, the path and the value of a v2 request, bare or wrapped. `None` if the payload has no such
+/// request.
 fn v2_request(payload: &[u8]) -> Option<[&[u8]; 3]> {
     match v2_fields(payload) {
         [b"", ..] => None,
@@ -151,8 +155,8 @@ fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
     fields
 }
 
-/// Of the v2 key space, only the members' attributes and the cluster version still have a meaning. Other
-/// writes change nothing.
+/// Of the v2 key space, only the members' attributes and the cluster version still have a meaning. Other writes
+/// change nothing. Returns `None` if the member id or the value is malformed.
 fn decode_v2_put(path: &[u8], value: &[u8]) -> Option<EntryContent> {
     if path == b"/0/version" {
         return Some(EntryContent::Operation(LogOperation::ClusterVersionSet(

@@ -318,6 +318,7 @@ impl Applier {
 
     /// The error of the alarm that rejects an operation, if any.
     fn check_alarms(&self, operation: &LogOperation) -> Option<ApplyError> {
+        // Without a growth error, no alarm rejects anything.
         self.alarms.growth_error()?;
         match operation {
             LogOperation::Put(_) | LogOperation::LeaseGrant(_) => self.alarms.growth_error(),
@@ -362,6 +363,7 @@ impl Applier {
         }
     }
 
+    /// Stores an operation for [`Applier::step`]. Always returns `None`, because there is no outcome yet.
     fn run(&mut self, running: RunningOperation) -> Option<ApplyOutcome> {
         self.running = Some(running);
         None
@@ -396,6 +398,7 @@ impl Applier {
         step
     }
 
+    /// Checks that the lease exists, and that the key does if its value or lease is to be kept.
     fn check_put(
         &self,
         key: &[u8],
@@ -431,6 +434,7 @@ impl Applier {
         record.filter(|_| put.prev_kv)
     }
 
+    /// Moves a key from one lease to another. The id 0 means no lease.
     fn move_lease(&mut self, key: &[u8], before: LeaseId, after: LeaseId) {
         if before == after {
             return;
@@ -443,11 +447,15 @@ impl Applier {
         }
     }
 
+    /// Deletes a key and detaches it from its lease. Returns its last version, if it was live.
     fn delete(&mut self, key: &[u8]) -> Option<KeyVersion> {
         self.store.delete(key).inspect(|before| self.move_lease(key, before.lease, 0))
     }
 
+    /// Grants a lease. Its TTL is raised to `ttl_seconds_min`, or only to 1 if the proposer has marked it as
+    /// final.
     fn grant(&mut self, request: LeaseGrantRequest) -> ApplyOutcome {
+        // The id 0 means no lease. etcd returns this error for it.
         if request.id == 0 {
             return ApplyOutcome::Failed(ApplyError::LeaseNotFound);
         }
@@ -472,6 +480,8 @@ impl Applier {
         self.run(RunningOperation::Revoke(RevokeRun { lease, after: None }))
     }
 
+    /// Raises the compact revision, unless the requested one is compacted or in the future. The cleaner frees the
+    /// records later.
     fn compact(&mut self, request: CompactionRequest) -> ApplyOutcome {
         if request.revision <= self.store.compact_revision() {
             return ApplyOutcome::Failed(ApplyError::Compacted);
@@ -509,6 +519,7 @@ pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
         revision,
         limit: request.limit,
         count_only: request.count_only,
+        // Whole records are fetched later, while the response is sent.
         reads: if request.keys_only { RecordAccess::Keys } else { RecordAccess::Nothing },
         sort_order: match request.sort_order {
             1 => SortOrder::Ascend,
@@ -555,6 +566,7 @@ impl RevokeRun {
                 work.charge(DELETE_UNITS);
             }
         }
+        // The caller takes a large lease with `take_revoked`, and frees it outside the event loop.
         if self.lease.keys.len() > DROPPED_LEASE_KEYS_MAX {
             applier.revoked = Some(Arc::clone(&self.lease));
         }

@@ -122,6 +122,7 @@ impl Applier {
         }
     }
 
+    /// The larger of the two branches' estimates. A branch is skipped if the compares already rule it out.
     fn need_of_txn(&self, txn: &TxnRequest, estimate_context: EstimateContext) -> MemoryEstimate {
         let foreseen = |result| {
             let is_result = |compare| txn::foresee(compare, self) == Some(result);
@@ -167,7 +168,8 @@ impl Applier {
         [others, self.need_of_deletes(deletes, estimate_context)].into_iter().sum()
     }
 
-    /// A key that several deletes cover counts once.
+    /// The estimate for the tombstones and `prev_kv` lists of some deletes. Where ranges overlap, a key counts
+    /// once.
     fn need_of_deletes(
         &self,
         mut deletes: Vec<&DeleteRangeRequest>,
@@ -190,6 +192,7 @@ impl Applier {
         need
     }
 
+    /// The approximate memory for the list of records in the response to a range.
     fn list_bytes(&self, range: &RangeRequest, estimate_context: EstimateContext) -> u64 {
         if range.count_only {
             return 0;

@@ -31,6 +31,7 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
         run(state, caller, request.operation);
         return Ok(());
     }
+    // The valid entries that remain are empty ones, membership changes and v2 requests. None names a user.
     match entries::decode(entry)? {
         EntryContent::Nothing => {}
         // Only the cluster knew its learner limit. So a change that it rejected for that reason adds a surplus

@@ -94,6 +94,7 @@ impl TxnState for Applier {
     }
 
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef> {
+        // Such a put is a mark on a lock key; see `LockMarks`.
         let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
         if put.ignore_value && put.ignore_lease && is_new() {
             self.marks.add(self.store.revision() + 1);
@@ -102,6 +103,7 @@ impl TxnState for Applier {
     }
 
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
+        // A range of exactly one key is a withdrawal; see `LockMarks`.
         if request.range_end.strip_suffix(b"\0") == Some(&request.key)
             && let Some(version) = self.store.live(&request.key)
         {
@@ -312,7 +314,8 @@ impl TxnRun {
     }
 }
 
-/// Evaluates one compare, or takes the next element of `todo`. Done when nothing is left.
+/// Evaluates one compare, or takes the next element of `todo`. Once a transaction's compares are decided, its
+/// branch goes to `path`, by way of `todo` from the first nested transaction on. Done when nothing is left.
 fn compare_some(
     todo: &mut Vec<TxnTask>,
     current: &mut Option<CompareRun>,
@@ -354,7 +357,8 @@ fn compare_some(
 }
 
 impl CompareRun {
-    /// Evaluates the compare at `next`. A transaction without compares succeeds.
+    /// Evaluates the compare at `next`. A transaction without compares succeeds. A compare of a range must hold
+    /// for all of its keys, and an empty range counts as a missing key.
     fn step(&mut self, state: &mut impl TxnState, work: &mut WorkBudget) -> SliceStep<bool> {
         let Some(compare) = self.txn.compare.get(self.next) else { return SliceStep::Done(true) };
         if compare.range_end.is_empty() {
@@ -441,6 +445,7 @@ fn holds(compare: &Compare, record: &RecordRef) -> bool {
 /// 0. An unknown target counts as equal.
 fn number_of(compare: &Compare, version: i64, create: i64, modified: i64, lease: i64) -> std::cmp::Ordering {
     let operand = |matching: Option<i64>| matching.unwrap_or(0);
+    // The targets are VERSION 0, CREATE 1, MOD 2 and LEASE 4.
     match (compare.target, &compare.operand) {
         (0, o) => version.cmp(&operand(if let CompareOperand::Version(n) = o { Some(*n) } else { None })),
         (1, o) => {
@@ -483,8 +488,8 @@ fn check_one(
     Ok(SliceStep::More)
 }
 
-/// Unlike in a plain range request, a negative revision counts as compacted here (as in `checkRange` of
-/// etcd's txn.go).
+/// Rejects a range at a future or compacted revision. Unlike in a plain range request, a negative revision counts
+/// as compacted here (as in `checkRange` of etcd's txn.go).
 fn check_revision(range: &RangeRequest, state: &impl TxnState) -> Result<(), ApplyError> {
     let (current, compacted) = state.revisions();
     if range.revision > current {
@@ -507,7 +512,8 @@ fn prefetch(steps: &[PathStep], state: &impl TxnState) {
     }
 }
 
-/// Executes one step of the path, or continues the current operation. Done at the end of the path.
+/// Executes one step of the path, or continues the current operation. Done at the end of the path. `open` holds
+/// the responses of the transactions that have begun and not ended, outermost first.
 fn execute_one(
     path: &[PathStep],
     next: &mut usize,
@@ -529,6 +535,7 @@ fn execute_one(
     match step {
         PathStep::Begin { succeeded } => {
             let header = ResponseHeader::default();
+            // The outermost transaction has at most one response per step between its `Begin` and its `End`.
             let responses = Vec::with_capacity(if open.is_empty() { path.len() - 2 } else { 0 });
             open.push(TxnResponse { header, succeeded: *succeeded, responses });
         }

@@ -97,6 +97,7 @@ impl AuthState {
         Ok(response)
     }
 
+    /// Turns authentication on, which requires a user root with the role root. The revision does not change.
     fn enable(&mut self) -> ChangeResult {
         if !self.enabled {
             let root = self.user(ROOT).ok_or(AuthError::RootUserNotExist)?;
@@ -137,6 +138,7 @@ impl AuthState {
         self.changed(AuthOutcome::TokensVoid(name))
     }
 
+    /// Replaces a user's hash and invalidates the user's tokens. A `no_password` user keeps an empty hash.
     fn change_password(&mut self, name: &str, hash: &Secret) -> ChangeResult {
         let mut user = self.user(name).ok_or(AuthError::UserNotFound)?.clone();
         user.password = if user.no_password { PasswordHash::default() } else { decode_hash(hash)? };
@@ -145,6 +147,7 @@ impl AuthState {
         self.changed(AuthOutcome::TokensVoid(name))
     }
 
+    /// Gives a role to a user. If the user already has it, this succeeds without a new revision.
     fn grant_role(&mut self, user: &str, role: &str) -> ChangeResult {
         let mut user = self.user(user).ok_or(AuthError::UserNotFound)?.clone();
         // The role root need not exist.
@@ -183,6 +186,7 @@ impl AuthState {
         self.changed(AuthOutcome::Done)
     }
 
+    /// The permissions of a role. As in etcd, the role root is shown with read and write access to all keys.
     fn get_role(&self, name: &str) -> ChangeResult {
         let role = self.role(name).ok_or(AuthError::RoleNotFound)?;
         Ok(AuthOutcome::Permissions(match name {
@@ -195,6 +199,7 @@ impl AuthState {
         }))
     }
 
+    /// Deletes a role, and revokes it from all users. The role root can't be deleted while authentication is on.
     fn delete_role(&mut self, name: &str) -> ChangeResult {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidAuthMgmt);
@@ -208,6 +213,8 @@ impl AuthState {
         self.changed(AuthOutcome::Done)
     }
 
+    /// Adds a permission to a role, or changes the type of the one for the same keys. Rejects an empty key or
+    /// range.
     fn grant_permission(&mut self, role: &str, permission: Permission) -> ChangeResult {
         let is_empty = match RangeEnd::of(&permission.range_end) {
             RangeEnd::OneKey | RangeEnd::Never => false,
@@ -243,6 +250,7 @@ impl AuthState {
         self.change_role(role)
     }
 
+    /// Stores a changed role, rebuilds the permissions of its users, and increments the revision.
     fn change_role(&mut self, role: Role) -> ChangeResult {
         let name = Arc::clone(&role.name);
         self.put_role(role);

@@ -80,6 +80,7 @@ struct UserAccount {
 }
 
 impl UserAccount {
+    /// True if the user has the role root, or its roles allow this access to all keys of the interval.
     #[inline]
     fn allows(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
         self.user.has_role(ROOT) || self.grants().allow(access, key, range_end)

@@ -54,6 +54,7 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
             if was_balanced && was_partitioned && seems_sorted && self.partial_insertion_sort(from, to) {
                 return;
             }
+            // No element before the range is greater than one inside it, so the pivot is the range's minimum.
             if from > 0 && !self.less(from - 1, pivot) {
                 from = self.skip_equals(from, to, pivot);
                 continue;
@@ -94,6 +95,8 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
         }
     }
 
+    /// Restores the max-heap below `root`. The heap is the `length` elements at `from`, and `root` is relative to
+    /// it.
     fn sift(&mut self, mut root: usize, length: usize, from: usize) {
         loop {
             let mut child = 2 * root + 1;
@@ -137,6 +140,8 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
         (pivot, exchanges)
     }
 
+    /// Returns the position of the median of three elements, without moving any. Adds the swaps that would sort
+    /// them to `exchanges`.
     fn median(&self, [mut a, mut b, mut c]: [usize; 3], exchanges: &mut u32) -> usize {
         let mut order = |one: &mut usize, other: &mut usize| {
             if self.less(*other, *one) {

@@ -54,8 +54,8 @@ pub fn check_range(auth: &AuthState, caller: Caller<'_>, key: &[u8], range_end: 
     check_keys(auth, caller, AccessKind::Read, key, range_end)
 }
 
-/// Checks a read of this member's current state. If the token has a newer auth revision, some permissions here may
-/// already have been revoked.
+/// Checks that a token has this member's auth revision, before a read of its current state. If the token has a
+/// newer one, some permissions here may already have been revoked. A caller without a user passes.
 ///
 /// # Errors
 /// AuthOldRevision.
@@ -192,6 +192,7 @@ pub fn check_admin(auth: &AuthState, caller: Caller<'_>) -> AccessResult {
 pub fn check_monitor(auth: &AuthState, caller: Caller<'_>, monitoring_role: Option<&str>) -> AccessResult {
     let may_monitor = |account: &UserAccount| {
         monitoring_role.is_some_and(|role| account.user.has_role(role))
+            // The key `\0` with the range end `\0` stands for all keys.
             || account.allows(AccessKind::Read, &[0], &[0])
     };
     check_admin(auth, caller)

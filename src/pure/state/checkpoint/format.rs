@@ -105,6 +105,7 @@ impl Manifest {
         self.encode_with(marks.map(|dead| dead.as_bytes().len()).sum::<usize>() > MARKS_BYTES_MAX)
     }
 
+    /// Encodes the manifest. With `has_lists` it uses `LISTS_VERSION`, in which marks may be stored as lists.
     fn encode_with(&self, has_lists: bool) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::with_capacity(1 << 12);
         let segments: Vec<WIPOffset<disk::Segment<'_>>> = self
@@ -289,6 +290,8 @@ fn encode_marks(dead: &DeadRecords) -> Vec<u8> {
     if list.len() < bits.len() { [&[AS_LIST], &list[..]].concat() } else { [&[AS_BITS], bits].concat() }
 }
 
+/// Decodes a segment's marks, or returns `None` if they are malformed. Before `LISTS_VERSION` they are a plain
+/// bitmap, without a first byte that names the form.
 fn decode_marks(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRecords> {
     match (version, marks) {
         (..LISTS_VERSION, bits) | (_, [AS_BITS, bits @ ..]) => Some(DeadRecords::from_bytes(bits)),
@@ -350,7 +353,8 @@ fn crc_of(version: u32, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&version.to_le_bytes()), body)
 }
 
-/// Returns the flatbuffer in a file and its version after checking the header.
+/// Returns the flatbuffer in a file and its version after checking the header. Versions above `newest` are
+/// rejected.
 fn root<'a, T>(magic: [u8; 8], newest: u32, file: &'a [u8]) -> Result<(T, u32), FormatError>
 where
     T: flatbuffers::Follow<'a, Inner = T> + flatbuffers::Verifiable + 'a,

@@ -92,7 +92,8 @@ pub struct RestoredState {
 }
 
 impl RestoredState {
-    /// The empty checkpoint, which stands for a directory without one.
+    /// The empty checkpoint, which stands for a directory without one. `names` are the files in the directory,
+    /// which are queued for removal.
     pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> RestoredState {
         let (records, checkpoints) = last_numbers(names);
         let mut store = Store::in_pages(hash_seed, pages);
@@ -182,8 +183,8 @@ fn last_numbers(names: &[FileName]) -> (u64, u64) {
 /// A checkpoint that is being read:
 ///
 /// ```text
-/// let Some(newest) = Restore::newest(&names) else { Restored::empty(..) };
-/// let mut restore = Restore::new(newest, manifest's bytes, ..)?;
+/// let Some(newest) = CheckpointReader::newest(&names) else { RestoredState::empty(..) };
+/// let mut restore = CheckpointReader::new(newest, manifest's bytes, ..)?;
 /// restore.add_state(bytes of the state with the same number)?;
 /// for (nth, file, bytes) in restore.next_segments() {          until there are none
 ///     let scanned = restore.scan(nth).finish(image of the file);      on any thread, in any order
@@ -281,7 +282,7 @@ impl CheckpointReader {
         next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
     }
 
-    /// Processes the segments added so far. See [`StoreLoader::gather`].
+    /// Adds the versions in the segments added since the last call to their keys. See [`StoreLoader::gather`].
     pub fn gather(&mut self, workers: Workers) {
         self.loader.gather(workers);
     }
@@ -317,7 +318,8 @@ impl CheckpointReader {
         Ok(())
     }
 
-    /// Returns the state once everything has been added. `names` are all files in the directory.
+    /// Returns the state once everything has been added. `names` are all files in the directory. Those that the
+    /// manifest does not name are queued for removal.
     pub fn finish(self, names: &[FileName], workers: Workers) -> RestoredState {
         assert_eq!(self.added, self.manifest.segments.len(), "all segments were added");
         let CheckpointReader { number, manifest, mut replicated, loader, .. } = self;

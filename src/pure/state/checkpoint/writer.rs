@@ -141,7 +141,8 @@ impl Checkpointer {
         self.running.is_none() && self.unnamed.is_empty() && !self.is_waiting
     }
 
-    /// Begins a checkpoint. [`Checkpointer::is_tidy`] has to be true.
+    /// Begins a checkpoint by queuing its files and jobs. Segments that already have a file are not written
+    /// again. [`Checkpointer::is_tidy`] has to be true.
     pub fn begin(&mut self, snapshot: StateSnapshot) {
         assert!(self.is_tidy(), "one checkpoint is under way at a time, and files do not pile up");
         self.number += 1;
@@ -213,7 +214,9 @@ impl Checkpointer {
         job
     }
 
-    /// Handles the result of the job in flight.
+    /// Handles the result of the job in flight. After a checkpoint's last job, the files that only the previous
+    /// one named are queued for removal. A full disk abandons the checkpoint, and queues its own files for
+    /// removal.
     pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> CheckpointJobResult {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())
@@ -230,12 +233,14 @@ impl Checkpointer {
             self.unnamed.extend(&running.written);
             // If even a single segment does not fit, space must be freed elsewhere, which takes time.
             let is_least = running.step.len() <= usize::from(self.is_stepping());
+            // The next attempt writes half of the rewritten bytes that did fit.
             if !running.step.is_empty() {
                 let fitting = running.step.iter().filter(|(name, _)| running.has_completed(*name));
                 self.step_bytes = Some(fitting.map(|(_, bytes)| bytes).sum::<u64>() / 2);
             }
             return if is_least { CheckpointJobResult::NoSpace } else { CheckpointJobResult::TooLarge };
         }
+        // While segments are deferred, the step doubles, and always covers the smallest of them.
         let stepped: u64 = running.step.iter().map(|(_, bytes)| bytes).sum();
         self.step_bytes = running.put_off.map(|smallest| smallest.max(2 * stepped));
         let before = std::mem::replace(&mut self.durable, running.files);

@@ -185,7 +185,7 @@ const METHODS: [(&str, SigningMethod); 13] = [
 ];
 
 impl Jwt {
-    /// Reads the keys.
+    /// Reads the keys for the signing method, and checks that they are a pair.
     ///
     /// # Errors
     /// Returns the reason why the server cannot start with these options.

@@ -74,8 +74,9 @@ pub(super) struct StorageManager {
     eviction: Eviction,
     /// The last entry in the last snapshot that could not be stored, or 0.
     pub(super) rejected_snapshot: LogIndex,
-    /// The disk last reported as full. The next field is `is_left_behind` as of the last view.
+    /// The disk last reported as full.
     reported_full: Option<FullDisk>,
+    /// The result of `is_left_behind` as of the last view.
     shown_left_behind: bool,
 }
 
@@ -311,7 +312,8 @@ impl StorageManager {
     }
 
     /// Runs admission for forwarded proposals. If they do not fit, their sender has more memory than this member
-    /// and should lead, so they wait for a leadership transfer.
+    /// and should lead, so they wait for a leadership transfer. They are `TooLarge` if this member goes on
+    /// leading.
     fn check_forwarded(
         &mut self,
         core: &mut NodeState,
@@ -374,7 +376,8 @@ impl StorageManager {
         self.log.writer.end().0 + core.applier.store().grown_bytes() + self.admission.waiting_bytes
     }
 
-    /// Handles a new memory measurement.
+    /// Updates the memory policy from a new measurement, and starts evicting the oldest segment if the policy
+    /// requires it.
     pub(super) fn memory_measured(&mut self, core: &mut NodeState, memory: MemoryUse) {
         let around = StorageConditions {
             written: self.written(core),
@@ -389,7 +392,8 @@ impl StorageManager {
         self.eviction.report(core, memory.budget.unwrap_or(memory.limit));
     }
 
-    /// Requests the segments that the WAL will need.
+    /// Requests the segments that the WAL will need. A new one must leave disk space for the snapshot being
+    /// installed, or else for the next checkpoint.
     pub(super) fn request_segments(&mut self, core: &mut NodeState) {
         self.log.request_segments(core, |core, log| match core.is_installing() {
             true => self.memory.snapshot_bytes(),
@@ -412,7 +416,7 @@ impl StorageManager {
         self.log.writer.lacks_space() || self.checkpoints.lacks_space()
     }
 
-    /// Proposes a client's request if it may be written.
+    /// Proposes a client's request if it may be written. Otherwise it is queued until it may fit, or rejected.
     #[inline]
     pub(super) fn propose(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal) {
         // A waiting request uses memory too. Deletes and compactions are exempt: they are small, and they end a
@@ -428,6 +432,7 @@ impl StorageManager {
         self.carry_out(core, ticket, proposal, decision);
     }
 
+    /// Proposes, queues or rejects a request, as `decision` says.
     #[inline]
     fn carry_out(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
         match decision {
@@ -462,7 +467,8 @@ impl StorageManager {
         }
     }
 
-    /// Retries admission for the requests that wait for memory, and drops those that have timed out.
+    /// Retries admission for the requests that wait for memory, and drops those that have timed out. It stops at
+    /// the first request that still has to wait.
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
@@ -481,6 +487,7 @@ impl StorageManager {
                 },
                 // The other member lets its clients time out, as for any proposal that is lost.
                 AdmissionRequest::Forwarded(_) if is_late || core.stop == StopState::Done => {}
+                // Another member leads now, so admission is its job.
                 AdmissionRequest::Forwarded(message) if core.has_leader() && !core.leads() => {
                     _ = core.raft.handle_message(message.from, message)
                 }
@@ -552,7 +559,8 @@ impl StorageManager {
         always.into_iter().chain(of_state.into_iter().filter(|_| !core.is_installing())).flatten().min()
     }
 
-    /// Reports once when the disk becomes full or has space again, not at each failed write.
+    /// Reports once when the disk becomes full or has space again, not at each failed write. Also marks the view
+    /// as outdated if that or `is_left_behind` has changed.
     fn report_space(&mut self, core: &mut NodeState) {
         if self.is_disk_full() != self.reported_full.is_some() {
             let disk = if self.log.writer.lacks_space() { FullDisk::Log } else { FullDisk::Data };
@@ -572,6 +580,7 @@ impl StorageManager {
     /// Handles the result of a file job. Errors other than a full disk end the process.
     pub(super) fn file_done(&mut self, core: &mut NodeState, token: JobToken, result: Result<(), NoSpace>) {
         let now = core.now;
+        // Only a WAL segment or a checkpoint that hits a full disk releases the reserve.
         let has_space = match token {
             JobToken::LogSegment(number) => {
                 self.log.segment_done(number, result, now);
@@ -617,13 +626,14 @@ impl StorageManager {
         }
     }
 
-    /// Frees all dead space, and verifies what is left.
+    /// Schedules a cleaning pass that frees all dead space, and a scrub of all files.
     pub(super) fn defragment(&mut self, ticket: Ticket, now: Monotonic) {
         self.cleaner.defragment(ticket);
         self.scrubber.request(now);
     }
 
-    /// Handles a corrupt file. The member can continue only if the content is still in memory.
+    /// Handles a corrupt file. If its content is still in memory, the file is kept as evidence and then replaced.
+    /// Otherwise the corruption is fatal.
     pub(super) fn file_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: String) {
         match file {
             StoredFile::Checkpoint(name @ FileName::Records(number))
@@ -638,14 +648,15 @@ impl StorageManager {
         }
     }
 
-    /// Handles a file that was removed externally. Its content is still in memory or mapped.
+    /// Reports and replaces a file that was removed externally. Its content is still in memory or mapped.
     pub(super) fn file_missing(&mut self, core: &mut NodeState, file: StoredFile) {
         if self.report_corrupt(core, file, "it was removed") {
             self.replace_file(core, file);
         }
     }
 
-    /// Returns false if the file is known to be corrupt, or was replaced while the scrubber read it.
+    /// Records, counts and reports a corrupt file. Returns false, and does nothing, if the file is known to be
+    /// corrupt or no longer needed.
     fn report_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: &str) -> bool {
         let is_needed = !core.is_installing() && scrubber::is_needed(file, &self.checkpoints, &self.log);
         let is_new = is_needed && self.scrubber.begin_replacing(file);
@@ -683,7 +694,8 @@ impl StorageManager {
             && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
     }
 
-    /// Runs one slice of cleaning. `hashes` are those of the newest compactions.
+    /// Runs one slice of cleaning. Then proposes or rejects the requests that waited for quota, and replies to
+    /// those that waited for the pass. `hashes` are those of the newest compactions.
     pub(super) fn clean(
         &mut self,
         core: &mut NodeState,

@@ -79,7 +79,8 @@ impl DiskReserve {
         }
     }
 
-    /// Handles the result of creating or removing the reserve.
+    /// Handles the result of creating or removing the reserve. Unless it is held now, it is created again after
+    /// [`RETRY`].
     pub(super) fn job_done(
         &mut self,
         log: &mut WalDriver,

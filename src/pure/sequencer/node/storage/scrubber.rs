@@ -50,6 +50,7 @@ pub(super) fn is_needed(file: StoredFile, checkpoints: &CheckpointScheduler, log
 }
 
 impl Scrubber {
+    /// When the next job is due. `None` while a job is running, and before the first turn has set the timers.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         if self.is_busy { None } else { self.check_at.min(self.find_at) }
     }
@@ -77,6 +78,7 @@ impl Scrubber {
         }
     }
 
+    /// Reports and forgets the corrupt files that a restart no longer needs.
     #[cold]
     fn note_replaced(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         for file in self.replacing.extract_if(.., |file| !is_needed(*file, checkpoints, log)) {
@@ -85,6 +87,8 @@ impl Scrubber {
         }
     }
 
+    /// Starts the search for missing files if it is due, or else the check of the next file if that is due.
+    /// Begins a new pass if the last one has ended.
     #[cold]
     fn start_job(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         let now = core.now;
@@ -112,7 +116,7 @@ impl Scrubber {
         }
     }
 
-    /// Handles the completion of a job.
+    /// Handles the completion of a job. After a file check, schedules the next one or ends the pass.
     pub(super) fn job_done(&mut self, core: &mut NodeState, token: JobToken) {
         self.is_busy = false;
         // A requested pass has superseded the one that the file belonged to.

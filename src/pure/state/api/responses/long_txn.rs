@@ -85,7 +85,8 @@ impl<R: StoredKv> LongList<R> {
         true
     }
 
-    /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left.
+    /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left. It stops
+    /// early if the work budget is spent or a record must be fetched.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,
@@ -164,7 +165,8 @@ impl<R: StoredKv> LongTxn<R> {
         Some(length)
     }
 
-    /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones.
+    /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones. It stops early if
+    /// the work budget is spent or a record must be fetched.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,
@@ -187,6 +189,7 @@ impl<R: StoredKv> LongTxn<R> {
     }
 }
 
+/// Moves the records of each range, including nested ones, to `lists` in message order.
 fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongList<R>>) {
     for op in &mut txn.responses {
         match op {
@@ -217,6 +220,7 @@ fn write_between<R: StoredKv>(
             ResponseOp::Put(put) => put.encode(&mut body),
             ResponseOp::DeleteRange(delete) => delete.encode(&mut body),
             ResponseOp::Txn(txn) => {
+                // The nested response's first part continues the current part, and its last part stays open.
                 let mut inner = write_between(txn, lengths);
                 append(&mut body, inner.pop_front().expect("there is an end"));
                 if let Some(last) = inner.pop_back() {

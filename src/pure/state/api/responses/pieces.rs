@@ -65,7 +65,7 @@ impl<R: StoredKv> BodyBuilder<R> {
     }
 
     /// True if a record still has to be read from its file. Such a message is sent as an
-    /// [`UnsentPieces`](super::Unsent).
+    /// [`UnsentPieces`](super::UnsentPieces).
     #[inline]
     pub fn has_unread(&self) -> bool {
         self.pieces.iter().filter_map(BodyPiece::record).any(RecordRef::is_unread)

@@ -222,6 +222,7 @@ pub(super) fn measure<R: StoredKv>(
     total
 }
 
+/// Appends a transaction response. `lengths` are those that [`measure`] has recorded.
 fn write<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut impl Iterator<Item = usize>,

@@ -54,7 +54,8 @@ impl<R: StoredKv> UnsentPieces<R> {
         self.0.as_mut_slice()
     }
 
-    /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left.
+    /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left. It stops early if
+    /// the work budget is spent or a record must be fetched.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,

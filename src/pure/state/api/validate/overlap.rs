@@ -34,6 +34,7 @@ pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
 /// Up to this many operations, comparing every put with every operation is faster than building sets.
 const PAIRWISE_OPS_MAX: usize = 16;
 
+/// True if a put conflicts with another put or a delete. Nested transactions are not checked.
 fn clash_in_pairs(ops: &[RequestOp]) -> bool {
     ops.iter().enumerate().any(|(index, op)| {
         let RequestOp::Put(put) = op else { return false };
@@ -139,6 +140,7 @@ fn interval(delete: &DeleteRangeRequest) -> (&[u8], IntervalEnd<'_>) {
 struct DisjointIntervals<'a>(BTreeMap<&'a [u8], IntervalEnd<'a>>);
 
 impl<'a> DisjointIntervals<'a> {
+    /// Adds an interval, unless it is empty, and merges it with those that it overlaps or touches.
     fn insert(&mut self, mut start: &'a [u8], mut end: IntervalEnd<'a>) {
         if end <= (start, false) {
             return;

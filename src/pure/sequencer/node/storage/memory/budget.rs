@@ -169,7 +169,7 @@ impl MemoryBudget {
         fraction.of(self.permanent.margin())
     }
 
-    /// True if the headroom is too small for puts.
+    /// True if the headroom is too small for puts. With `was_short`, it takes extra headroom to end the shortage.
     pub(super) fn is_short(&self, was_short: bool) -> bool {
         let hysteresis = if was_short { self.of_margin(SHORTAGE_HYSTERESIS) } else { 0 };
         self.headroom < self.permanent.margin() + hysteresis
@@ -193,7 +193,7 @@ impl MemoryBudget {
         }
     }
 
-    /// The limit of the in-memory Raft log.
+    /// The limit of the in-memory Raft log. It includes [`LOG_MIN`] unless the memory `is_exhausted`.
     pub(super) fn log_max(&self, is_exhausted: bool) -> u64 {
         self.log_spare + if is_exhausted { 0 } else { self.of_margin(LOG_MIN) }
     }
