@@ -129,6 +129,7 @@ impl PageSource {
     }
 }
 
+/// The default `shorten` hook, which releases nothing.
 fn keep_all(_start: NonNull<u8>, bytes: usize, _used: usize) -> usize {
     bytes
 }
@@ -437,6 +438,7 @@ impl<T: Send + Sync> Default for SlotDirectory<T> {
 }
 
 impl<T> SlotDirectory<T> {
+    /// The block of a number, and its index there.
     fn locate(number: u32) -> (usize, usize) {
         let from_one = number as usize + FIRST_BLOCK;
         let block = (from_one.ilog2() - FIRST_BLOCK.ilog2()) as usize;

@@ -468,6 +468,7 @@ fn refill<K: Clone, V: Clone + Weighted>(children: &mut Vec<CowChild<K, V>>, at:
     }
 }
 
+/// Moves all items to `left`. If they are too many for one node, splits off the second half and returns it.
 fn join<T>(left: &mut Vec<T>, right: &mut Vec<T>) -> Option<Vec<T>> {
     left.append(right);
     (left.len() > FANOUT).then(|| split_off(left, left.len() / 2))

@@ -1,6 +1,6 @@
 //! Fetches the bytes of a file-backed buffer from disk, so that an event loop can touch them without blocking.
 //!
-//! An operation declares what it is about to read with [`Work::require`](crate::work::WorkBudget::require). If some of
+//! An operation declares what it is about to read with [`require`](crate::work::WorkBudget::require). If some of
 //! it is not resident, the slice ends. The caller passes the [`Fetch`] to other threads, and doesn't schedule the
 //! operation until the [`FetchWait`] is over.
 //!
@@ -20,6 +20,7 @@ pub(crate) struct FileExtent {
 }
 
 impl FileExtent {
+    /// Calls `act` with the file and the bytes of the extent.
     fn with(&self, act: fn(&dyn FileBacking, &[u8])) {
         let backing = self.buffer.backing().expect("only files are fetched from");
         act(backing, &self.buffer.bytes()[self.range.clone()]);
@@ -45,7 +46,7 @@ impl Fetch {
         Fetch { extents, is_in_flight: Arc::default() }
     }
 
-    /// The wait for this fetch.
+    /// A handle that shows when this fetch is over. It does not block.
     pub fn wait(&self) -> FetchWait {
         FetchWait(Arc::downgrade(&self.is_in_flight))
     }
@@ -173,6 +174,7 @@ pub mod cold {
             panic!("the record at byte {offset} is corrupt")
         }
 
+        /// Counts a fault if a page has not been resident since the cache was cleared.
         fn touched(&self, bytes: &[u8]) {
             self.cache
                 .faults

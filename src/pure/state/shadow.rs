@@ -41,7 +41,8 @@ pub struct ShadowVerdict {
 
 impl ShadowVerdict {
     /// The verdict after the leader's snapshot has replaced the data at `time`. The new data is a copy, so
-    /// earlier agreement says nothing about it. A difference stays.
+    /// earlier agreement says nothing about it. A difference stays. `time` is recorded only if there was
+    /// agreement before.
     pub fn after_snapshot(self, time: u64) -> ShadowVerdict {
         let snapshot_time = if self.equal > 0 { time } else { self.snapshot_time };
         ShadowVerdict {

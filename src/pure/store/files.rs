@@ -111,7 +111,8 @@ impl FileContent {
 /// Files that are synced together.
 pub type SyncBatch = Vec<(FileName, FileContent)>;
 
-/// Takes the next batch from `files`. It is empty only if no file is left.
+/// Takes files until the batch has [`BATCH_FILES_MAX`] of them, or [`BATCH_BYTES`] of segments. It is empty only
+/// if no file is left.
 pub fn next_batch(files: impl Iterator<Item = (FileName, FileContent)>) -> SyncBatch {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (name, content) in files.take(BATCH_FILES_MAX) {

@@ -56,7 +56,8 @@ impl BackgroundPace {
 }
 
 impl WritePacing {
-    /// Records a WAL write that has just become durable.
+    /// Records a WAL write that has just become durable. It updates the baseline, and a slow one throttles
+    /// background work for a period.
     pub fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.wal_bytes += bytes as u64;
         self.idle_at = now + THROTTLE_PERIOD;
@@ -85,7 +86,8 @@ impl WritePacing {
         }
     }
 
-    /// The pace of a job that becomes urgent when [`WritePacing::wal_bytes`] reaches `urgent_at`.
+    /// The pace of a job that becomes urgent when [`WritePacing::wal_bytes`] reaches `urgent_at`. Before that, it
+    /// is throttled for a period after each slow WAL write.
     pub fn pace(&self, urgent_at: u64, now: Monotonic) -> BackgroundPace {
         if now >= self.throttled_until || self.wal_bytes >= urgent_at {
             return BackgroundPace::FULL;

@@ -157,6 +157,7 @@ fn of_other_form(contents: &[u8]) -> PemMismatch {
         ([], _) => PemMismatch::Empty,
         ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => PemMismatch::Utf16,
         ([0xfe, 0xed, 0xfe, 0xed, ..], _) => PemMismatch::JavaKeyStore,
+        // A PKCS#12 bundle begins with the INTEGER 3, its version.
         (_, Some([0x02, 0x01, 0x03, ..])) => PemMismatch::Pkcs12,
         // A private key begins with a version. A public or encrypted key begins with the identifier of its
         // algorithm.

@@ -72,7 +72,8 @@ impl JobQueue {
     }
 
     /// The next job to run, with its token. The caller must report its result with [`JobQueue::done`]. Also
-    /// returns `None` while [`JOBS_AT_ONCE`] jobs are in flight.
+    /// returns `None` while [`JOBS_AT_ONCE`] jobs are in flight. Short jobs come first, and jobs that `is_wanted`
+    /// rejects are dropped.
     pub fn pop(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<(u64, CredentialJob)> {
         while self.in_flight.len() < JOBS_AT_ONCE {
             let next = self.short.pop().or_else(|| self.long.pop())?;

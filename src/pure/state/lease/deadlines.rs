@@ -107,7 +107,8 @@ impl LeaseDeadlines {
         LeaseDeadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
     }
 
-    /// The remaining TTLs to record now.
+    /// The remaining TTLs to record now, rounded up, or none if that is not due. One call examines at most
+    /// `CHECKPOINTS_PER_SECOND_MAX` leases, and skips those that are expired, short, or still at their full TTL.
     pub fn poll_checkpoints(&mut self, now: Monotonic) -> Vec<LeaseCheckpoint> {
         let Some((_, from)) = self.checkpoints.filter(|(at, _)| *at <= now) else { return Vec::new() };
         let mut rest = self.by_id.range(from..);
@@ -127,7 +128,8 @@ impl LeaseDeadlines {
         noted.collect()
     }
 
-    /// Moves deadlines apart, so that no second has more than [`SPREAD_PER_SECOND`].
+    /// Postpones deadlines, so that no second has more than about [`SPREAD_PER_SECOND`]. Does nothing with fewer
+    /// than [`SPREAD_FROM`] leases.
     fn spread(&mut self, now: Monotonic) {
         if self.by_id.len() < SPREAD_FROM {
             return;
@@ -167,17 +169,17 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Handles an applied grant.
+    /// Starts the TTL of a lease whose grant was applied.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, now: Monotonic) {
         self.set(id, ttl, now + time_of(ttl));
     }
 
-    /// Handles an applied revoke.
+    /// Forgets a lease whose revoke was applied.
     pub fn revoked(&mut self, id: LeaseId) {
         self.forget(id);
     }
 
-    /// Renews a lease to its full TTL from `now` on.
+    /// Renews a lease to its full TTL from `now` on, unless it is unknown or has expired.
     pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> RenewalResult {
         match self.by_id.get(&id).copied() {
             None => RenewalResult::Unknown,
@@ -210,6 +212,7 @@ impl LeaseDeadlines {
         self.revoking.iter().chain(&self.by_time).map(|(_, id)| *id)
     }
 
+    /// True if the revokes in flight are few enough, or small enough, to propose another one.
     fn may_revoke_more(&self) -> bool {
         self.revoking.len() < REVOKES_MIN || self.revoke_units < REVOKE_UNITS_MAX
     }
@@ -222,6 +225,7 @@ impl LeaseDeadlines {
         for _ in 0..DEADLINES_PER_TURN_MAX {
             let Some((at, id)) = self.next_look().filter(|(at, _)| *at <= now) else { break };
             let deadline = self.by_id.get_mut(&id).expect("all hold the same leases");
+            // A lease that was in `revoking` is a retry, whose work is already counted.
             if !self.revoking.remove(&(at, id)) {
                 self.by_time.remove(&(at, id));
                 let end = deadline.end(&self.pauses);
@@ -240,7 +244,8 @@ impl LeaseDeadlines {
         due
     }
 
-    /// When [`LeaseDeadlines::poll_due`] must check the next lease, and which one.
+    /// When [`LeaseDeadlines::poll_due`] must check the next lease, and which one. At the limit on in-flight
+    /// revokes, only retries count.
     fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
         let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()
@@ -260,6 +265,7 @@ fn time_of(seconds: i64) -> Duration {
     Duration::from_secs(seconds) + Duration::from_micros(seconds.saturating_mul(CLOCK_ERROR_PPM))
 }
 
+/// The inverse of [`time_of`]: removes the allowance for the clock error.
 fn without_margin(duration: Duration) -> Duration {
     let nanos = duration.as_nanos() * 1_000_000 / u128::from(1_000_000 + CLOCK_ERROR_PPM);
     Duration::from_nanos(u64::try_from(nanos).expect("shorter than its argument"))

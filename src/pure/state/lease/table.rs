@@ -93,7 +93,7 @@ impl LeaseTable {
         self.leases.iter_from(|other| *other < id).next().map(|(_, lease)| lease)
     }
 
-    /// A copy of this table with no keys attached to its leases.
+    /// A copy of this table with only the ids and the granted TTLs: no keys, and no recorded remaining TTLs.
     #[must_use]
     pub fn without_keys(&self) -> LeaseTable {
         let mut table = LeaseTable::default();
@@ -122,7 +122,7 @@ impl LeaseTable {
         self.change(id, |lease| lease.remaining_ttl = remaining_ttl);
     }
 
-    /// Attaches a key to an existing lease.
+    /// Attaches a key to a lease. An unknown id is ignored.
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
         self.change(id, |lease| {
             if lease.keys.insert(Bytes::copy_from_slice(key), AttachedKey).is_none() {
@@ -141,6 +141,7 @@ impl LeaseTable {
         });
     }
 
+    /// Replaces a lease by an edited copy, and updates `reserved_bytes`. An unknown id is ignored.
     fn change(&mut self, id: LeaseId, edit: impl FnOnce(&mut Lease)) {
         if let Some(lease) = self.leases.get(&id) {
             let mut lease = Lease::clone(lease);

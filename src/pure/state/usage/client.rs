@@ -118,6 +118,7 @@ impl ClientTotals {
     }
 }
 
+/// A ResourceExhausted status that names the flag `--client-max-<limit>` and its `value`.
 fn rejection(reason: &str, limit: &str, value: u64) -> Status {
     Status::with(Code::ResourceExhausted, format!("etchd: {reason} (--client-max-{limit}={value})"))
 }
@@ -145,6 +146,7 @@ impl ResourceHolding {
     #[inline]
     pub fn set(&mut self, amount: u64) {
         if amount != self.amount {
+            // A decrease wraps around, so that adding it subtracts.
             let change = amount.wrapping_sub(std::mem::replace(&mut self.amount, amount));
             self.client.held[self.what as usize].fetch_add(change, Ordering::Relaxed);
         }

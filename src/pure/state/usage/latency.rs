@@ -43,6 +43,7 @@ impl LatencyBuckets {
             seen += count;
             seen >= wanted
         })?;
+        // This inverts the mapping in `observe`.
         let shift = (bucket / 4).saturating_sub(1);
         Some(Duration::from_nanos(((bucket - 4 * shift + 1) as u64) << shift << UNIT_BITS))
     }

@@ -54,6 +54,8 @@ impl SizeWalk {
         step.map(|()| self.response())
     }
 
+    /// Adds a record to the total and to its prefixes, unless it is outside the request's prefix or compacted
+    /// away.
     fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut WorkBudget) {
         work.charge(1);
         let (key, prefix) = (record.key(), &self.request.prefix);

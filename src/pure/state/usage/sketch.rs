@@ -30,6 +30,7 @@ struct SketchRow<const N: usize> {
 }
 
 impl<const N: usize> SketchRow<N> {
+    /// An upper bound on the name's true count.
     fn rank(&self, measure: usize) -> u64 {
         self.counts[measure].saturating_add(self.earlier[measure])
     }
@@ -42,7 +43,7 @@ impl<const N: usize> TopKSketch<N> {
         TopKSketch { rows: HashMap::default(), kept, evicted: [0; N] }
     }
 
-    /// Adds counts to a name.
+    /// Adds counts to a name. A new name first triggers an eviction if the sketch is full.
     pub fn add(&mut self, name: &[u8], counts: &[u64; N]) {
         if let Some(row) = self.rows.get_mut(name) {
             return add(&mut row.counts, counts);
@@ -58,6 +59,7 @@ impl<const N: usize> TopKSketch<N> {
         other.iter().for_each(|(name, counts)| self.add(name, &convert(counts)));
     }
 
+    /// Drops the names that are not among the `kept` heaviest by any measure, and raises `evicted` to their rank.
     fn evict(&mut self) {
         // A name stays if it has more than this of any measure.
         let bounds: [u64; N] = std::array::from_fn(|measure| {

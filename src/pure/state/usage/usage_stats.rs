@@ -87,6 +87,7 @@ impl PeriodCounters {
         PeriodCounters { log, ..PeriodCounters::default() }
     }
 
+    /// Adds another period. `convert` is applied to its counts of clients, prefixes and the total.
     fn merge(&mut self, other: &PeriodCounters, convert: impl Fn(UsageCounts) -> UsageCounts) {
         self.clients.merge(&other.clients, &convert);
         self.prefixes.merge(&other.prefixes, &convert);
@@ -148,6 +149,8 @@ struct UsageTotals {
 }
 
 impl UsageTotals {
+    /// Closes each window's open period if `now` is past it, adds it to the next longer window, and drops periods
+    /// that have left their window.
     fn end_periods(&mut self, now: Monotonic) {
         self.begun.get_or_insert(now);
         for (window, (length, count)) in PERIODS.into_iter().enumerate() {
@@ -194,7 +197,8 @@ impl UsageStats {
         Arc::strong_count(&self.held_keepalives) > 1
     }
 
-    /// The totals of the client with this name, which all shards share.
+    /// The totals of the client with this name, which all shards share. They are created on first use, which at
+    /// times also purges the clients that have departed.
     pub fn client(&self, name: &[u8], now: Monotonic) -> Arc<ClientTotals> {
         let figures = &mut *self.figures();
         if let Some(client) = figures.clients.get(name) {
@@ -210,7 +214,8 @@ impl UsageStats {
     }
 
     /// Adds a core's counters since its last call, during which it used `cpu`. That time is apportioned by the
-    /// units of work in `period`. `writers` is a sample of the clients that wrote, with two if there were several.
+    /// units of work in `period`. `writers` is a sample of the clients that wrote, with two if there were
+    /// several. Returns until when clients count as competing.
     pub fn add(
         &self,
         core: usize,
@@ -231,6 +236,7 @@ impl UsageStats {
         figures.end_periods(now);
         figures.windows[0].open.1.merge(&period, in_nanoseconds);
         let active = period.clients.iter().filter(|(_, usage)| usage[UsageMetric::Requests as usize] > 0);
+        // Two names are enough to show that there are several clients.
         for (name, _) in active.take(2) {
             figures.last_client.note(name, now, &mut figures.competition.for_cores);
         }

@@ -133,6 +133,7 @@ impl Store {
         self.cleaner.pass.as_ref().map_or(0, |pass| pass.freed_bytes)
     }
 
+    /// Subtracts freed bytes from the footprint, and credits them to the current pass. It frees nothing itself.
     pub(super) fn free_key_bytes(&mut self, bytes: u64) {
         self.footprint.key_bytes -= bytes;
         self.cleaner.pass.iter_mut().for_each(|pass| pass.freed_bytes += bytes);
@@ -180,6 +181,7 @@ impl Store {
                 && forced
                 && self.log.bytes().retained < self.log.bytes().total
             {
+                // A forced scan that skipped a segment is not repeated at once, because that would never end.
                 self.log.seal_if_dead();
                 self.cleaner.scan = Some(CleaningScan { from: HistoryPosition::default(), forced: true });
             } else {
@@ -188,7 +190,8 @@ impl Store {
         }
     }
 
-    /// Processes the next record of the pass.
+    /// Marks the next record of the pass as dead if it is. After the last record, ends the pass and starts the
+    /// scan for sparse segments.
     fn pass_one(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
@@ -211,8 +214,8 @@ impl Store {
         }
     }
 
-    /// Returns true if the record is dead. Cuts the list of its key first, unless this pass has already done
-    /// so.
+    /// Returns true if the record is dead. First cuts the version list of its key at `up_to`, unless the list is
+    /// long and this pass has already done so. The cut may mark an older record as dead, and remove the key.
     fn is_dead(
         &mut self,
         record: &RecordRef,
@@ -276,7 +279,9 @@ impl Store {
         });
     }
 
-    /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes.
+    /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes. Only
+    /// sealed segments that are sparse or at most a quarter full qualify. If the first one does not, the list is
+    /// empty.
     fn neighbours(
         &self,
         scan: CleaningScan,
@@ -307,13 +312,15 @@ impl Store {
         (run, None)
     }
 
+    /// True if more than [`SEGMENT_DEAD_PERCENT`] of the segment is dead, or with `forced` if anything is.
     fn is_sparse(&self, segment: &Segment, forced: bool) -> bool {
         let dead = self.log.dead(segment);
         let share = if forced { 0 } else { segment.record_bytes() * SEGMENT_DEAD_PERCENT };
         dead * 100 > share
     }
 
-    /// Copies the next record of the rewrite if it is retained, and makes its slot point to the copy.
+    /// Copies the next record of the rewrite if it is retained, and makes its slot point to the copy. After the
+    /// last input, ends the rewrite.
     fn rewrite_one(&mut self, work: &mut WorkBudget) {
         let rewrite = self.cleaner.rewrite.as_mut().expect("the caller looked");
         let Some((_, segment)) = rewrite.inputs.get(rewrite.input) else {

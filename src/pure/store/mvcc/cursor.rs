@@ -143,7 +143,8 @@ impl LogCursor {
         }
     }
 
-    /// Finds the segment that contains `after`, unless it was read to its end, or else the next one.
+    /// Finds the segment that contains `after`, unless it was read to its end, or else the next one. Points the
+    /// hint at it. `hinted` is the segment of the current hint, whose offset is kept if it is the same one.
     fn enter(&mut self, table: &SegmentTable, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
         let after = self.after;
         if let Some((_, segment)) = table.last_while(|first| *first <= after) {
@@ -210,6 +211,8 @@ impl RequiredOffset {
         SliceStep::Done(RecordRef::open(buffer, offset))
     }
 
+    /// Requires the record at `offset`, with read-ahead, unless an earlier call has. Returns false if a fetch has
+    /// to come first.
     fn covers(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
         let mut require = |bytes: usize| {
             let from = self.0.max(offset);

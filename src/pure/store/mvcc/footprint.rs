@@ -42,11 +42,13 @@ impl MemoryFootprint {
         self.grown_bytes += bytes;
     }
 
+    /// Counts a new key with its first version.
     pub(crate) fn add_key(&mut self, key: &[u8]) {
         self.add_key_bytes(bytes_of_key(key.len()));
         self.key_length_max = self.key_length_max.max(key.len());
     }
 
+    /// Counts a new record, which adds only to `grown_bytes`.
     pub(crate) fn add_record(&mut self, key: &[u8], value: &[u8]) {
         self.grown_bytes += RECORD_BYTES + (key.len() + value.len()) as u64;
     }

@@ -79,6 +79,7 @@ impl HashWalk {
         HashWalk {
             revision,
             compact_revision: view.compact_revision(),
+            // etcd's hash begins with the name of the bucket.
             crc: crc32c::crc32c(b"key"),
             stage: HashStage::Search { visited: None },
         }
@@ -197,7 +198,8 @@ impl KvView {
     }
 }
 
-/// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known.
+/// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known. The search
+/// resumes after the key `visited`, which it updates then.
 fn search(
     view: &KvView,
     revision: Revision,
@@ -233,6 +235,7 @@ fn units_of(record: &RecordRef) -> u32 {
 /// Adds the revision key and the stored value to the hash, as they are stored in etcd's `key` bucket.
 #[inline]
 fn append(crc: u32, record: &RecordRef) -> u32 {
+    // The revision key is `<main>_<sub>`, followed by `t` for a tombstone.
     let mut key = [b'_'; 18];
     key[..8].copy_from_slice(&record.main().to_be_bytes());
     key[9..17].copy_from_slice(&record.sub().to_be_bytes());

@@ -65,7 +65,7 @@ impl GarbageGenerations {
         self.generations.back_mut().expect("there is always a current generation")
     }
 
-    /// A hold for a view of the current state.
+    /// A hold for a view of the current state. It begins a new generation if the current one has garbage.
     pub(crate) fn hold(&mut self) -> Arc<GenerationHold> {
         // A new view must not pin memory that was unlinked before it.
         let current = self.current();
@@ -102,6 +102,8 @@ impl GarbageGenerations {
         std::mem::take(&mut self.unreachable)
     }
 
+    /// Moves the garbage of the oldest generations that have no views to the unreachable lists, and drops those
+    /// generations, except for the current one.
     fn collect(&mut self) {
         loop {
             let only = self.generations.len() == 1;

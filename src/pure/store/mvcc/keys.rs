@@ -132,6 +132,7 @@ impl KeyMap {
         self.tables.iter().map(HashTable::len).sum()
     }
 
+    /// Removes a key, which must be in the map, without freeing its entry. A mostly empty table shrinks.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         let hash = self.hash(key);
         let same = |item: &KeyTableItem| item.hash == hash.kept() && { item.entry }.entry().key() == key;

@@ -103,8 +103,8 @@ impl StoreLoader {
     /// Adds the next segment.
     ///
     /// # Errors
-    /// Returns an error if the segment does not follow the one before it. The loader cannot be used any more
-    /// then.
+    /// Returns an error if the segment does not follow the one before it, or is newer than the store's revision.
+    /// The loader cannot be used any more then.
     pub fn add(&mut self, segment: ScannedSegment) -> Result<(), SegmentCorruption> {
         let ScannedSegment { checked, number, dead, dead_bytes, notes } = segment;
         let first = checked.first_record().position();
@@ -143,7 +143,8 @@ impl StoreLoader {
         gather::gather(&mut self.store.keys, std::mem::take(&mut self.notes), &images, workers);
     }
 
-    /// Returns the store once all segments were added. Calls `attached` for each live key with a lease.
+    /// Builds the index and returns the store, once all segments were added. Calls `attached` for each live key
+    /// with a lease.
     pub fn finish(mut self, workers: Workers, mut attached: impl FnMut(LeaseId, &[u8])) -> Store {
         self.gather(workers);
         let StoreLoader { mut store, marks, .. } = self;

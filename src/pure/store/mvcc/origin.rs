@@ -68,6 +68,7 @@ impl SegmentOrigin {
         }
     }
 
+    /// Like [`SegmentOrigin::find`], but returns the index of the original.
     fn locate(&self, in_copy: usize) -> Option<(usize, usize)> {
         let after = self.runs.partition_point(|run| run.in_copy as usize <= in_copy);
         Some(self.runs[after.checked_sub(1)?].follow(in_copy))

@@ -37,6 +37,7 @@ impl PageCountCache {
     }
 
     /// Records that a page of the interval `keys` ended with the key `last`, and that `count` keys follow it.
+    /// Nothing is cached for a single key, or for very long bounds.
     pub(crate) fn remember(&self, revision: Revision, keys: &KeyRange, last: &[u8], count: i64) {
         let next = [last, &[0]].concat().into();
         let keys = match keys {

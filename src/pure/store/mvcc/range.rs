@@ -141,6 +141,7 @@ impl RangeWalk {
         let FoundRecords::InKeyOrder(records) = &mut self.found else {
             unreachable!("sorted records are not in their places yet")
         };
+        // The arena's earlier blocks leave with the records, so they no longer count in `kept_bytes`.
         self.stubs.bytes = self.stubs.bytes.min(RecordArena::BLOCK_BYTES_MAX);
         std::mem::take(records)
     }
@@ -168,6 +169,7 @@ impl RangeWalk {
         let mut records = Vec::new();
         if !self.query.count_only && self.passes(&version) {
             let record = self.record(view, key, version, work);
+            // The record is required only once, so that the read cannot starve.
             if self.query.reads == RecordAccess::Values && std::mem::replace(&mut self.required, 1) == 0 {
                 record.require(work);
                 if work.must_fetch() {
@@ -230,6 +232,8 @@ impl RangeWalk {
         !work.must_fetch()
     }
 
+    /// The record of a version. If only keys are read and the record is in a file, a stub without the value is
+    /// built instead.
     #[inline]
     fn record(&mut self, view: &KvView, key: &[u8], version: KeyVersion, work: &mut WorkBudget) -> RecordRef {
         let record = view.record(version.addr);
@@ -242,7 +246,8 @@ impl RangeWalk {
         }
     }
 
-    /// Spends one slice on counting the interval's keys in the index.
+    /// Spends one slice on counting the interval's keys in the index. At an older revision, a count that the
+    /// previous page has cached is used instead.
     fn count_first(&mut self, view: &KvView, work: &mut WorkBudget) {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
@@ -264,6 +269,8 @@ impl RangeWalk {
         self.count_known && full
     }
 
+    /// Handles a key if it was live at the revision: collects its record if it passes the filters and more are
+    /// needed, and counts it unless the index has.
     fn visit(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) {
         let Some(version) = entry.at(self.query.revision).filter(KeyVersion::is_live) else {
             return;
@@ -272,6 +279,7 @@ impl RangeWalk {
         if !full && self.passes(&version) {
             let record = self.record(view, entry.key(), version, work);
             self.take(record, &version);
+            // This is the page's last key. One more record is fetched only to know whether there are more.
             if self.is_page && self.fetch_max == Some(self.fetched + 1) {
                 self.page_end = Some(entry.key().to_vec());
             }
@@ -290,6 +298,7 @@ impl RangeWalk {
             && inside(version.create, q.min_create_revision, q.max_create_revision)
     }
 
+    /// Adds a record to `found`, which keeps only the first `limit + 1` in the query's order.
     #[inline]
     fn take(&mut self, record: RecordRef, version: &KeyVersion) {
         let ordinal = u32::try_from(self.fetched).unwrap_or(u32::MAX);
@@ -313,7 +322,8 @@ impl RangeWalk {
         }
     }
 
-    /// Moves the found records to the result, and truncates it at the limit.
+    /// Moves the found records to the result, and truncates it at the limit. If more pages follow, the number of
+    /// keys after this one is cached for the next.
     fn finish(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<RangeResult> {
         match &mut self.found {
             FoundRecords::InKeyOrder(records) => self.response = std::mem::take(records),
@@ -368,6 +378,7 @@ pub(super) fn start(keys: &KeyRange) -> &[u8] {
     }
 }
 
+/// The exclusive end of an interval. It is `None` for a single key too, which callers must handle themselves.
 pub(super) fn end(keys: &KeyRange) -> Option<&[u8]> {
     match keys {
         KeyRange::Between(_, end) => Some(end),
@@ -384,6 +395,7 @@ fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
 fn rank_of(value: &[u8]) -> i64 {
     let mut first = [0; 8];
     first.iter_mut().zip(value).for_each(|(place, byte)| *place = *byte);
+    // Flipping the sign bit makes the signed order match the order of the bytes.
     i64::from_be_bytes(first) ^ i64::MIN
 }
 

@@ -78,7 +78,7 @@ impl SmallBuffer {
         }
     }
 
-    /// Adds a field unless its number is zero, as every proto3 encoder does.
+    /// Appends a field unless its value is zero, as every proto3 encoder does.
     #[inline]
     fn number(&mut self, tag: u8, value: u64) {
         if value != 0 {
@@ -105,6 +105,7 @@ impl RecordParts<'_> {
         head.len = HEADER_BYTES;
         // An empty key is written, too. It marks a revision bump: see `stored_value`.
         head.field(0x0a, self.key.len() as u64);
+        // The tags are those of `KeyValue`: create_revision, mod_revision, version, value (its length) and lease.
         middle.number(0x10, create.cast_unsigned());
         middle.number(0x18, main.cast_unsigned());
         middle.number(0x20, version.cast_unsigned());
@@ -202,7 +203,8 @@ impl RecordRef {
         &self.segment.bytes()[self.offset()..][..self.length as usize]
     }
 
-    /// Reads the record from its file and verifies it, unless that was done before.
+    /// Reads the record from its file and verifies it, unless that was done before. Aborts the process if it is
+    /// corrupt.
     #[cold]
     pub fn check(&self) {
         let Some(file) = self.segment.backing() else { return };
@@ -390,6 +392,7 @@ impl RecordRef {
         let mut rest = key_of(message).expect(WHOLE).1;
         while let Some((tag, after)) = rest.split_first() {
             let (number, after) = varint(after).expect(WHOLE);
+            // This is the value's tag. An empty value has no field.
             if *tag == 0x2a {
                 return [&message[..message.len() - rest.len()], &after[number as usize..]];
             }
@@ -455,6 +458,7 @@ impl RecordArena {
         RecordRef::at(Arc::clone(block.buffer()), offset, record.stored_bytes())
     }
 
+    /// The current block if the record fits into it, or else a new one.
     fn block_for(&mut self, record_bytes: usize) -> &mut BufAppender {
         self.block.take_if(|block| block.spare_capacity() < record_bytes);
         self.block.get_or_insert_with(|| {
@@ -573,8 +577,8 @@ pub(super) struct CheckedRecord<'a> {
     pub fields: RecordFields<'a>,
 }
 
-/// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no
-/// complete one.
+/// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no complete
+/// one. A wrong checksum or a malformed message also gives `None`.
 #[inline]
 pub(super) fn check(bytes: &[u8]) -> Option<CheckedRecord<'_>> {
     let (position, length) = peek(bytes.get(..HEADER_BYTES)?);

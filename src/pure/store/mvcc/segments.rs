@@ -58,6 +58,7 @@ const OFFSET_BITS: u32 = 24;
 const LENGTH_BITS: u32 = 21;
 
 impl RecordAddress {
+    /// Packs an address. The length is left out if any of the three numbers is too large for its bits.
     #[inline]
     pub(super) fn new(number: u32, offset: usize, length: usize) -> RecordAddress {
         let (number, offset, length) = (u64::from(number), offset as u64, length as u64);
@@ -189,7 +190,8 @@ impl SegmentLog {
         record_at(&self.directory, addr)
     }
 
-    /// Appends a change, and returns the address of its record.
+    /// Appends a change, in a new segment if it does not fit into the active one, and returns the address of its
+    /// record.
     pub(crate) fn append(&mut self, change: RecordParts<'_>) -> RecordAddress {
         let position = HistoryPosition { main: change.version.main, sub: change.sub };
         assert!(position > self.end, "positions ascend along the log");
@@ -233,7 +235,8 @@ impl SegmentLog {
         (appender, file)
     }
 
-    /// Assigns a segment number to a buffer, and registers it in the directory.
+    /// Assigns a segment number to a buffer, and registers it in the directory. The number of the oldest replaced
+    /// segment is reused once that segment is freed.
     pub(crate) fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
         let number = match self.retiring.front() {
             Some(number) if !self.directory.is_taken(*number) => {
@@ -279,7 +282,8 @@ impl SegmentLog {
         self.active.take_if(|active| self.dead[active.number as usize].bytes > 0);
     }
 
-    /// Seals the active segment, so that the next record starts a new one. Returns all segments in order.
+    /// Seals the active segment, so that the next record starts a new one. Returns all segments in order. Each
+    /// segment's span is recorded, so that reads from its file can be verified.
     pub(crate) fn seal(&mut self) -> Vec<SealedSegment> {
         self.active = None;
         let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
@@ -392,7 +396,8 @@ impl SegmentLog {
         copies.map(|(_, segment)| segment.buffer.len() as u64).sum()
     }
 
-    /// Assigns a new file to the segment with this file, if the segment still exists.
+    /// Assigns a new file to the segment with this file, if the segment still exists. Segments that were copied
+    /// from this file forget their originals.
     pub(crate) fn replace_file(&mut self, file: u64) {
         self.keep_originals(|original| original != file);
         let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {
@@ -408,7 +413,8 @@ impl SegmentLog {
         self.next_file
     }
 
-    /// Replaces neighbouring segments by `output`, which holds their retained records.
+    /// Replaces neighbouring segments by `output`, which holds their retained records. `output` is `None` if
+    /// there are no such records. Returns the inputs as garbage, which the caller must retire.
     pub(crate) fn replace(
         &mut self,
         inputs: &[(HistoryPosition, Segment)],

@@ -151,6 +151,7 @@ impl Store {
                     .for_each(|entry| entry.reference().prefetch_key());
             }
             let entries = || found[..count].iter().flatten().map(EntryRef::entry);
+            // Reading each newest version pulls its chunk into the cache, too.
             std::hint::black_box(entries().map(|entry| entry.newest().main).fold(0, Revision::wrapping_add));
             if count < LOOK_AHEAD {
                 return;
@@ -218,9 +219,9 @@ impl Store {
         self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
     }
 
-    /// Writes tombstones for the next live keys of an interval after the key `after`, at most [`LOOK_AHEAD`],
-    /// in key order. Calls `each` with every key and its deleted version. Returns the last key, or `None` if
-    /// no key was left.
+    /// Writes tombstones for the next live keys of an interval after the key `after`, at most [`LOOK_AHEAD`], in
+    /// key order. Calls `each` with every key and its deleted version. Returns the last key, or `None` if no key
+    /// was left. `keys` must not be a [`KeyRange::Point`], which would be treated as having no end.
     ///
     /// This is cheaper per key than [`Store::delete`], because keys are not looked up one by one, and their cache
     /// misses overlap.

@@ -56,6 +56,7 @@ impl VersionSlot {
         self.fill_rest(version);
     }
 
+    /// Stores everything but the main revision.
     fn fill_rest(&self, version: KeyVersion) {
         self.create.store(version.create, Ordering::Relaxed);
         self.version.store(version.version, Ordering::Relaxed);
@@ -233,6 +234,7 @@ fn next_capacity(head: Option<ChunkRef<'_>>) -> u16 {
     capacity_after(last_two.map(|chunk| chunk.header.capacity).max().unwrap_or(0))
 }
 
+/// The capacity of the chunk that follows one with `last` slots.
 fn capacity_after(last: u16) -> u16 {
     (last + last / GROWTH_PART + 1).next_multiple_of(CAPACITY_STEP).min(CAPACITY_MAX)
 }
@@ -426,7 +428,8 @@ impl<'a> KeyEntry<'a> {
 
     /// Cuts off everything that no read at or above `up_to` needs: the versions older than the newest one at that
     /// revision, and that one, too, if it is a tombstone (its record may stay). A second cut at the same revision
-    /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer.
+    /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer. The chunks that
+    /// were cut off are added to `garbage`.
     pub(crate) fn cut(
         self,
         up_to: Revision,
@@ -475,7 +478,8 @@ impl<'a> KeyEntry<'a> {
         CutResult { dead, kept: true, chunks, allocated }
     }
 
-    /// Cuts off the first version if it is a tombstone at `up_to`. Returns false if nothing is left then.
+    /// Cuts off the first version if it is a tombstone at `up_to`. `has_newer` is true if the list has chunks.
+    /// Returns false if nothing is left then.
     fn cut_first(self, up_to: Revision, has_newer: bool) -> bool {
         let first = &self.front.first;
         if first.main() > up_to || first.read().is_live() {
@@ -487,8 +491,9 @@ impl<'a> KeyEntry<'a> {
         has_newer
     }
 
-    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before.
-    /// Returns the bytes that were allocated.
+    /// Makes slot `from` of the chunk `here` the oldest of the list: in place if more than half of the chunk
+    /// stays in use, or else in a smaller copy. All older chunks were cut off before. `newer` links to `here`,
+    /// and is `None` if `here` is the head. Returns the bytes that were allocated.
     fn cut_inside(
         self,
         newer: Option<ChunkRef<'_>>,

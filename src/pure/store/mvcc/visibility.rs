@@ -45,6 +45,8 @@ impl VisibilityLookahead {
         }
     }
 
+    /// Queues the results for `first` and for the records that follow it in memory, up to [`LOOK_AHEAD`] in all
+    /// and not beyond the revision `last`.
     fn look_up(
         &mut self,
         view: &KvView,

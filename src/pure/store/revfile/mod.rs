@@ -66,6 +66,7 @@ pub fn check_header(page: &[u8], file: u64) -> Result<(), HeaderError> {
     }
 }
 
+/// The checksum of a header page, without the four bytes that store it.
 fn crc_of(page: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&page[..12]), &page[16..])
 }

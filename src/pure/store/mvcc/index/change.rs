@@ -125,14 +125,15 @@ impl KeyIndex {
         fences
     }
 
-    /// Splits a full child to make space for `key`. The child and the parent must be writable, and the parent must
-    /// not be full.
+    /// Splits a full child to make space for `key`. The child and the parent must be writable, and the parent
+    /// must not be full. `height` and `fences` are those of the child.
     fn split(&mut self, parent: NodeId, at: usize, height: usize, fences: FenceKeys, key: &[u8]) {
         let left = self.inner(parent).node(at);
         let changed = self.inner(parent).totals(at).changed;
         let right = if height == 0 { self.leaves.make() } else { self.inners.make() };
         let (first, totals) = if height == 0 {
             let (left, right) = (self.leaf(left), self.leaf(right));
+            // A key beyond the last one suggests ascending inserts, so the left node stays almost full.
             let is_last = left.search(key) == Err(KEYS_MAX);
             let middle = if is_last { KEYS_MAX - KEYS_MAX / SLACK_DIVISOR } else { KEYS_MAX / 2 };
             left.split(middle, right);
@@ -182,7 +183,8 @@ impl KeyIndex {
     }
 
     /// Removes a dead key. Calls `unused` with each entry that the index does not need any more. It may still
-    /// need the removed one, whose key can separate two subtrees.
+    /// need the removed one, whose key can separate two subtrees. Underfull nodes on its path are merged or
+    /// rebalanced.
     pub(crate) fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
         let key = entry.entry().key();
         let mut node = self.own_root();
@@ -194,6 +196,7 @@ impl KeyIndex {
             let mut at = self.inner(node).search(key);
             if height > 0 && self.inner(self.inner(node).node(at)).len() < CHILDREN_MIN {
                 self.refill(node, at, fences);
+                // Only the root can be left with a single child.
                 if self.inner(node).len() == 1 {
                     node = self.drop_root();
                     continue;
@@ -242,8 +245,8 @@ impl KeyIndex {
         self.root.node
     }
 
-    /// Merges a leaf with its right sibling, if both fit into one. Returns the key that separated them. `fences`
-    /// are those of the parent.
+    /// Merges a leaf with its right sibling, if one is empty or they have at most [`JOINED_KEYS`] keys together.
+    /// Returns the key that separated them. `fences` are those of the parent.
     fn join_leaves(&mut self, parent: NodeId, at: usize, fences: FenceKeys) -> Option<EntryRef> {
         let inner = self.inner(parent);
         if at + 1 >= inner.len() {

@@ -158,6 +158,7 @@ impl InnerNode {
         self.skip_if_open();
     }
 
+    /// Stores a subtree's separating key, and the sixteen bytes of it that searches compare.
     fn set_first(&self, at: usize, first: Option<EntryRef>) {
         self.firsts[at].set(first);
         let key = first.as_ref().map_or(&[][..], |first| first.entry().key());
@@ -217,6 +218,7 @@ impl InnerNode {
         move_up(&self.changed[at..=len]);
         self.set(at, child);
         self.len.set(len as u32 + 1);
+        // Only the first and the last separating key determine the common prefix.
         if at == 1 || at == len {
             self.skip_if_open();
         }

@@ -151,6 +151,7 @@ impl LeafNode {
     /// Skips a longer prefix, if the fences allow it and it is worth rereading all keys.
     pub(crate) fn narrow(&self, fences: FenceKeys) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
+        // It is worth it only if at least half of the stored bytes are the same for all keys.
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
             return;
         }
@@ -187,8 +188,8 @@ impl LeafNode {
         self.len.set(len as u32 - 1);
     }
 
-    /// Marks as many of these keys as live or dead as this leaf contains, beginning with the first. Returns
-    /// their number.
+    /// Marks as many of these keys as live or dead as this leaf contains, beginning with the first. Returns their
+    /// number. `entries` must be in key order, and the first must be in this leaf.
     pub(crate) fn mark(&self, entries: &[EntryRef], is_live: bool) -> usize {
         let first = self.search(entries[0].entry().key()).expect("the index has the key");
         let mut done = 0;

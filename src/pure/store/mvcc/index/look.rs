@@ -28,6 +28,7 @@ pub(in super::super) struct From<'a> {
 }
 
 impl From<'_> {
+    /// The index of the leaf's first key that is within the bound, or the leaf's length if there is none.
     fn place(self, leaf: &LeafNode) -> usize {
         match leaf.search(self.key) {
             Ok(at) => at + usize::from(self.is_after),
@@ -65,6 +66,7 @@ impl<'a> IndexRef<'a> {
         u64::from(self.root.totals.live)
     }
 
+    /// The entry of a key, whether it is live or deleted.
     pub(crate) fn find(self, key: &[u8]) -> Option<KeyEntry<'a>> {
         let mut node = self.root.node;
         for _ in 0..self.root.height {
@@ -193,6 +195,8 @@ pub(in super::super) struct Live<'a> {
 }
 
 impl Live<'_> {
+    /// Moves to a leaf and selects its live keys, or all of its keys if one was created or deleted after the
+    /// revision.
     fn enter(&mut self, leaf: NodeId, totals: SubtreeTotals) {
         self.leaf = self.look.leaf(leaf);
         let all = low_bits(self.leaf.len());

@@ -96,7 +96,8 @@ impl KeyIndex {
         self.keys
     }
 
-    /// A view of the current state. The caller must first collect the replaced nodes ([`KeyIndex::take_old`]).
+    /// A view of the current state. The caller must first collect the replaced nodes ([`KeyIndex::take_old`]). It
+    /// begins a new generation, so later changes copy the nodes.
     pub(crate) fn view(&mut self) -> IndexView {
         self.leaves.begin_generation();
         self.inners.begin_generation();

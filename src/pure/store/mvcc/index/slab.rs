@@ -79,6 +79,7 @@ impl<N: SlabNode> NodeSlab<N> {
         self.generation += 1;
     }
 
+    /// Allocates a node without resetting its content.
     fn take(&mut self) -> NodeId {
         let id = match self.free.pop() {
             Some(id) => id,
@@ -101,6 +102,7 @@ impl<N: SlabNode> NodeSlab<N> {
         if self.get(id).born() == self.generation { id } else { self.copy(id) }
     }
 
+    /// Copies a node into the current generation, and adds the original to `replaced`.
     #[inline(never)]
     fn copy(&mut self, id: NodeId) -> NodeId {
         let copy = self.take();
@@ -112,7 +114,7 @@ impl<N: SlabNode> NodeSlab<N> {
         copy
     }
 
-    /// Takes a node out of the index.
+    /// Frees a node that has left the index, or adds it to `replaced` if a view may reach it.
     pub(crate) fn remove(&mut self, id: NodeId) {
         if self.get(id).born() == self.generation {
             self.give_back(id);
@@ -121,7 +123,8 @@ impl<N: SlabNode> NodeSlab<N> {
         }
     }
 
-    /// Frees a node that no view can reach any more.
+    /// Frees a node that no view can reach any more. Its block is released if it is now empty and enough nodes
+    /// are free.
     pub(crate) fn give_back(&mut self, id: NodeId) {
         self.free.push(id);
         let block = (id >> PLACE_BITS) as usize;
@@ -132,6 +135,8 @@ impl<N: SlabNode> NodeSlab<N> {
         }
     }
 
+    /// Allocates a block, in the place of a released one if possible. Returns its first node, and adds the others
+    /// to the free list.
     #[cold]
     fn begin_block(&mut self) -> NodeId {
         let number = self.blocks.iter().position(|block| block.is_empty()).unwrap_or(self.blocks.len());

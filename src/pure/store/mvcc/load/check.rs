@@ -105,7 +105,8 @@ impl SegmentChecker {
         None
     }
 
-    /// Checks the header and the remaining records. `image` is the whole file.
+    /// Checks the header and the remaining records. `image` is the whole file. A segment without records is
+    /// corrupt.
     pub(crate) fn finish(
         mut self,
         image: Arc<AppendBuf>,

@@ -82,7 +82,7 @@ impl ForeignLog {
         if self.log.record(addr).stored_value() == record.message { Ok(()) } else { Err(InvalidRecord) }
     }
 
-    /// Seals the active segment, if there is one.
+    /// Seals the active segment, if there is one, and moves it to the caller.
     pub fn end_segment(&mut self) -> Option<SealedSegment> {
         let mut segments = self.log.transfer();
         assert!(segments.len() <= 1, "a full segment is ended before another begins");

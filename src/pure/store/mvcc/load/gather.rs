@@ -54,6 +54,8 @@ fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
     records.for_each(|bytes| prefetch::lines(&bytes[records::peek(bytes).1 - 1], 1));
 }
 
+/// Appends a record's version to its key's entry, or inserts an entry if the key has none. An entry that the scan
+/// allocated for a known key is freed.
 fn add(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
     let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {

@@ -39,7 +39,7 @@ pub struct LostRecords {
 
 /// Reads the records that are left in the file number `file`, which should have the length `expected`. `dead`
 /// marks those that are not needed. `before` is the segment before this one, and `newest` the revision of the
-/// whole state.
+/// whole state. A record with a single flipped bit is repaired.
 pub fn salvage_segment(
     file: u64,
     content: &[u8],
@@ -136,6 +136,7 @@ impl SegmentSalvage<'_> {
         claimed.or_else(|| (offset + 1..self.content.len()).find(|at| self.fits(*at).is_some()))
     }
 
+    /// True if the record comes after the last one that was kept, and is not newer than the state.
     fn is_next(&self, record: &[u8]) -> bool {
         let position = records::peek(record).0;
         self.end < position && position.main <= self.newest

@@ -117,6 +117,8 @@ struct NoteCollector<'a> {
 }
 
 impl NoteCollector<'_> {
+    /// Adds a note for a record, with a new entry if it is probably the oldest of its key. A dead record is only
+    /// counted in `dead_bytes`.
     #[inline]
     fn note(&mut self, offset: usize, record: &CheckedRecord<'_>) {
         if self.dead.as_ref().is_some_and(|dead| dead.is_marked(offset)) {

@@ -109,6 +109,7 @@ impl<'a> SortPivot<'a> {
     }
 }
 
+/// Sorts entries by key: by their codes relative to the middle entry, and then each tie in a further round.
 fn sort(all: &mut [CodedEntry], round: SortRound, workers: Workers) {
     if all.len() < CODED_MIN || round.left == 0 {
         return all.sort_unstable_by(|a, b| a.entry.entry().key().cmp(b.entry.entry().key()));
