@@ -43,6 +43,7 @@ impl OrphanRegistry {
         self.next_id.load(Relaxed)
     }
 
+    /// Counts a buffer as an orphan until the returned value is dropped.
     pub(super) fn add(self: &Arc<OrphanRegistry>, bytes: u64, is_file: bool) -> Orphan {
         self.bytes[usize::from(is_file)].fetch_add(bytes, Relaxed);
         Orphan { id: self.next_id.fetch_add(1, Relaxed), bytes, is_file, owner: Arc::clone(self) }

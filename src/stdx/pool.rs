@@ -107,7 +107,8 @@ impl MemoryPool {
         (memory, place)
     }
 
-    /// `blocks` are those for this size.
+    /// Takes a freed or unused slot, which is not zeroed, and maps a new block if all are full. `blocks` is the
+    /// size class for `size`.
     #[inline]
     fn take_slot(&self, blocks: &mut SizeClass, pages: PageSource, size: usize) -> (NonNull<u8>, SlotOffset) {
         if blocks.first.is_null() {
@@ -136,6 +137,7 @@ impl MemoryPool {
         (NonNull::new(memory).expect("a block is not at zero"), (offset as usize / STEP) as SlotOffset)
     }
 
+    /// Maps an empty block with slots of `size` bytes, and leaves it unlinked. Failure is an allocation error.
     #[cold]
     fn begin_block(&self, pages: PageSource, size: usize) -> *mut BlockHeader {
         let Some(memory) = pages.map(BLOCK_BYTES) else {
@@ -186,6 +188,7 @@ impl MemoryPool {
         if !had_space {
             blocks.link(head);
         }
+        // The only block with free slots stays mapped for the next allocation, unless the pool was dropped.
         let is_alone = blocks.first == block && head.next.is_null();
         if head.live == 0 && (!is_alone || blocks.is_over) {
             blocks.unlink(head);
@@ -278,6 +281,7 @@ fn lock(shared: &PoolState, size: usize) -> MutexGuard<'_, SizeClass> {
 }
 
 impl SizeClass {
+    /// Inserts a block at the front of the list of blocks that have a free slot.
     fn link(&mut self, head: &mut BlockHeader) {
         head.previous = ptr::null_mut();
         head.next = self.first;

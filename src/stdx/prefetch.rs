@@ -23,6 +23,7 @@ pub fn far_lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<true>(start.wrapping_byte_add(offset).cast()));
 }
 
+/// Prefetches one cache line: into the L2 cache if `IS_FAR`, and otherwise into L1.
 #[inline]
 fn line<const IS_FAR: bool>(_address: *const i8) {
     #[cfg(target_arch = "x86_64")]

@@ -413,7 +413,8 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a corrupt file system does.
+    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a corrupt file system does. Pending
+    /// directory changes become durable too. A missing file is ignored.
     pub fn lose(&mut self, name: &str, bytes_left: Option<usize>) {
         let Some(&id) = self.names.get(name) else { return };
         self.names_durable = self.names.clone();
@@ -429,16 +430,19 @@ impl SimDisk {
         file.dirty.retain(|sector| sector_range(*sector, usize::MAX).start < bytes);
     }
 
+    /// Applies a directory change, which stays volatile until the directory is synced.
     fn change_names(&mut self, change: NameChange) {
         change.apply(&mut self.names);
         self.names_volatile.push(change);
     }
 }
 
+/// The names that are directly in `directory`, without its prefix.
 fn names_in<'a>(names: impl Iterator<Item = &'a String>, directory: &str) -> impl Iterator<Item = &'a str> {
     names.filter_map(move |name| name.strip_prefix(directory)).filter(|name| !name.contains('/'))
 }
 
+/// The byte range of a sector, cut off at the end of the file.
 fn sector_range(sector: usize, file_bytes: usize) -> std::ops::Range<usize> {
     let start = sector * SECTOR_BYTES;
     start..(start + SECTOR_BYTES).min(file_bytes)

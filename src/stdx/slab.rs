@@ -78,6 +78,7 @@ impl<T> Slab<T> {
     pub fn remove(&mut self, key: SlabKey) -> Option<T> {
         let entry = self.slots.get_mut(key.slot()).filter(|s| s.0 == key.generation)?;
         let value = entry.1.take()?;
+        // Generations wrap at 2^31, so the top bit of `SlabKey::to_u64` is always clear.
         entry.0 = (entry.0 + 1) & 0x7fff_ffff;
         self.free.push(key.slot);
         Some(value)

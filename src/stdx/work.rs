@@ -44,6 +44,8 @@ impl WorkBudget {
         }
     }
 
+    /// Only charges for the residency query if the range is in memory. Otherwise queues it for a fetch and spends
+    /// the budget, or blocks to load it if the operation can't be suspended.
     fn require_from_file(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
         let last = self.missing.as_mut().and_then(|missing| missing.last_mut());
         if let Some(last) =
@@ -57,6 +59,7 @@ impl WorkBudget {
             let Some(missing) = &mut self.missing else { return fetch::load(&[extent]) };
             missing.push(extent);
         }
+        // Spends the budget, and sets `granted` so that `used` includes the cost of the fetch.
         let units = u32::try_from(range.len() / BYTES_PER_UNIT).unwrap_or(u32::MAX);
         (self.left, self.granted) = (0, self.used().saturating_add(units).saturating_add(1));
     }

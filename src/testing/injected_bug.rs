@@ -222,6 +222,7 @@ impl InjectedBug {
         InjectedBug::ALL.into_iter().find(|bug| bug.name() == name)
     }
 
+    /// The bug's name, the checker that has to report it, and its description.
     fn row(self) -> (&'static str, &'static str, &'static str) {
         match self {
             InjectedBug::M1 => ("M1", "C8", "a log write is reported as durable without a sync"),

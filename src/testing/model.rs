@@ -106,6 +106,7 @@ impl DraftTxn<'_> {
         }
     }
 
+    /// The existing keys in an interval, in ascending order, including this request's changes so far.
     fn interval(&self, start: &[u8], end: &[u8]) -> Vec<KeyValue> {
         let old = self.model.keys.keys().filter(|key| contains(start, end, key));
         let mut keys: Vec<&Bytes> =
@@ -115,6 +116,8 @@ impl DraftTxn<'_> {
         keys.into_iter().filter_map(|key| self.get(key)).collect()
     }
 
+    /// Evaluates a range. Of the sort options and filters, it supports only descending keys and mod revision
+    /// bounds.
     fn range(&self, request: &RangeRequest) -> RecordedRange {
         let mut kvs: Vec<KeyValue> = if request.revision > 0 {
             let inside = self.model.keys.keys().filter(|key| contains(&request.key, &request.range_end, key));
@@ -156,6 +159,7 @@ impl DraftTxn<'_> {
         ResponseBody::Put(before.filter(|_| request.prev_kv))
     }
 
+    /// Records the deletion of a key, which has to exist.
     fn remove(&mut self, key: &Bytes) {
         self.after.insert(key.clone(), None);
         let kv = KeyValue { key: key.clone(), mod_revision: self.revision + 1, ..KeyValue::default() };
@@ -201,6 +205,7 @@ impl DraftTxn<'_> {
             CompareOperand::Value(_) if found.is_none() => return false,
             CompareOperand::Value(operand) => kv.value.cmp(operand),
         };
+        // These are the numbers of etcd's `Compare.CompareResult`.
         match compare.result {
             0 => order.is_eq(),
             1 => order.is_gt(),

@@ -42,7 +42,8 @@ impl SleepState {
         self.0.swap(0, Ordering::AcqRel) & !SLEEPING
     }
 
-    /// Gives the loop a notice. True if the loop sleeps and the caller has to wake it.
+    /// Gives the loop a notice. True if the caller has to wake it, which holds only for the first notice of a
+    /// sleep.
     #[must_use]
     pub fn notify(&self, notice: u8) -> bool {
         self.0.fetch_or(notice, Ordering::AcqRel) == SLEEPING

@@ -64,11 +64,12 @@ impl BackupWorld {
         self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.made(*revision, keys))
     }
 
+    /// Replays a chain up to `point`. `None` if the chain does not cover the point, or the replay fails.
     fn restore(&self, chain: BackupChain<'_>, point: RestorePoint) -> Option<ExpectedKeys> {
         replay(&self.storage, chain.plan(point)?, point).ok().as_ref().map(keys)
     }
 
-    /// Restores every revision of every chain.
+    /// Checks that every revision of every chain restores to the keys that its cluster had.
     pub(super) fn check_revisions(&mut self) {
         let catalogue = self.storage.catalogue();
         for span in catalogue.spans() {
@@ -108,7 +109,7 @@ impl BackupWorld {
         }
     }
 
-    /// Requests restores of random points, as a user would.
+    /// Requests restores of the newest state and of random points, as a user would, and checks each result.
     pub(super) fn check_choices(&mut self) {
         let mut points = vec![RestorePoint::Newest];
         for _ in 0..QUERIES {
@@ -150,7 +151,8 @@ impl BackupWorld {
         }
     }
 
-    /// Describes the problem with the chosen state, if it has one.
+    /// Describes the problem with the state chosen for `point`, if it has one. `is_warned` is true if the user got
+    /// a warning other than one about a bypassed object.
     fn check_state(
         &self,
         catalogue: &BackupCatalogue,
@@ -218,7 +220,8 @@ impl BackupWorld {
         one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
     }
 
-    /// Checks the metric of a run.
+    /// If the metric of run `nth` reports at most two seconds of data at risk, updates `current_at`. At regular
+    /// intervals it then checks that storage has the revision that the run claims.
     pub(super) fn check_alert(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();

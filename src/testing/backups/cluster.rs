@@ -98,6 +98,7 @@ impl ModelCluster {
         self.change(prng, first..=last, now);
     }
 
+    /// Commits a revision that puts or deletes the one-letter key of each of `letters`.
     fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: BackupTime) {
         let (revision, mut events) = (self.revision() + 1, Vec::new());
         let before = self.newest();

@@ -254,17 +254,20 @@ impl BackupProcess {
 }
 
 impl BackupMachine {
+    /// Reads the machine's clocks at the true time `now`. Only the wall clock has an error.
     fn clocks(&self, now: BackupTime) -> ClockReading {
         let monotonic = Monotonic((now - self.process.starts_at) * 1_000_000);
         ClockReading { monotonic, unix: now.saturating_add_signed(self.error.0) }
     }
 
+    /// Passes the outcome of an effect to the machine's run.
     fn handle(&mut self, outcome: EffectOutcome, now: BackupTime) {
         self.process.run.handle(outcome, self.clocks(now));
     }
 }
 
 impl BackupWorld {
+    /// True once in `one_in` calls on average, and never after `CALM`.
     fn has_fault(&mut self, one_in: u64) -> bool {
         self.now < CALM && self.prng.chance(1, one_in)
     }
@@ -278,6 +281,7 @@ impl BackupWorld {
         *self.counts.get_mut(what).expect("all events are listed") += 1;
     }
 
+    /// Advances time by `STEP`, steps the clusters, the storage and the runs, and makes the checks that are due.
     fn step(&mut self) {
         self.now += STEP;
         (0..self.clusters.len()).for_each(|nth| self.step_cluster(nth));
@@ -304,6 +308,7 @@ impl BackupWorld {
         }
     }
 
+    /// At random, writes to cluster `nth`, changes its users, compacts it, makes it unreachable, or restores it.
     fn step_cluster(&mut self, nth: usize) {
         // Quiet times matter, too.
         if (self.now / 20_000) % 3 != 2 && self.has_fault(6) {
@@ -326,6 +331,7 @@ impl BackupWorld {
         }
     }
 
+    /// At random, makes the storage unreachable or full, or deletes or truncates one of its objects.
     fn step_place(&mut self) {
         if self.has_fault(500) {
             self.storage.away_until = self.soon();
@@ -336,6 +342,7 @@ impl BackupWorld {
         // Once the faults end, an operator adds space for the objects that retention can't remove.
         self.storage.space.take_if(|_| self.now >= CALM);
         if self.plan.loses_objects && self.has_fault(700) {
+            // Half of the losses hit one of the last few objects.
             let among = if self.prng.chance(1, 2) { 5 } else { self.storage.objects.len() as u64 + 1 };
             let Some(&lost) = self.storage.objects.keys().nth_back(self.prng.below(among) as usize) else {
                 return;
@@ -348,6 +355,7 @@ impl BackupWorld {
         }
     }
 
+    /// At random, kills and restarts run `nth` or steps its clock. Corrects a clock whose error has expired.
     fn inject_machine_fault(&mut self, nth: usize) {
         if self.has_fault(1_200) {
             let config = RunConfig { seed: self.prng.next_u64(), ..self.config };
@@ -363,6 +371,8 @@ impl BackupWorld {
         }
     }
 
+    /// Delivers the watch message and the work that are due for run `nth`, gives it a turn, and starts its new
+    /// effects.
     fn step_process(&mut self, nth: usize) {
         self.deliver(nth);
         let (now, work) = (self.now, &mut self.machines[nth].process.work);
@@ -406,6 +416,7 @@ impl BackupWorld {
         }
     }
 
+    /// Schedules work for run `nth` after a random delay, which is occasionally up to `SLOW`.
     fn later(&mut self, nth: usize, work: PendingWork) {
         let most = if self.has_fault(20) { SLOW } else { 3 * STEP };
         self.machines[nth].process.work.push((self.now + self.prng.below(most), work));
@@ -445,6 +456,8 @@ impl BackupWorld {
         }
     }
 
+    /// Advances work in flight by one stage. A request is executed and its outcome scheduled, a snapshot or a
+    /// retention pass takes several stages, and an outcome goes to the run.
     fn carry_out(&mut self, nth: usize, work: PendingWork) {
         let (now, machine) = (self.now, &mut self.machines[nth]);
         let (cluster, monotonic) = (&self.clusters[machine.cluster], machine.clocks(now).monotonic);
@@ -563,6 +576,8 @@ impl BackupWorld {
         }
     }
 
+    /// Stores an object and returns its length. Fails if the storage is full. Changing an object's contents is a
+    /// violation.
     fn store(&mut self, object: BackupObject, contents: Bytes) -> Result<u64, String> {
         if self.storage.space.is_some_and(|space| self.storage.objects.len() >= space) {
             return Err("full".to_owned());
@@ -583,6 +598,7 @@ impl BackupWorld {
         Ok(self.storage.length(&object).expect("it was stored"))
     }
 
+    /// Removes the expired objects, and then stores the notes of the retention pass. A fault may stop it halfway.
     fn remove(&mut self, RetentionResult { objects, notes }: RetentionResult) -> Result<(), String> {
         for object in objects {
             if self.has_fault(50) {

@@ -14,11 +14,13 @@ use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_backup_core::run::StopSummary;
 
 impl BackupWorld {
+    /// Like `has_fault`, but draws from `users_prng`. Always false for `None`.
     pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {
         self.now < CALM && one_in.is_some_and(|one_in| self.users_prng.chance(1, one_in))
     }
 
-    /// Now and then, sends a run SIGTERM and starts it again once it has stopped.
+    /// Now and then, sends a run SIGTERM and starts it again once it has stopped. Checks that a complete stop has
+    /// saved the users.
     pub(super) fn step_stop(&mut self, nth: usize) {
         let is_signalled = self.has_users_event(self.plan.changes_users.map(|_| 1_500));
         let clocks = self.machines[nth].clocks(self.now);

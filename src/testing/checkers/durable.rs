@@ -108,6 +108,7 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations
 }
 
+/// Reports an acknowledged call whose effect is not in the log at the revision of its response.
 fn lost(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
     let CallOutcome::Responded { revision, response } = &call.outcome else { return None };
     let changes = truth.at(*revision).map_or(&[][..], |published| &published.changes);

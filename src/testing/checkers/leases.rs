@@ -36,6 +36,7 @@ pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Vio
     violations
 }
 
+/// Converts a TTL in seconds to nanoseconds. A negative one becomes 0.
 fn nanos(ttl: i64) -> SimTime {
     u64::try_from(ttl).unwrap_or(0) * SECOND
 }
@@ -72,6 +73,7 @@ pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> SimTime {
     nanos(ttl) - error(nanos(ttl), truth)
 }
 
+/// Reports a lease that was not revoked, and ended before the TTL of an acknowledged grant or keepalive was over.
 fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter_map(|call| match &call.outcome {
@@ -99,6 +101,8 @@ fn partition_end(truth: &GroundTruth, renewal: &RecordedRenewal) -> SimTime {
     overlapping.map(|(_, until)| until).max().unwrap_or(0)
 }
 
+/// Reports a lease that outlived its last possible renewal by more than its TTL and the allowances for elections,
+/// stalls and clock errors. A lease that was due while no member could expire it passes.
 fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let end = life.gone.unwrap_or(truth.ended);
     let ttl = allowed(life.ttl, truth);
@@ -118,6 +122,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     // Without a leader the lease can't expire, and the next leader restarts its timer.
     let was_down =
         !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK + truth.slack < l.ended);
+    // Revocations are proposed a few at a time, so each lease of the run adds a millisecond.
     let many = truth.leases.len() as SimTime * SECOND / 1_000;
     let unheard = truth.stalled + truth.unheard.min(ttl) + truth.slack;
     let latest = due + SECOND + many + SLACK + unheard + error(3 * SECOND, truth);
@@ -127,6 +132,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     })
 }
 
+/// Reports a keepalive that succeeded although it was sent after the lease's end.
 fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
     let renewal = history.renewals.iter().find(|renewal| {
@@ -136,6 +142,7 @@ fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
     Some(Violation::new("C7", text))
 }
 
+/// Reports a LeaseTimeToLive response that contradicts the lease's lifetime.
 fn misreported(history: &History, life: &LeaseLife) -> Option<Violation> {
     let query = history.ttl_queries.iter().filter(|query| query.lease == life.id).find(|query| {
         if query.exists {

@@ -28,6 +28,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     calls.chain(departures).chain(late_leads).collect()
 }
 
+/// Reports a cluster whose healthy members, after it had settled, responded to none of at least `CALLS_MIN` calls.
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_checked =
         |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
@@ -73,6 +74,7 @@ fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
     Some(Violation::new("C12", text))
 }
 
+/// Reports a removed member that did not stop in time.
 fn stays(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> {
     let MemberDeparture { removed, ended } = *departure;
     (ended > removed.max(truth.settled) + DEPARTURE_MAX + truth.slack).then(|| {
@@ -81,6 +83,7 @@ fn stays(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> 
     })
 }
 
+/// Reports a leader that, after the last fault, waited for its disk too long without transferring leadership.
 fn leads_in_vain(late: &LateLead, truth: &GroundTruth) -> Option<Violation> {
     let LateLead { from, until } = *late;
     (from >= truth.calm && until > from + LATE_MAX + truth.slack).then(|| {

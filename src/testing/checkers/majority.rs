@@ -26,6 +26,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     broken.chain([dropped]).flatten().map(|text| Violation::new("C16", text)).collect()
 }
 
+/// Reports a put to a healthy member that got no response, although the majority had had time to recover.
 fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
     let is_checked = |call: &&RecordedCall| {
         let is_in_time =
@@ -41,6 +42,7 @@ fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPer
     ))
 }
 
+/// Reports a lease that expired in this period, although a healthy member got a keepalive in time.
 fn loses_lease(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
     // If only the others have fallen silent, a new leader resets each lease to its full TTL.
     let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };

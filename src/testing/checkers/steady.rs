@@ -50,6 +50,7 @@ impl ResponseRatio {
     }
 }
 
+/// Reports a member that serves its puts steadily, but not its linearizable reads or its keepalives.
 fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
     let mut lives: BTreeMap<usize, [ResponseRatio; 3]> = BTreeMap::new();
@@ -72,6 +73,7 @@ fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
     })
 }
 
+/// Reports a Lock or Campaign call that did not succeed although its key had been the first in line for `PROMPT`.
 fn unreported_holder(
     history: &History,
     truth: &GroundTruth,
@@ -89,7 +91,8 @@ fn unreported_holder(
     })
 }
 
-/// A key that is the first in line may stay, because a successful response may have been in flight.
+/// Reports a key that is still in line `PROMPT` after its last call has ended. A key that is the first in line may
+/// stay, because a successful response may have been in flight.
 fn unwanted_key(
     history: &History,
     truth: &GroundTruth,
@@ -114,6 +117,7 @@ fn unwanted_key(
     })
 }
 
+/// Reports the first time that a member lost its leader after the steady period began.
 fn lost_leader(truth: &GroundTruth, steady: &SteadyPeriod) -> Option<String> {
     let mut losses = truth.lost_leaders.iter().filter(|(at, _)| *at >= steady.from && *at < truth.ended);
     let (at, machine) = losses.next()?;

@@ -52,6 +52,7 @@ impl WatchChecker<'_> {
         })
     }
 
+    /// True if the change is in the watch's key range and passes its filters. Its revision is not checked.
     fn wants(&self, change: &StoredChange) -> bool {
         let request = &self.watch.request;
         let filtered = if change.is_delete { request.filters.no_delete } else { request.filters.no_put };
@@ -132,7 +133,7 @@ impl WatchChecker<'_> {
         events.flatten().collect()
     }
 
-    /// Checks the content of one event.
+    /// Checks the content of one event that arrived at time `at`. Breaks with a description of what is wrong.
     fn fields(&self, event: &RecordedEvent, at: SimTime) -> ControlFlow<String> {
         let main = event.kv.mod_revision;
         let key = &event.kv.key;

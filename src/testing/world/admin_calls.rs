@@ -52,6 +52,7 @@ impl AdminCall {
         "restarts after downgrades",
     ];
 
+    /// The entry of `EVENTS` for this kind of call.
     pub(super) fn event(self) -> &'static str {
         AdminCall::EVENTS[match self {
             AdminCall::Add { .. } => 0,
@@ -97,7 +98,8 @@ fn user_name(number: u64) -> String {
 }
 
 impl World {
-    /// Draws the next step in growing or shrinking the cluster.
+    /// Draws the next step in growing or shrinking the cluster. A learner is promoted or removed first. `None` if
+    /// the cluster should grow and has no spare machine.
     pub(super) fn draw_resize(&mut self, grows: bool) -> Option<AdminCall> {
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
         match learner {

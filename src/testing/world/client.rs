@@ -181,7 +181,7 @@ fn rejection(code: u32, text: &str) -> CallOutcome {
 }
 
 impl World {
-    /// Lets a client act, and schedules its next action.
+    /// Lets a client connect if it has no connection, or do one thing if it is ready. Schedules its next action.
     pub(super) fn client_acts(&mut self, id: usize) {
         let every = self.plan.call_every;
         let client = &mut self.clients[id];
@@ -283,6 +283,8 @@ impl World {
         }
     }
 
+    /// Cancels the call on a stream, if it is still open. If it was a recorded unary call and the connection has
+    /// been silent for too long, the client abandons the connection too.
     pub(super) fn call_timed_out(&mut self, id: usize, link: usize, stream: u32) {
         let client = &mut self.clients[id];
         if client.link != Some(link) {
@@ -311,6 +313,7 @@ impl World {
         }
     }
 
+    /// Abandons a connection after a timeout, with a reset or a close at random.
     fn give_up(&mut self, id: usize, link: usize) {
         self.counts.timeout += 1;
         let abort = self.clients[id].prng.chance(1, 2);
@@ -385,10 +388,12 @@ impl World {
         client.wire().hold(stream, held);
     }
 
+    /// True if the client has stopped reading its watch stream.
     pub(super) fn is_held(&self, id: usize) -> bool {
         self.clients[id].held
     }
 
+    /// Makes all connected clients read their watch streams again.
     pub(super) fn release_all(&mut self) {
         for id in 0..self.clients.len() {
             if self.clients[id].wire.is_some() {
@@ -398,6 +403,8 @@ impl World {
         }
     }
 
+    /// Sends a progress request on each watch stream that can get a response, and marks its watches for checker
+    /// C5.
     pub(super) fn request_progress_at_end(&mut self) {
         let revision = self.truth.revision();
         for id in 0..self.clients.len() {
@@ -417,6 +424,7 @@ impl World {
         }
     }
 
+    /// Sends a keepalive and records it in the history. Opens the keepalive stream if necessary.
     pub(super) fn renew(&mut self, id: usize, lease: LeaseId) {
         let now = self.now;
         let client = &mut self.clients[id];
@@ -498,7 +506,7 @@ impl World {
         }
     }
 
-    /// Handles calls that the member never processed, and never will.
+    /// Records the calls on the streams that `which` accepts as never processed, and queues them for a retry.
     fn not_taken(&mut self, id: usize, which: impl Fn(u32) -> bool) {
         let now = self.now;
         let client = &mut self.clients[id];
@@ -517,6 +525,7 @@ impl World {
         }
     }
 
+    /// Records a response message in the history, according to the kind of its stream.
     fn message(&mut self, id: usize, stream: u32, message: &[u8]) {
         let now = self.now;
         let client = &mut self.clients[id];
@@ -555,6 +564,8 @@ impl World {
         }
     }
 
+    /// Handles the end of a stream of any kind. `code` is the gRPC status, or `u32::MAX` for a reset. Unless it is
+    /// 0, a unary call gets `outcome`, and may be retried if that is unknown.
     fn ended(&mut self, id: usize, stream: u32, outcome: CallOutcome, code: u32) {
         self.lock_call_ended(id, stream, code);
         self.admin_call_ended(id, stream, code);
@@ -584,6 +595,8 @@ impl World {
         }
     }
 
+    /// Records a message of the watch stream in the history of its watch, and notes what the checkers need about
+    /// cancellations. A `OneShot` client replaces its watch after complete events.
     fn watch_reported(&mut self, id: usize, message: &[u8]) {
         let now = self.now;
         let response = responses::watch(message);
@@ -605,6 +618,7 @@ impl World {
             client.watches.remove(&watch_id);
             return;
         }
+        // The response to a progress request applies to all watches of the stream.
         if response.watch_id == -1 {
             for watch in client.watches.values() {
                 let watch = &mut self.history.watches[*watch];

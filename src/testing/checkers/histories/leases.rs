@@ -11,10 +11,12 @@ fn revoked(history: &mut History, truth: &mut GroundTruth) {
     truth.leases[0].gone = Some(SECOND / 10 * 13);
 }
 
+/// A keepalive of lease 9 that lasts 5 ns.
 fn renewal(sent: u64, ttl: Option<i64>) -> RecordedRenewal {
     RecordedRenewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
 }
 
+/// A query about lease 9 that lasts 5 ns.
 fn ttl_query(sent: u64, exists: bool) -> TtlQuery {
     TtlQuery { lease: 9, sent, returned: sent + 5, exists }
 }

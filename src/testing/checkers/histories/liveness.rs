@@ -148,6 +148,7 @@ pub(super) fn check_histories() -> Vec<PairResult> {
     calls.chain(waits).chain(shares).chain(OTHERS.iter().map(check_other)).collect()
 }
 
+/// Checks a row of `OTHERS`, with an empty history.
 fn check_other(
     (name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit),
 ) -> PairResult {
@@ -155,6 +156,8 @@ fn check_other(
     check_pair(["C12", name, says], GroundTruth::default(), legal, illegal, check)
 }
 
+/// Checks a pair on twelve calls without a response, one each second, after `base` has edited them. C12 has to
+/// report the text `says`.
 fn check_calls(
     (name, legal, illegal): &(&'static str, LivenessEdit, LivenessEdit),
     says: &'static str,

@@ -16,7 +16,7 @@ fn lock_call(
     LockCall { rpc, key: key.into(), invoked, returned, reported }
 }
 
-/// Publishes the next revision, which changes one key of lease 9.
+/// Publishes the next revision, which changes one key of lease 9. Also removes the watches, which would miss it.
 fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
     let revision = truth.revision() + 1;
     let put = wrote(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });

@@ -10,6 +10,7 @@ fn entry(index: u64, term: u64) -> CommittedEntry {
     CommittedEntry { index, term, crc: 7 }
 }
 
+/// `committed` has the index and the term of each entry.
 fn status(member: u64, term: u64, leads: bool, committed: &[(u64, u64)]) -> RaftStatus {
     let committed = committed.iter().map(|(index, term)| entry(*index, *term)).collect();
     RaftStatus { member, term, leads, committed }

@@ -81,7 +81,8 @@ pub struct PairResult {
     pub problem: Option<String>,
 }
 
-/// Compares the checkers' reports on a legal and an illegal history with the expected ones.
+/// Describes how the checkers' reports on a pair are wrong, if they are. `legal` has to be empty. In `illegal`,
+/// `checker` has to report the text `says`, and only the checkers in `also` may complain besides.
 fn problem(
     checker: &str,
     says: &str,
@@ -141,6 +142,7 @@ pub fn check_all() -> Vec<PairResult> {
     checked
 }
 
+/// A key without a lease. `create` is its create revision, and `main` its mod revision.
 fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: &'static str) -> KeyValue {
     KeyValue {
         key: key.into(),
@@ -152,6 +154,7 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
     }
 }
 
+/// A successful call of client 0 to life 0.
 fn call(
     invoked: u64,
     returned: u64,
@@ -200,6 +203,7 @@ fn every(revision: Revision) -> RangeRequest {
     RangeRequest { range_end: "zz".into(), ..one("a", revision) }
 }
 
+/// A read of the key `a`.
 fn range(revision: Revision, serializable: bool) -> RecordedRequest {
     RecordedRequest::Range(RangeRequest { serializable, ..one("a", revision) })
 }
@@ -318,6 +322,7 @@ fn base() -> (History, GroundTruth) {
     (History { calls, renewals, watches: vec![watch], ..History::default() }, truth)
 }
 
+/// The first event in response number `at` of the first watch.
 fn reported_event(history: &mut History, at: usize) -> &mut RecordedEvent {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => &mut events[0],
@@ -325,6 +330,7 @@ fn reported_event(history: &mut History, at: usize) -> &mut RecordedEvent {
     }
 }
 
+/// Replaces the outcome of call number `at` with this response.
 fn respond(history: &mut History, at: usize, revision: Revision, response: ResponseBody) {
     history.calls[at].outcome = CallOutcome::Responded { revision, response };
 }

@@ -23,6 +23,7 @@ fn delete(key: &'static str, range_end: &'static str, prev_kv: bool) -> Recorded
     RecordedRequest::Delete(DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv })
 }
 
+/// A transaction that compares the version of `key`.
 fn txn(key: &'static str, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> TxnRequest {
     let (key, operand, range_end) = (key.into(), CompareOperand::Version(1), "".into());
     TxnRequest { compare: vec![Compare { result: 0, target: 0, key, operand, range_end }], success, failure }
@@ -71,6 +72,7 @@ fn pairs() -> Vec<(&'static str, RecordedRequest, RecordedRequest)> {
     ]
 }
 
+/// The permissions of the role that `pairs` describes.
 fn grants() -> Vec<Permission> {
     let grant = |perm_type, key: &'static str, range_end: &'static str| Permission {
         perm_type,

@@ -7,6 +7,7 @@ fn serializable(history: &mut History, request: RangeRequest, response: Response
     later(history, RecordedRequest::Range(RangeRequest { serializable: true, ..request }), 4, response);
 }
 
+/// The keys `a` and `b` at the end of the base history.
 fn both() -> Vec<KeyValue> {
     vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]
 }

@@ -45,6 +45,7 @@ fn compacted(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(1, vec![response(110, 4, ResponseKind::Canceled { compact_revision: 2 })]));
 }
 
+/// The events in response number `at` of the first watch.
 fn events_of(history: &mut History, at: usize) -> &mut Vec<RecordedEvent> {
     match &mut history.watches[0].responses[at].what {
         ResponseKind::Events { events, .. } => events,
