@@ -67,6 +67,8 @@ pub(super) enum CycleStart {
 }
 
 impl RunConditions {
+    /// Draws distant machines if `election` is over a second, and otherwise perhaps an uplink. Disk stalls and
+    /// slow applies are independent of these, and only a cluster with neither may get a barrier.
     fn draw(prng: &mut Prng, machines: usize, election: SimTime) -> RunConditions {
         // The first machine is the only voter of a small cluster.
         let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;
@@ -130,6 +132,8 @@ impl RunConditions {
 
 impl RunPlan {
     /// Draws run-wide conditions for some runs, with a separate PRNG. Two in three of these runs are steady.
+    /// Unless the membership `changes`, it also draws the cluster size anew. It adapts the rest of the plan to the
+    /// conditions.
     pub(super) fn draw_conditions(
         &mut self,
         prng: &mut Prng,
@@ -297,6 +301,8 @@ impl World {
         }
     }
 
+    /// Takes the proxies of `members` down for the cycle's length, resets their peer links, and schedules the next
+    /// cycle.
     fn restart_proxies(&mut self, members: impl IntoIterator<Item = usize>, cycle: ConditionCycle) {
         for member in members {
             self.machines[member].proxy_down_until = self.now + cycle.length;

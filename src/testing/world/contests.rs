@@ -39,6 +39,7 @@ pub(super) struct OpenCall {
     number: usize,
 }
 
+/// The name of the lock for an even contender, and of the election for an odd one.
 pub(super) fn name_of(contender: usize) -> String {
     format!("{PREFIX}{}", ["lock", "election"][contender % 2])
 }
@@ -87,6 +88,7 @@ impl World {
         }
     }
 
+    /// Sends a Lock or Campaign call for contender `number` through client `id`.
     fn compete(&mut self, id: usize, number: usize) {
         let SimContender { lease, calls, held, .. } = self.contenders[number];
         self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
@@ -101,6 +103,7 @@ impl World {
         }
     }
 
+    /// Sends an Unlock or Resign call for contender `number` through client `id`.
     fn release(&mut self, id: usize, number: usize) {
         let (rev, lease) = (self.contenders[number].held.take().unwrap_or(0), self.contenders[number].lease);
         let key = self.key_of(number);
@@ -114,6 +117,7 @@ impl World {
         }
     }
 
+    /// The key with which a contender competes, which depends on its lease.
     fn key_of(&self, number: usize) -> bytes::Bytes {
         format!("{}/{:x}", name_of(number), self.contenders[number].lease).into()
     }
@@ -165,7 +169,8 @@ impl World {
         }
     }
 
-    /// Handles the end of a stream, which may be that of a contender's call.
+    /// Handles the end of a stream, which may be that of a contender's call. After an error, the contender usually
+    /// drops its lease.
     pub(super) fn lock_call_ended(&mut self, id: usize, stream: u32, code: u32) {
         let client = &mut self.clients[id];
         let Some(open) = client.lock_calls.remove(&stream) else { return };

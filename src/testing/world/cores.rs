@@ -94,7 +94,7 @@ impl SimCores {
         self.first().views()
     }
 
-    /// The cores that still run, each with the time at which it may take its next turn.
+    /// The cores that have work or a timeout, each with the time at which it may take its next turn.
     pub(super) fn due(&self, machine: &SimMachine, now: SimTime) -> impl Iterator<Item = (usize, SimTime)> {
         self.0.iter().enumerate().filter(|(_, core)| core.work.is_some()).filter_map(move |(number, core)| {
             let has_work = core.busy || !machine.completions[number].is_empty();
@@ -122,6 +122,7 @@ impl SimCores {
         }
         let world = &mut *world.borrow_mut();
         let every = world.plan.pause_every;
+        // Occasionally the core pauses, as if it were preempted.
         if self.0.len() > 1 && every > 0 && world.prng.chance(1, every) {
             self.0[core].paused_until = world.now + world.delay(MILLI / 10, PAUSE_MOST);
         }

@@ -160,12 +160,13 @@ fn segment_number(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(".log")?, 16).ok()
 }
 
-/// The two copies of the marker.
+/// The file names of the two copies of the repair marker. The first one is a WAL segment's name.
 pub(super) fn marker_names() -> [String; 2] {
     [segment_name(REPAIR_SEGMENT), "member/repair".to_owned()]
 }
 
 impl World {
+    /// Sets up the counters and schedules the first corruption, if the plan has any.
     pub(super) fn begin_corruption(&mut self) {
         let Some(corrupts) = self.plan.corrupts else { return };
         self.corruption.counts = FILES.into_iter().chain(EVENTS).map(|what| (what, 0)).collect();
@@ -177,10 +178,12 @@ impl World {
         self.after(delay, WorldEvent::Corruption);
     }
 
+    /// Counts an event of a run with corruption.
     fn count(&mut self, what: &'static str) {
         *self.corruption.counts.entry(what).or_default() += 1;
     }
 
+    /// The first valid copy of the repair marker on a machine's disk.
     pub(super) fn marker_of(&self, number: usize) -> Option<RepairMarker> {
         marker_names()
             .iter()
@@ -221,6 +224,8 @@ impl World {
         self.after(delay, WorldEvent::Corruption);
     }
 
+    /// Gives C36's verdict once the time for repairs is over. Members that are still `impaired` are a violation if
+    /// their repair was possible, and otherwise the run stops early. So does a run with wrong values.
     fn check_repairs(&mut self, impaired: &[usize]) {
         let has_alarm = self.machines.iter().any(|machine| machine.running && machine.integrity.has_alarm);
         if impaired.is_empty() {
@@ -252,18 +257,21 @@ impl World {
         }
     }
 
-    /// A snapshot can spread wrong values, as in etcd, after which there may be no correct majority.
+    /// Stops the run if a member has wrong values. A snapshot can spread them, as in etcd, after which there may
+    /// be no correct majority.
     pub(super) fn see_snapshot(&mut self) {
         if self.machines.iter().any(|machine| machine.integrity.diverges) {
             self.stop_early();
         }
     }
 
+    /// Ends the run without a violation, and without the final checks that need a working cluster.
     fn stop_early(&mut self) {
         self.count(STOPPED);
         (self.corruption.has_stopped, self.over) = (true, true);
     }
 
+    /// True if a manifest, a WAL segment or a repair marker on the machine's disk still identifies its member.
     fn has_identity(&self, number: usize) -> bool {
         let (disk, mut remains) = (&self.machines[number].disk, IntactWalState::default());
         let names: Vec<FileName> = disk.names_in(OWN).filter_map(FileName::parse).collect();
@@ -298,6 +306,8 @@ impl World {
             .any(|candidate| campaigns(candidate) && votes(candidate) > self.plan.members / 2)
     }
 
+    /// May corrupt a file or the WAL's tail of a random member, often the leader, and kill it. With `OneMember`,
+    /// only the member that is already impaired can be hit.
     fn corrupt_some_member(&mut self, impaired: &[usize]) {
         let drawn = if self.later.chance(1, 3) {
             self.leader
@@ -337,9 +347,10 @@ impl World {
     }
 
     /// Flips, zeroes or misplaces a block of a file, or truncates or deletes it. In the WAL, only what a later
-    /// write has proven durable is affected.
+    /// write has proven durable is affected. Returns the event to count, or `None` if nothing was corrupted.
     fn corrupt_file(&mut self, number: usize) -> Option<&'static str> {
         let (machine, prng) = (&mut self.machines[number], &mut self.later);
+        // A file's kind is its index in `FILES`.
         let kind_of = |name: &str| match FileName::parse(name) {
             _ if marker_names().iter().any(|marker| marker == name) => Some(4),
             Some(FileName::Records(_)) => Some(0),
@@ -381,7 +392,8 @@ impl World {
         Some(FILES[kind])
     }
 
-    /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL.
+    /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the event to count, or
+    /// `None` if nothing was corrupted.
     fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
         let erases = self.later.chance(1, 3) || self.injected_bug == Some(InjectedBug::M87);
         if erases && self.erase_end(number).is_some() {
@@ -426,7 +438,7 @@ impl World {
     }
 
     /// Zeroes the WAL from the last write that the end mark covers, or from the start of its segment, or deletes
-    /// that segment. No later segment is left that could reveal it.
+    /// that segment. No later segment is left that could reveal it. Returns `None` if it changes nothing.
     fn erase_end(&mut self, number: usize) -> Option<()> {
         let machine = &mut self.machines[number];
         let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
@@ -450,7 +462,8 @@ impl World {
         Some(())
     }
 
-    /// Makes checker C9 forget some votes of a member.
+    /// Makes checker C9 forget the votes of a member that `is_forgotten` accepts. Its argument is true for a vote
+    /// for the member itself.
     fn forget_votes(&mut self, number: usize, is_forgotten: impl Fn(bool) -> bool) {
         let id = self.machines[number].member_config.as_ref().expect("it runs a member").id;
         for sent in self.truth.sent_states.iter_mut().filter(|sent| sent.member == id) {
@@ -500,7 +513,8 @@ impl World {
         (integrity.latent, integrity.is_fragile, integrity.listed) = (0, false, None);
     }
 
-    /// Checks a member after a turn, with the messages that it has sent.
+    /// Checks that a member's vote floor and the messages of its last turn keep the promises of its discarded
+    /// data. Records its new promises.
     pub(super) fn see_promises(&mut self, number: usize, raft: &Raft, sent: &[Message]) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         let integrity = &mut self.machines[number].integrity;
@@ -611,7 +625,8 @@ impl RepairStore for SimStore<'_> {
 }
 
 impl World {
-    /// Checks a member that is about to set its data aside.
+    /// Checks that a member that is about to set its data aside was corrupted. Records the promises that it owes
+    /// from now on, and counts the kind of repair.
     fn see_repair(&mut self, number: usize, marker: &RepairMarker) {
         assert_eq!(marker.stage, RepairStage::MovingData, "only then is there anything to move");
         let is_beside_another = self.impaired().iter().any(|other| *other != number);

@@ -32,6 +32,7 @@ impl World {
         self.begin_dials(process);
     }
 
+    /// Starts the process's waiting attempts: all of them, or with M31 as many as it has free threads.
     fn begin_dials(&mut self, process: SimProcess) {
         let has_threads = self.injected_bug == Some(InjectedBug::M31);
         while let Some(dials) = self.dials.get_mut(&process.life)

@@ -56,6 +56,8 @@ impl World {
         self.flush(id);
     }
 
+    /// Draws the path and the message of a call. `kind`, below 16, selects the RPC. A kind that the plan does not
+    /// allow becomes a Status call.
     fn draw_errand(&mut self, kind: u64, client: usize) -> (&'static str, Vec<u8>) {
         let member = &self.members[self.later.below(self.members.len() as u64) as usize];
         let (id, peer_urls) = (member.id, member.peer_urls.clone());

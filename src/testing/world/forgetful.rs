@@ -62,6 +62,7 @@ impl World {
         self.after(delay, WorldEvent::DiskFails { member });
     }
 
+    /// Cuts the member's power so that its disk loses data. Retries later if the process is already dying.
     fn forget(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() {
@@ -89,7 +90,8 @@ impl World {
         last <= common && entry.is_some_and(|entry| term <= entry.term)
     }
 
-    /// Handles a power cut of a machine whose disk may lose data.
+    /// Handles a power cut of any machine. A disk that is due to fail also loses synced data, or is replaced by
+    /// its copy.
     pub(super) fn lose_disk_data(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         match std::mem::take(&mut machine.memory) {

@@ -85,7 +85,8 @@ impl Io for SimIo {
         Duration::from_nanos(self.now.0)
     }
 
-    /// Never waits, because a core gets a turn only when it has something to do ([`super::cores`]).
+    /// Lets the time of a turn pass, runs the events that are due, and takes the core's completions. Never waits,
+    /// because a core gets a turn only when it has something to do ([`super::cores`]).
     fn wait(&mut self, _timeout: Option<Duration>, out: &mut Vec<Completion<SimSocket>>) {
         let mut world = self.world.borrow_mut();
         world.now += world.prng.below(TURN_COST);
@@ -185,6 +186,8 @@ impl FileIo for SimIo {
         self.alive(|world, process| world.begin_fetch(process, core, fetch));
     }
 
+    /// Schedules the job after a random delay. A mapping is checked for C17 at once, and a job for a received
+    /// snapshot may schedule a crash.
     fn file_job(&mut self, token: JobToken, job: FileJob) {
         self.alive(|world, process| {
             world.machines[process.member].file_jobs += 1;
@@ -234,6 +237,7 @@ impl World {
         }
     }
 
+    /// Starts a WAL write, and schedules its two steps: `log_take` and `log_done`.
     fn log_write(
         &mut self,
         process: SimProcess,
@@ -292,6 +296,7 @@ impl World {
         machine.write = Some(write);
     }
 
+    /// Syncs the WAL write in flight, unless it skips the sync, and reports success or EIO to the first core.
     pub(super) fn log_done(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
@@ -325,7 +330,8 @@ impl World {
         }
     }
 
-    /// Carries out a file job. The bytes that it writes become durable a little later.
+    /// Carries out a file job. The bytes that it writes become durable a little later. The steps of an install are
+    /// only queued for `run_install_job`.
     pub(super) fn file_job(&mut self, process: SimProcess, token: JobToken, job: FileJob) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
@@ -371,6 +377,7 @@ impl World {
         self.sync_later(process, token, unsynced);
     }
 
+    /// Schedules `file_sync` for the files of a job that are not synced yet.
     fn sync_later(&mut self, process: SimProcess, token: JobToken, unsynced: Vec<String>) {
         let most = 5 * self.plan.disk_delay;
         let delay = self.delay(MILLI / 50, most);
@@ -389,6 +396,7 @@ impl World {
         }
     }
 
+    /// Completes a file job with the disk's result. Every error but a full disk becomes EIO.
     pub(super) fn file_done(&mut self, process: SimProcess, token: JobToken, done: Result<(), DiskError>) {
         let result = done.map_err(|error| match error {
             DiskError::NoSpace => FileError::NoSpace,
@@ -397,6 +405,7 @@ impl World {
         self.file_job_ends(process, token, result);
     }
 
+    /// Delivers the result of a file job to the first core.
     fn file_job_ends(&mut self, process: SimProcess, token: JobToken, result: Result<(), FileError>) {
         self.machines[process.member].file_jobs -= 1;
         self.note(9, &[u8::from(result.is_ok())]);

@@ -99,6 +99,7 @@ fn key(number: u64) -> Bytes {
     format!("g{number:06}").into()
 }
 
+/// A request that deletes the filling keys with the numbers `from..to`.
 fn delete(from: u64, to: u64) -> RecordedRequest {
     RecordedRequest::Delete(DeleteRangeRequest { key: key(from), range_end: key(to), prev_kv: false })
 }
@@ -171,7 +172,7 @@ impl World {
         }
     }
 
-    /// The memory usage that a member would measure if it held `held`.
+    /// The memory usage that a member would measure if it held `held`. `None` in a run without limits.
     pub(super) fn measure(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
@@ -205,8 +206,8 @@ impl World {
         }
     }
 
-    /// Gives all members but the small one the same limit, which is at least the greatest that any may have
-    /// had.
+    /// Gives all members but the small one the same limit, which is at least the greatest that any may have had.
+    /// The small one counts as faulty until the run is over, and then gets that limit too.
     pub(super) fn even_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {
@@ -220,12 +221,13 @@ impl World {
         }
     }
 
-    /// Checks a member that has just read its data.
+    /// Checks that a member that has just read its data fitted into its limit while doing so.
     pub(super) fn check_start(&mut self, member: usize, held: HeldMemory) {
         self.check_fit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
     }
 
-    /// Checks a member after a turn of its first core.
+    /// Checks, after a turn of its first core, that a member is within its limit, and does not keep rejecting
+    /// writes while its keys leave free memory.
     pub(super) fn check_memory(&mut self, member: usize, held: HeldMemory, is_rejecting: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
         let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
@@ -272,6 +274,7 @@ impl World {
         }
     }
 
+    /// Records the member's usage, and reports a violation if it exceeds the limit. `when` goes into the message.
     fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
         let Some(MemoryUse { used, limit, .. }) = self.measure(member, Some(held)) else { return };
         self.machines[member].memory_needed = used + held.start;
@@ -292,7 +295,8 @@ impl World {
         }
     }
 
-    /// Lets a connected client do one thing in a run with limits.
+    /// Lets a connected client do one thing in a run with limits. During the faults it fills the memory.
+    /// Afterwards, client 0 empties the store.
     pub(super) fn fill(&mut self, id: usize, limits: RunLimits) {
         if self.phase != RunPhase::Faults {
             if id == 0 {
@@ -304,6 +308,8 @@ impl World {
         }
     }
 
+    /// Draws a request: mostly a transaction that grows the store, sometimes an ordinary request, and often a
+    /// range delete once a member has rejected writes.
     fn filling_request(&mut self, id: usize, limits: RunLimits) -> RecordedRequest {
         let (client, FillState { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
         let dice = client.prng.below(100);

@@ -29,6 +29,7 @@ pub fn run(seed: u64, options: RunOptions) -> SeedReport {
     report
 }
 
+/// Like `run`, but does not check the log lines.
 fn run_unwatched(seed: u64, options: RunOptions) -> SeedReport {
     let world = Rc::new(RefCell::new(World::new(seed, options)));
     let mut members: Vec<SimMember> =
@@ -54,7 +55,8 @@ fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
     }
 }
 
-/// The member and the core that have the next turn; `None` if only time passed, or if the run is over.
+/// Draws the member and the core that have the next turn. If none can run, advances time to the next thing that is
+/// due and returns `None`. Also returns `None` if the run is over.
 fn next(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
     if world.over || !world.violations.is_empty() {
         return None;
@@ -82,7 +84,8 @@ fn next(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
 }
 
 /// Cuts the power of all machines once more after the run, restarts them, and checks that everything that was
-/// published is there.
+/// published is there. Then runs the checkers and builds the report. A run that has failed or stopped early gets
+/// no restart, and only some checkers.
 fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> SeedReport {
     let failed = !world.borrow().violations.is_empty() || world.borrow().corruption.has_stopped;
     members.iter_mut().for_each(|member| member.end(world));
@@ -202,7 +205,8 @@ impl World {
         }
     }
 
-    /// Cuts the power. Each sector that was not synced becomes old, new or garbage.
+    /// Cuts the power. Each sector that was not synced becomes old, new or garbage. If the plan has `rot`, the WAL
+    /// may also be corrupted.
     pub(super) fn power_cut(&mut self, member: usize) {
         let mut dice = Prng::new(self.prng.next_u64());
         let disk = &mut self.machines[member].disk;

@@ -234,7 +234,8 @@ impl SimMachine {
         is_next
     }
 
-    /// Carries out a file job. Jobs that write a file are handled elsewhere.
+    /// Carries out a file job. Jobs that write a file are handled elsewhere. So are those of received snapshots
+    /// and of the scrubber. Failures to write the end mark are ignored.
     pub(super) fn carry_out(&mut self, job: FileJob) -> Result<(), DiskError> {
         let is_there = |done: Result<(), DiskError>, but: DiskError| match done {
             Err(error) if error == but => Ok(()),

@@ -83,7 +83,8 @@ impl SimMember {
         }
     }
 
-    /// Starts the process if it is due, and ends a process that was killed.
+    /// Starts the process if it is due. If it is running, carries out a pending install job, and ends it if it was
+    /// killed.
     pub(super) fn start_or_end(&mut self, world: &Rc<RefCell<World>>) {
         if self.cores.is_some() {
             super::received::run_install_job(world, self.number);
@@ -107,7 +108,7 @@ impl SimMember {
         }
     }
 
-    /// Ends the process, if one runs.
+    /// Ends the process, if one runs, and schedules its restart. First checks its metrics for stored data.
     pub(super) fn end(&mut self, world: &Rc<RefCell<World>>) {
         let Some(mut cores) = self.cores.take() else { return };
         let leak = checkers::permissions::check_text("metrics", &cores.metrics());
@@ -122,7 +123,8 @@ impl SimMember {
         world.after_death(self.number);
     }
 
-    /// Gives a core one turn, and records what the turn has changed.
+    /// Gives a core one turn, runs the per-turn checks, and records what has changed. Ends the process if its
+    /// event loop has exited.
     pub(super) fn turn(&mut self, world: &Rc<RefCell<World>>, core: usize) {
         let cores = self.cores.as_mut().expect("it has something to do");
         inject_bug(world, self.number, cores);
@@ -141,6 +143,7 @@ impl SimMember {
             }
         }
         let page_cache = Arc::clone(&world.borrow().machines[self.number].page_cache);
+        // Only the member's own accesses count as page faults, not those of the checks below.
         page_cache.bypass(false);
         let turned = cores.turn(world, core);
         page_cache.bypass(true);
@@ -352,8 +355,10 @@ impl SimMember {
         }
     }
 
-    /// Records the periods in which this member leads and therefore expires leases. It may do so before it
-    /// serves clients, for example while its initial corruption check waits for a paused peer.
+    /// Records the periods in which this member leads and therefore expires leases. It may do so before it serves
+    /// clients, for example while its initial corruption check waits for a paused peer. When it begins to serve as
+    /// the leader, it becomes `World::leader` and clients may revoke a lease. After that, its waits for the disk
+    /// are recorded.
     fn see_leader(&mut self, world: &mut World) {
         let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
         let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);
@@ -536,6 +541,7 @@ struct SharedQueueLevels {
     buffers: usize,
 }
 
+/// Records for checker C13 the level and the bound of each queue of one shard, and of the shared queues.
 fn look_at_shard(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
     let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } =
         *shared;
@@ -597,6 +603,8 @@ fn look_at_shard(world: &mut World, front: front::FrontQueues, shared: &SharedQu
     world.truth.note_queues(&marks);
 }
 
+/// Extracts from a message the vote and the log position that `member` commits itself to. `on_disk` is its durable
+/// term and last index.
 fn sent_state(said: &Message, member: u64, on_disk: (u64, u64)) -> SentRaftState {
     let (vote, speaks_for_log) = match said.kind {
         MessageKind::Vote => (Some(member), true),
@@ -617,6 +625,7 @@ fn name_and_part(member: &cluster::Member) -> String {
     if member.is_learner { format!("{} (learner)", member.name) } else { member.name.clone() }
 }
 
+/// Calls `each` with the revision and the change of every record from `cursor` on, and advances the cursor.
 fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, StoredChange)) {
     while let Some(record) = view.kv.next_record(cursor) {
         let copy = Bytes::copy_from_slice;
@@ -677,8 +686,9 @@ impl World {
         });
     }
 
-    /// Records the revision, the compact revision and the leases of a view, unless another member has already
-    /// shown a state at least as new.
+    /// Checks a view and records its state for C6, once per applied index. Unless another member has shown a state
+    /// at least as new, also records its members, users, revisions and leases, and has clients query the leases
+    /// that appeared or ended.
     fn see(&mut self, member: usize, view: &View) {
         let (machine, applied) = (&mut self.machines[member], view.applied.0);
         // Only log entries change what is recorded here.

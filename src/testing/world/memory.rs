@@ -46,6 +46,7 @@ impl World {
         }
     }
 
+    /// Schedules the completion of a fetch after a random delay.
     pub(super) fn begin_fetch(&mut self, process: SimProcess, core: usize, fetch: Fetch) {
         self.machines[process.member].fetches += 1;
         let most = self.plan.fetch_delay;
@@ -66,7 +67,7 @@ impl World {
         self.after(0, WorldEvent::Wake { process, core });
     }
 
-    /// Checks the turn of a core that has just ended.
+    /// Checks that the turn that has just ended caused no page fault. Sometimes evicts the page cache afterwards.
     pub(super) fn check_faults(&mut self, member: usize) {
         let cache = Arc::clone(&self.machines[member].page_cache);
         if cache.take_faults() > 0 {

@@ -68,10 +68,12 @@ impl OperatorMistakes {
         *self.counts.get_mut(event).expect("all events are listed") += 1;
     }
 
+    /// True during an episode's traffic, and outside of episodes.
     pub(super) fn allows_faults(&self) -> bool {
         matches!(self.step, OperatorStep::Done | OperatorStep::Traffic(_))
     }
 
+    /// True if clients may start new work: whenever faults are allowed, and during some returns.
     pub(super) fn allows_traffic(&self) -> bool {
         self.allows_faults()
             || matches!(self.step, OperatorStep::Returning(MemberReturn { has_traffic: true, .. }))
@@ -97,6 +99,7 @@ impl RunPlan {
 }
 
 impl World {
+    /// Sets up the counters, begins the first episode, and schedules the operator's first poll.
     pub(super) fn begin_mistakes(&mut self) {
         let events =
             [GROWN, SHRUNK, BARE_MAJORITY].into_iter().chain(AdminCall::EVENTS).chain(returns::EVENTS);
@@ -123,7 +126,8 @@ impl World {
         self.enter(OperatorStep::Traffic(self.truth.calm));
     }
 
-    /// Advances to the next step if the current one is complete.
+    /// Advances to the next step if the current one is complete. A step that lasts longer than `STEP_MAX` is a
+    /// violation. Schedules the next poll until all episodes are done.
     pub(super) fn poll_mistakes(&mut self) {
         let (step, waited) = (self.mistakes.step, self.now - self.mistakes.since);
         (0..self.machines.len()).for_each(|machine| self.assign_member(machine));
@@ -186,6 +190,8 @@ impl World {
         self.listed().filter(is_settled).count() == self.members.len()
     }
 
+    /// Replaces a member's disk, or sends an administrative call: one that undoes the last, resizes the cluster,
+    /// or is random. Does nothing until a client is ready.
     fn make_mistake(&mut self) {
         let ready: Vec<usize> = (0..self.clients.len()).filter(|client| self.is_ready(*client)).collect();
         if ready.is_empty() {
@@ -213,7 +219,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Handles the end of any stream of a client, with its gRPC status.
+    /// Handles the end of any stream of a client, with its gRPC status. If it is the operator's call, a failure
+    /// ends the episode, and success leads to restarts, at once or after an idle time.
     pub(super) fn admin_call_ended(&mut self, of_client: usize, of_stream: u32, code: u32) {
         let OperatorStep::Calling { call, client, link, stream } = self.mistakes.step else { return };
         if (of_client, self.clients[of_client].link, of_stream) != (client, Some(link), stream) {
@@ -270,7 +277,7 @@ impl World {
         }
     }
 
-    /// Checks the first view that a member serves.
+    /// Checks that the first view of a member that restarted after the operator's call shows the call's effect.
     pub(super) fn check_admin_call(&mut self, number: usize, view: &View) {
         if let OperatorStep::Restarting(call) = self.mistakes.step
             && self.machines[number].life >= self.mistakes.first_life_after_call

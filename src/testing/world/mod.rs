@@ -517,6 +517,8 @@ fn delay(prng: &mut Prng, least: SimTime, most: SimTime) -> SimTime {
 }
 
 impl World {
+    /// Draws the plan of a seed, creates its machines and clients, and schedules the first events. No member runs
+    /// yet.
     fn new(seed: u64, options: RunOptions) -> World {
         let (mut prng, plan) = begin(seed, options);
         let mut world = World {
@@ -629,7 +631,7 @@ impl World {
         delay(&mut self.prng, least, most)
     }
 
-    /// Appends an event to the trace.
+    /// Appends an event to the trace. `what` is an arbitrary number that is distinct for each kind of event.
     fn note(&mut self, what: u64, bytes: &[u8]) {
         let (at, crc) = (self.now, crc32c::crc32c(bytes));
         self.trace.push(TraceEvent { at, what, bytes: bytes.len() as u64, crc });
@@ -639,7 +641,8 @@ impl World {
         self.violations.push(Violation::new(checker, text));
     }
 
-    /// Carries out all events that are due. True if there were any.
+    /// Carries out the events that are due, but none while a killed process has not been ended. True if it ran
+    /// any.
     fn step_due(&mut self) -> bool {
         let mut stepped = false;
         while let Some(entry) = self.events.first_entry() {
@@ -736,6 +739,7 @@ impl World {
         self.phase == RunPhase::Faults && self.mistakes.allows_faults()
     }
 
+    /// Schedules the next random fault, if the plan has any.
     fn schedule_fault(&mut self) {
         if self.plan.fault_every > 0 {
             let every = self.plan.fault_every;
@@ -744,6 +748,7 @@ impl World {
         }
     }
 
+    /// During the fault phase, injects a random fault of the plan and schedules the next one.
     fn fault(&mut self) {
         if self.phase != RunPhase::Faults {
             return;
@@ -846,6 +851,8 @@ impl World {
         }
     }
 
+    /// Limits the size of a member's disk, or lifts the limit with `None`. This replaces the disk's other pending
+    /// faults.
     fn set_capacity(&mut self, member: usize, bytes: Option<u64>) {
         let faults = DiskFaults { capacity_bytes: bytes, ..DiskFaults::default() };
         self.machines[member].disk.set_faults(faults);
@@ -856,6 +863,8 @@ impl World {
         self.truth.disturbed_until = self.truth.disturbed_until.max(until + 2 * SECOND);
     }
 
+    /// Marks a running process as dying, unless it already is. A stop is only requested here, and a killed process
+    /// is ended later by `SimMember::start_or_end`.
     fn die(&mut self, member: usize, death: ProcessDeath) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() || !machine.running {

@@ -242,6 +242,8 @@ impl World {
         connections.filter(|(_, (link, end))| self.network.links[*link].ends[*end].core == core).count()
     }
 
+    /// Creates a link to `member` with random delays and segmentation, schedules its connection request, and
+    /// returns its number.
     fn new_link(&mut self, dialler: LinkOwner, member: usize) -> usize {
         let link = self.network.links.len();
         let most = self.plan.network_delay;
@@ -312,6 +314,8 @@ impl World {
         }
     }
 
+    /// Handles the arrival of a connection request. It is dropped across a partition, and rejected by a barrier, a
+    /// fault or a member that does not serve. Otherwise the member's first core gets the socket.
     pub(super) fn connect(&mut self, link: usize) {
         let [dialler, dialled] = &self.network.links[link].ends;
         let (LinkOwner::Member(process), is_over) = (dialled.owner, dialler.is_gone) else {
@@ -356,6 +360,7 @@ impl World {
         self.notify(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
     }
 
+    /// Makes a connection attempt fail at the end that opened it.
     fn reject(&mut self, link: usize) {
         match self.network.links[link].ends[DIALLER].owner {
             LinkOwner::Client(_) => self.broken(link, DIALLER),
@@ -410,6 +415,7 @@ impl World {
         // Sometimes one member still reaches both sides.
         let has_bridge = self.plan.has_bridges && self.prng.chance(1, 4);
         let bridge = if has_bridge { self.prng.below(members as u64) as usize } else { members };
+        // Half of the partitions are one-way (see `cut`).
         let direction = self.prng.below(4);
         let until = self.now + self.delay(300 * MILLI, 8 * SECOND);
         let (inside, outside): (Vec<usize>, Vec<usize>) =
@@ -480,6 +486,7 @@ impl World {
         self.schedule_arrival(link, DIALLED);
     }
 
+    /// Schedules a reset of the link after a network delay.
     fn reset_soon(&mut self, link: usize) {
         self.counts.resets += 1;
         let delay = self.delay(MILLI / 20, self.plan.network_delay);
@@ -503,6 +510,8 @@ impl World {
         self.at(at.max(reads_from), WorldEvent::Arrival { link, end });
     }
 
+    /// Delivers the bytes that are due, or the end of the stream, to one end of a link if it is reading. Schedules
+    /// the next arrival.
     pub(super) fn arrive(&mut self, link: usize, end: usize) {
         let (now, adopted) = (self.now, self.conn_of(link, end));
         let ends = &mut self.network.links[link].ends;
@@ -564,6 +573,7 @@ impl World {
         self.schedule_arrival(link, 1 - end);
     }
 
+    /// Schedules the completion of this end's pending send, if its unread bytes now fit into the socket's buffer.
     fn look_if_sent(&mut self, link: usize, end: usize) {
         let state = &mut self.network.links[link].ends[end];
         let has_space = state.out.bytes.len() <= self.plan.socket_bytes;
@@ -573,6 +583,7 @@ impl World {
         }
     }
 
+    /// Reports the completion of this end's pending send to its member.
     pub(super) fn sent(&mut self, link: usize, end: usize) {
         self.network.links[link].ends[end].sent_scheduled = false;
         let Some((process, conn)) = self.conn_of(link, end) else { return };
@@ -588,7 +599,8 @@ impl World {
         self.network.links[link].ends[DIALLER].reads_from = self.now + time;
     }
 
-    /// One end notices that the link is broken.
+    /// One end notices that the link is broken. A member gets a failed receive. A client loses the connection and
+    /// the data that was in flight to it.
     pub(super) fn broken(&mut self, link: usize, end: usize) {
         let ends = &mut self.network.links[link].ends;
         if let LinkOwner::Member(_) = ends[end].owner {
@@ -618,7 +630,8 @@ impl World {
         }
     }
 
-    /// Resets a link at both ends. Data in flight is lost.
+    /// Resets a link at both ends. Data in flight is lost. A member sees a failed receive or, at random while it
+    /// is sending, a failed send.
     pub(super) fn reset(&mut self, link: usize) {
         for end in [DIALLED, DIALLER] {
             let LinkOwner::Member(_) = self.network.links[link].ends[end].owner else {
@@ -660,7 +673,7 @@ impl World {
         }
     }
 
-    /// The links that are in use, either those of clients or those between members.
+    /// The links that are in use: at random, either those of clients or those between members.
     fn links_in_use(&mut self) -> Vec<usize> {
         let of_clients = || self.clients.iter().filter_map(|client| client.link).collect();
         if !self.plan.has_others() || self.prng.chance(1, 2) {
@@ -680,6 +693,7 @@ impl World {
             return;
         }
         let link = open[self.prng.below(open.len() as u64) as usize];
+        // 0 is the direction from the dialler, 1 the direction to it, and 2 both. A reset needs only one.
         let direction = self.prng.below(3) as usize;
         let ends = &mut self.network.links[link].ends;
         match fault {
@@ -739,6 +753,7 @@ impl World {
         }
     }
 
+    /// Pauses or resumes receiving on a member's connection.
     pub(super) fn set_paused(&mut self, member: usize, conn: SlabKey, paused: bool) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.network.links[link].ends[end].paused = paused;

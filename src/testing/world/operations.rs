@@ -59,7 +59,7 @@ pub(super) struct OperationObservations {
 }
 
 impl RunPlan {
-    /// Draws which of these features the run tests, with a separate PRNG.
+    /// Draws which of these features the run tests, with a separate PRNG. Adapts the plan to that feature.
     pub(super) fn draw_operation(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
@@ -114,7 +114,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// How long a condition has held at a machine, counted from the end of its last pause at the earliest.
+    /// How long a condition has held at a machine, counted from the end of its last pause at the earliest. It has
+    /// to be called at each observation, and `holds == false` resets it. A machine's life has only one such timer.
     pub(super) fn lasted(&mut self, number: usize, holds: bool) -> SimTime {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
@@ -126,7 +127,7 @@ impl World {
         )
     }
 
-    /// Checks a member after a turn of its first core.
+    /// Runs the checker of the tested feature after a turn of a member's first core.
     pub(super) fn see_operation(&mut self, number: usize, view: &View, has_watchers: bool) {
         match self.plan.operation {
             TestedFeature::None => {}
@@ -143,6 +144,8 @@ impl World {
         }
     }
 
+    /// Checker C34: once [`FULL_MACHINE`] has been stuck behind the others for some election timeouts, it has no
+    /// watchers.
     fn see_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
         let is_checked = number == FULL_MACHINE && self.has_faults();
         let (seen, applied) = (&mut self.observations, view.applied.0);
@@ -164,6 +167,8 @@ impl World {
         }
     }
 
+    /// Checker C21: a learner has every entry that was applied before the time that it claims, and drops its
+    /// watchers when its data stays too old.
     fn see_age(&mut self, number: usize, view: &View, has_watchers: bool) {
         let applied = &mut self.observations.applied;
         if applied.last().is_none_or(|(_, index)| *index < view.applied.0) {
@@ -185,7 +190,7 @@ impl World {
         }
     }
 
-    /// Checks a member after a turn of its first core, in a run with flags.
+    /// Checker C22: members that avoid leading do not lead for long while a healthy voter is willing to.
     pub(super) fn see_reluctance(&mut self, number: usize, leads: bool) {
         if !leads {
             return;
@@ -212,6 +217,8 @@ impl World {
         }
     }
 
+    /// Checker C23: the NOSPACE alarm clears after about ten seconds below 90% of the quota, neither sooner nor
+    /// much later.
     fn see_alarm(&mut self, number: usize, view: &View) {
         // A restarting member shows earlier states again.
         if view.applied.0 < self.observations.applied_max {

@@ -104,7 +104,7 @@ impl World {
             .is_some_and(|member_config| self.members.iter().any(|member| member.id == member_config.id))
     }
 
-    /// Wipes a machine whose member was removed.
+    /// Resets a machine to a spare with an empty disk. Its process must have ended.
     pub(super) fn clear(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         let cores = machine.completions.len();
@@ -145,7 +145,7 @@ impl World {
     }
 
     /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
-    /// everything exists.
+    /// everything exists. If the plan revokes permissions, later calls change users and permissions instead.
     pub(super) fn make_users(&mut self) {
         let Some(RestrictedClient { since, .. }) = self.truth.guest else { return };
         if since.is_some() && !self.plan.revokes || self.phase == RunPhase::Rest {
@@ -185,6 +185,8 @@ impl World {
         }
     }
 
+    /// Sends the requests that create root, the guest, its role and its permissions, and that enable
+    /// authentication.
     fn grant_all(&mut self, client: usize) {
         let user = |name: &str| {
             let options = Some(UserAddOptions { no_password: true });
@@ -239,7 +241,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Records the users as of the newest entry.
+    /// Records when the restricted client's role takes effect, and a new access period whenever users or roles
+    /// change.
     pub(super) fn see_users(&mut self, auth: &AuthState, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));

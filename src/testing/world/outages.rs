@@ -49,7 +49,8 @@ impl FlowLimits {
 }
 
 impl RunPlan {
-    /// Draws the bandwidth between members, and an outage for some clusters, with a separate PRNG.
+    /// Draws the bandwidth between members, and an outage for some clusters, with a separate PRNG. An outage
+    /// removes the plan's other faults.
     pub(super) fn draw_outage(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.bandwidth = 10_000_000 << prng.below(7);
         if self.value_bytes < 1_000 && prng.chance(1, 3) {

@@ -453,7 +453,8 @@ impl RunPlan {
         }
     }
 
-    /// Draws the remaining features, also with a separate PRNG.
+    /// Draws large clock errors, read errors, repeated messages, recorded lease times, a long hang of the leader's
+    /// disk and a forgetful disk, with a separate PRNG.
     pub(super) fn draw_rest(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
             self.clocks_drift = true;
@@ -760,6 +761,7 @@ impl RunPlan {
         self.fault_every = 3 * SECOND;
     }
 
+    /// Gives a kind of fault the highest weight, and makes faults happen about once a second.
     fn expect_fault(&mut self, fault: FaultKind) {
         self.fault_every = SECOND;
         self.faults[fault as usize] = 4;
@@ -776,6 +778,7 @@ impl RunPlan {
             && self.faults[FaultKind::Kill as usize] + self.faults[FaultKind::PowerCut as usize] > 0
     }
 
+    /// Draws a kind of fault by the plan's weights, which must not all be 0.
     pub(super) fn draw_fault(&self, prng: &mut Prng) -> FaultKind {
         let mut at = prng.below(self.faults.iter().sum());
         for (fault, weight) in FaultKind::ALL.into_iter().zip(self.faults) {

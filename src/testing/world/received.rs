@@ -34,7 +34,8 @@ const MARK: &str = "received-snapshot/ready";
 pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
 
 impl World {
-    /// Stores the snapshot that another member sends.
+    /// Carries out one step of storing the snapshot that another member sends. A step that fails discards the
+    /// snapshot.
     pub(super) fn receive(&mut self, member: usize, job: ReceiveJob) -> Result<(), DiskError> {
         if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 10) {
             self.fail_coming_sync(member, &job);
@@ -66,7 +67,8 @@ impl World {
         }
     }
 
-    /// Random disk faults would rarely hit the few syncs of a snapshot.
+    /// Makes one of the next three syncs fail, if the job finishes or installs a snapshot. Random disk faults
+    /// would rarely hit these few syncs.
     fn fail_coming_sync(&mut self, member: usize, job: &ReceiveJob) {
         if matches!(job, ReceiveJob::Finish(_) | ReceiveJob::Accept(_) | ReceiveJob::Install { .. }) {
             let disk = &mut self.machines[member].disk;
@@ -75,6 +77,8 @@ impl World {
         }
     }
 
+    /// Makes a completely received snapshot durable. One in memory is converted to a checkpoint and loaded
+    /// instead. A state that is too large for the member's memory fails with `NoSpace`.
     fn finish_snapshot(&mut self, member: usize, mark: &str) -> Result<(), DiskError> {
         if self.has_received_too_much(member) {
             return Err(DiskError::NoSpace);
@@ -113,6 +117,7 @@ impl World {
 }
 
 impl SimMachine {
+    /// Discards any earlier snapshot, and starts a new one in memory or in a file.
     fn begin_snapshot(&mut self, fits_in_memory: bool) -> Result<(), DiskError> {
         self.discard_snapshot()?;
         self.snapshot_in_memory = fits_in_memory.then(Vec::new);
@@ -136,6 +141,7 @@ impl SimMachine {
         self.remove_dir(RECEIVED)
     }
 
+    /// Durably writes the mark that makes the next start install the snapshot.
     fn mark_snapshot(&mut self, text: &str) -> Result<(), DiskError> {
         self.replace_file(MARK, Some(text.as_bytes()))
     }
@@ -152,6 +158,8 @@ impl SimMachine {
     }
 }
 
+/// Begins to convert a snapshot's database. It first makes the last member in there stale, so that the members
+/// have to come from the mark.
 fn import(
     database: &[u8],
     mut mark: InstallMark,
@@ -214,7 +222,8 @@ impl CheckpointFiles for ConvertedSnapshot<'_> {
     }
 }
 
-/// Finishes an install that the previous life left incomplete, if there is one.
+/// Finishes an install that the previous life left incomplete, if there is one. `salt` is random, and also decides
+/// whether the old records are deleted first.
 pub(super) fn take(own: SimStore<'_>, salt: u64) -> Result<(), NotStarted> {
     received::install_received(&SimMemberFiles { own, salt, makes_space: salt.is_multiple_of(3) })
 }

@@ -78,7 +78,9 @@ impl World {
         }
     }
 
-    /// Replaces the disk of some member. Returns false if no peer could notify it that it is stale.
+    /// Replaces the disk of some member with an empty one or an old copy, and begins its return. Returns false
+    /// without doing so if the others lack a quorum, always if none could notify it that it is stale, and
+    /// otherwise at random.
     pub(super) fn replace_a_disk(&mut self) -> bool {
         let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
         let id = self.id_of(number);
@@ -113,6 +115,8 @@ impl World {
         true
     }
 
+    /// Cuts a machine's power and replaces its disk with its old copy or an empty one. With `is_split` it is also
+    /// partitioned from the other members.
     fn begin_return(&mut self, machine: usize, has_old_copy: bool, is_split: bool) {
         let copy = self.machines[machine].old_copy.clone().filter(|_| has_old_copy);
         let disk = copy.map(|(disk, _)| disk).unwrap_or_default();
@@ -137,6 +141,8 @@ impl World {
         }
     }
 
+    /// Ends the episode once the returning member serves or was removed. If it has stopped instead, removes it or
+    /// moves the leadership. Too many new terms are a violation.
     pub(super) fn poll_return(&mut self, mut returning: MemberReturn) {
         let number = returning.machine;
         let term = self.machines[self.leader].known.0;
@@ -214,8 +220,9 @@ impl World {
         true
     }
 
-    /// Checks a member after a turn. Returns true if it has a history of its own, which no client and no other
-    /// checker must see.
+    /// Runs checker C29 after a member's turn, and takes a split brain to its next stage by healing or cutting the
+    /// network. Returns true if the member has a history of its own, which no client and no other checker must
+    /// see.
     pub(super) fn see_return(&mut self, number: usize, status: &NodeState, is_superseded: bool) -> bool {
         if is_superseded && !self.return_of(number).is_some_and(|returning| returning.is_split) {
             self.violation("C29", format!("member {number} rejects clients without a split brain"));

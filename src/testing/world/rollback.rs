@@ -23,6 +23,7 @@ pub(super) fn check(store: SimStore<'_>, config: wal::WalConfig) {
     if !store.world.borrow().can_check_rollback(store.member) {
         return;
     }
+    // The check must not affect the run, so it takes no simulated time and triggers no pending fault.
     let saved = {
         let world = &mut *store.world.borrow_mut();
         let machine = &mut world.machines[store.member];
@@ -49,8 +50,8 @@ pub(super) fn check(store: SimStore<'_>, config: wal::WalConfig) {
 }
 
 impl World {
-    /// Reading mapped segments would change the simulated page cache, and a replaced disk may have a history
-    /// of its own.
+    /// False where the check would disturb the run or be wrong. Reading mapped segments would change the simulated
+    /// page cache, and a replaced disk may have a history of its own.
     fn can_check_rollback(&self, member: usize) -> bool {
         self.injected_bug.is_none_or(|bug| bug == InjectedBug::M68)
             && self.plan.limits.is_none()
@@ -59,6 +60,7 @@ impl World {
             && !self.machines[member].is_marked()
     }
 
+    /// Checks that the rollback has applied only committed entries, and records its state for C6.
     fn check_rollback_state(&mut self, rollback: &RollbackData) -> Result<(), String> {
         let view = &rollback.view;
         let committed = self.truth.commit_index.max(self.plan.members as u64);
@@ -72,6 +74,8 @@ impl World {
     }
 }
 
+/// Writes etcd's files in memory, reads them back, and compares them with `log` and the rollback's view. The error
+/// names the first difference.
 fn check_files(rollback: &RollbackData, log: &raft::StartState) -> Result<(), String> {
     let view = &rollback.view;
     let mut parts = SnapshotParts::new(SnapshotGenerator::new(view), usize::MAX);

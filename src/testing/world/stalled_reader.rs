@@ -36,6 +36,7 @@ impl RunPlan {
         }
     }
 
+    /// The number of the client that never reads, if the run has one.
     pub(super) fn stalled_reader(&self) -> Option<usize> {
         self.has_stalled_reader.then(|| self.clients - 1)
     }

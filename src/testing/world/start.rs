@@ -87,6 +87,7 @@ impl SimStore<'_> {
         format!("{}{name}", self.directory)
     }
 
+    /// Reads a file as one step of recovery. Fails if this is the read that the run makes fail.
     fn read_file(&self, path: &str) -> Result<Vec<u8>, DiskError> {
         let is_unreadable = {
             let world = &mut *self.world.borrow_mut();
@@ -221,6 +222,7 @@ impl DataStore for SimStore<'_> {
     }
 }
 
+/// The WAL configuration of the run, with its injected bugs.
 pub(super) fn wal_config(world: &World) -> wal::WalConfig {
     let injected_bugs = WalBugs {
         skip_sync_every: if world.injected_bug == Some(InjectedBug::M1) { 3 } else { 0 },
@@ -256,7 +258,8 @@ pub(super) fn first_members(count: usize) -> Vec<Member> {
     (0..count).map(member).collect()
 }
 
-/// Starts a member's process, and returns its cores.
+/// Starts a member's process, and returns its cores. It draws the faults of this start, checks a rollback (C33),
+/// finishes a pending install, recovers the data, and configures the member from the plan.
 pub(super) fn start(
     world: &Rc<RefCell<World>>,
     number: usize,
@@ -445,7 +448,8 @@ pub(super) fn start(
     Ok(cores)
 }
 
-/// Creates the links to the other members.
+/// Creates the links to the other members. `reported` are the members that a joining or repairing member has
+/// learned of from its peers.
 fn links(
     identity: WalIdentity,
     number: usize,
@@ -468,6 +472,8 @@ fn links(
     links
 }
 
+/// Recovers the member's data, starts a repair if it is corrupt, or creates a WAL on an empty disk. Also returns
+/// the marker of a repair in progress.
 fn recover(
     config: wal::WalConfig,
     store: &SimStore<'_>,
@@ -487,6 +493,8 @@ fn recover(
     }
 }
 
+/// The standard front configuration, with the plan's limits, watch limits small enough for a run to reach, and the
+/// injected bugs.
 fn front_config(
     world: &World,
     identity: WalIdentity,

@@ -59,7 +59,8 @@ impl World {
         }
     }
 
-    /// Records that a compaction has cancelled a watch whose start was not compacted when it was created.
+    /// Handles a compaction's cancellation of a watch whose start was not compacted when it was created. Records
+    /// it for C35, unless the client's reading had a long pause that lasted until the compaction or later.
     pub(super) fn see_overtaken(&mut self, id: usize, number: usize) {
         let watch = &self.history.watches[number];
         let last_event = watch.responses.iter().rev().find_map(|response| match &response.what {
@@ -95,6 +96,7 @@ impl World {
         self.truth.states.iter().any(|state| !state.alarms.is_empty())
     }
 
+    /// True if the member had a legitimate reason to end the stream in this way.
     fn may_end(&self, end: &StreamEnd) -> bool {
         let is = |status: &status::Status| matches!(&end.cause, StreamEndCause::Status(text) if *text == status.message);
         let has_lost_member = self.streams.stopped_lives.contains(&end.life) || self.counts.changes > 0;

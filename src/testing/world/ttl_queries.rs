@@ -34,6 +34,7 @@ impl World {
         }
     }
 
+    /// Sends a LeaseTimeToLive call, unless the client is not ready or is the restricted one.
     fn send_ttl_query(&mut self, client: usize, lease: LeaseId) {
         let Some(link) = self.clients[client].link else { return };
         if !self.is_ready(client) || self.plan.guest() == Some(client) {

@@ -116,6 +116,7 @@ impl WireState {
         self.send_waiting();
     }
 
+    /// Writes the waiting DATA frames that fit into the connection's window. Stream windows are ignored.
     fn send_waiting(&mut self) {
         while let Some((stream, chunk, end)) = self.waiting.pop_front() {
             let length = i64::try_from(chunk.len()).expect("a frame is short");
@@ -196,6 +197,7 @@ impl WireState {
         }
     }
 
+    /// Decodes a header block. Only the trailers of an open stream produce an event.
     fn headers(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         assert!(head.has(flag::END_HEADERS), "the server's header blocks are short");
         let mut fields = FieldCollector::default();
@@ -215,6 +217,8 @@ impl WireState {
         });
     }
 
+    /// Adds a DATA frame to its stream's message, and emits the message once it is complete. Returns the bytes to
+    /// the connection's window at once, and to the stream's window in batches unless it is held.
     fn data(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         if head.length > 0 {
             frame::write_window_update(&mut self.out, 0, head.length);

@@ -57,6 +57,7 @@ impl SimClient {
         value.into()
     }
 
+    /// Draws a put of a unique value, sometimes with one of the client's leases.
     fn put(&mut self, plan: &RunPlan, key: Bytes) -> PutRequest {
         let leased = !self.leases.is_empty() && self.prng.chance(1, 3);
         let lease = if leased { self.leases[self.prng.below(self.leases.len() as u64) as usize] } else { 0 };
@@ -64,6 +65,7 @@ impl SimClient {
         PutRequest { key, value, lease, prev_kv, ..PutRequest::default() }
     }
 
+    /// Draws a range with random options: mostly at the current revision, sometimes at a past or future one.
     fn range(&mut self, plan: &RunPlan) -> RangeRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
@@ -137,6 +139,7 @@ impl SimClient {
         TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops }
     }
 
+    /// Draws any unary request, including some that have to fail.
     pub(super) fn request(&mut self, plan: &RunPlan) -> RecordedRequest {
         let has_files = plan.memory_budget.is_some();
         if has_files && self.prng.chance(1, 6) {
@@ -170,6 +173,7 @@ impl SimClient {
             }
             15..=17 => RecordedRequest::Txn(self.txn(plan)),
             18 => {
+                // Some grants reuse the id of a lease that may still exist.
                 let known = self.leases.last().copied().filter(|_| self.prng.chance(1, 8));
                 self.next_lease += 1;
                 let id = known.unwrap_or((self.id as i64 + 1) * LEASES_PER_CLIENT + self.next_lease);
@@ -184,6 +188,7 @@ impl SimClient {
                     }
                     RecordedRequest::Revoke(LeaseRevokeRequest { id })
                 }
+                // No client ever grants this id.
                 None => RecordedRequest::Revoke(LeaseRevokeRequest { id: 7 }),
             },
         }
@@ -210,6 +215,8 @@ impl SimClient {
         }
     }
 
+    /// Draws a watch that starts now, in the past (which may be compacted) or in the future. `World::watch` sets
+    /// its id.
     fn watch_request(&mut self, plan: &RunPlan) -> WatchCreateRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
@@ -238,7 +245,8 @@ impl SimClient {
 }
 
 impl World {
-    /// Lets a connected client do one thing.
+    /// Reopens the client's watches that are to be resumed. Then, if clients still start new work, lets it do one
+    /// thing that depends on its role and on chance.
     pub(super) fn work(&mut self, id: usize) {
         while let Some(request) = self.take_resume(id) {
             self.watch(id, request);
