@@ -185,7 +185,11 @@ fn listeners(
         // One address can serve both TLS and plaintext clients, distinguished by their first byte.
         let same = listens.iter_mut().find(|listen| listen.target == target && listen.serves == serves);
         match same {
-            Some(same) if serves != ListenerRole::Metrics => same.spoken = tls::ListenerSecurity::Both,
+            Some(same) if serves != ListenerRole::Metrics => {
+                if same.spoken != spoken {
+                    same.spoken = tls::ListenerSecurity::Both;
+                }
+            }
             _ => listens.push(ListenerConfig { url: url.as_str().to_owned(), target, serves, spoken }),
         }
     }
@@ -265,6 +269,25 @@ pub(super) fn texts(urls: &[Url]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use crate::config::arguments::from_arguments;
+    use etchd_platform::tls::ListenerSecurity;
+
+    #[test]
+    fn a_shared_address_accepts_only_the_schemes_that_name_it() {
+        for (urls, expected) in [
+            ("https://127.0.0.1:1,https://localhost:1", ListenerSecurity::Tls),
+            ("https://0.0.0.0:1,https://[::]:1", ListenerSecurity::Tls),
+            ("http://127.0.0.1:1,http://localhost:1", ListenerSecurity::Plain),
+            ("http://127.0.0.1:1,https://127.0.0.1:1,https://localhost:1", ListenerSecurity::Both),
+        ] {
+            let flags = format!(
+                "--listen-client-urls={urls} --advertise-client-urls=https://a:1 --cert-file=c --key-file=k"
+            );
+            let config = from_arguments(&flags.split(' ').map(String::from).collect::<Vec<_>>()).expect(urls);
+            let accepted: Vec<_> =
+                config.addresses.listen_client.iter().map(|listen| listen.spoken).collect();
+            assert_eq!(accepted, [expected], "{urls}");
+        }
+    }
 
     #[test]
     fn peers_are_local_only_if_every_peer_url_is() {
