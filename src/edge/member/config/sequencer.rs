@@ -201,7 +201,7 @@ fn timing(options: &FlagOptions, found: &mut ConfigFindings) -> (u64, u64) {
 /// rounded down, and then rounded up to seconds.
 fn lease_ttl_seconds_min(heartbeat_ms: u64, election_ms: u64) -> i64 {
     let ticks = election_ms / heartbeat_ms.max(1);
-    let milliseconds = 3 * ticks / 2 * heartbeat_ms;
+    let milliseconds = (ticks.saturating_mul(3) / 2).saturating_mul(heartbeat_ms);
     i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
 }
 

@@ -138,6 +138,10 @@ fn rejected_combinations() {
             "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
         ),
         (
+            "--heartbeat-interval 1 --election-timeout 18446744073709551615",
+            "--election-timeout[18446744073709551615ms] is too long, and should be set less than 50000ms",
+        ),
+        (
             "--log-level foo",
             "unrecognized level: \"foo\" (expected debug, info, warn, error, panic or fatal)",
         ),
