@@ -263,13 +263,18 @@ impl Drop for MemoryPool {
         for size in &self.0.sizes {
             let mut blocks = size.lock().unwrap_or_else(PoisonError::into_inner);
             blocks.is_over = true;
-            let first = blocks.first;
+            let mut block = blocks.first;
             // SAFETY: the blocks in the list are mapped, and their lock is held.
-            if let Some(head) = unsafe { first.as_mut() }.filter(|head| head.live == 0) {
-                blocks.unlink(head);
-                drop(blocks);
-                // SAFETY: the block is empty and unreachable.
-                unsafe { BlockHeader::end(first) };
+            while let Some(head) = unsafe { block.as_mut() } {
+                // At most one block is empty, but blocks that got a free slot later are linked in front of it.
+                if head.live == 0 {
+                    blocks.unlink(head);
+                    drop(blocks);
+                    // SAFETY: the block is empty and unreachable.
+                    unsafe { BlockHeader::end(block) };
+                    break;
+                }
+                block = head.next;
             }
         }
     }
@@ -409,6 +414,19 @@ mod tests {
         }
         assert_eq!(blocks(), 1, "one is kept for what comes next");
         drop(pool);
+        assert_eq!(blocks(), 0);
+    }
+
+    #[test]
+    fn a_dropped_pool_releases_an_empty_block_behind_a_used_one() {
+        let (pool, mut things) = (MemoryPool::new(counted::PAGES), Vec::new());
+        while blocks() < 2 {
+            things.push(Thing::new(&pool, 1_000, 1));
+        }
+        // The first of these empties the second block, and the next links the first block in front of it.
+        things.drain(things.len() - 2..).rev().for_each(Thing::free);
+        drop(pool);
+        things.into_iter().for_each(Thing::free);
         assert_eq!(blocks(), 0);
     }
 
