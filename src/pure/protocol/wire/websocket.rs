@@ -41,7 +41,7 @@ pub struct CloseReason(pub u16, pub &'static str);
 /// Reads a frame from the front of `input`. Returns it with its encoded length, or `None` if it is incomplete.
 ///
 /// # Errors
-/// The frame breaks a rule, or its payload is longer than `bytes_max`.
+/// The frame breaks a rule, or it is a data frame whose payload is longer than `bytes_max`.
 pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(SocketFrame, usize)>, CloseReason> {
     let Some((&[first, second], rest)) = input.split_first_chunk::<2>() else { return Ok(None) };
     let (kind, is_last) = (first & 0x0f, first & 0x80 != 0);
@@ -74,7 +74,8 @@ pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(SocketFrame,
     if is_control && length > CONTROL_BYTES_MAX {
         return protocol("len > 125 for control");
     }
-    let Some(length) = usize::try_from(length).ok().filter(|length| *length <= bytes_max) else {
+    let Some(length) = usize::try_from(length).ok().filter(|length| is_control || *length <= bytes_max)
+    else {
         return Err(CloseReason(TOO_LONG, "message too long"));
     };
     let Some((mask, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
@@ -164,6 +165,11 @@ mod tests {
             assert_eq!(read_frame(input, 65_535), Err(CloseReason(code, text)), "{input:x?}");
         }
         assert_eq!(read_frame(&long, 65_536), Ok(None));
+    }
+
+    #[test]
+    fn the_limit_of_a_message_does_not_apply_to_a_ping_within_it() {
+        assert!(matches!(read_frame(&masked(0x89, b"ping"), 1), Ok(Some(_))));
     }
 
     #[test]
