@@ -10,6 +10,7 @@ use std::thread;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use jiff::civil::DateTime;
 use serde_json::Value;
 
 use etchd_stdx::time::timestamp;
@@ -27,6 +28,7 @@ pub struct LogRotation {
     pub compress: bool,
 }
 
+const STAMP_FORMAT: &str = "%FT%H-%M-%S%.3f";
 const MEBIBYTES_DEFAULT: u64 = 100;
 const DAY_MILLISECONDS: u64 = 86_400_000;
 
@@ -99,8 +101,11 @@ impl RotatedFile {
     /// Renames the file with a timestamp, opens a new one, and starts a thread that prunes and compresses the old
     /// ones.
     fn rotate(&mut self, now: u64) -> io::Result<()> {
-        fs::rename(&self.path, old_path(&self.path, now))?;
-        self.file = open(&self.path)?;
+        match fs::rename(&self.path, old_path(&self.path, now)) {
+            // The file is missing if it was deleted, or if the previous rotation could not open a new one.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => self.file = open(&self.path)?,
+        }
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), self.rotation);
         // Compression is slow, so it runs on its own thread. After a failure, the next rotation retries it.
@@ -128,7 +133,7 @@ fn old_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
 
 /// A timestamp such as `2026-12-17T14-05-04.123`. These sort chronologically.
 fn stamp(unix_milliseconds: u64) -> String {
-    timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime("%FT%H-%M-%S%.3f").to_string()
+    timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime(STAMP_FORMAT).to_string()
 }
 
 /// Removes surplus and expired files, and compresses the others if `compress` is set.
@@ -142,7 +147,7 @@ fn tidy(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
         let name = entry?.file_name().to_string_lossy().into_owned();
         let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
         let time = plain.strip_prefix(&before).and_then(|rest| rest.strip_suffix(&behind));
-        if let Some(time) = time.filter(|time| time.len() == stamp(0).len()) {
+        if let Some(time) = time.filter(|time| DateTime::strptime(STAMP_FORMAT, time).is_ok()) {
             old.push((time.to_owned(), directory.join(&name)));
         }
     }
@@ -156,7 +161,9 @@ fn tidy(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
         if is_surplus || is_old {
             fs::remove_file(path)?;
         } else if rotation.compress && !is_compressed {
-            let target = File::create(format!("{}{COMPRESSED}", path.display()))?;
+            let target = open(&path.with_added_extension("gz"))?;
+            // An interrupted compression may have left a part.
+            target.set_len(0)?;
             let mut encoder = GzEncoder::new(target, Compression::default());
             io::copy(&mut File::open(path)?, &mut encoder)?;
             encoder.finish()?;
@@ -168,6 +175,8 @@ fn tidy(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
     use crate::disk::ScratchDir;
 
@@ -219,7 +228,7 @@ mod tests {
         for days in 0..5 {
             fs::write(old_path(&path, now - days * DAY_MILLISECONDS), "old").expect("writes");
         }
-        for other in ["etcd.log", "etcd-notes.log", "other-2026-11-21T12-10-13.699.log"] {
+        for other in ["etcd.log", "etcd-production-cluster-node.log", "other-2026-11-21T12-10-13.699.log"] {
             fs::write(scratch.0.join(other), "other").expect("writes");
         }
         tidy(&path, LogRotation { days_max: 3, ..KEPT }, now).expect("removes");
@@ -228,10 +237,23 @@ mod tests {
         let expected = [
             "etcd-2026-11-20T12-10-13.699.log.gz",
             "etcd-2026-11-21T12-10-13.699.log.gz",
-            "etcd-notes.log",
+            "etcd-production-cluster-node.log",
             "etcd.log",
             "other-2026-11-21T12-10-13.699.log",
         ];
         assert_eq!(names(&scratch.0), expected);
+        let mode = fs::metadata(scratch.0.join(expected[0])).expect("exists").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn rotation_replaces_a_deleted_file() {
+        let scratch = ScratchDir::new("deleted");
+        let path = scratch.0.join("etcd.log");
+        let mut file = RotatedFile::open(&path, KEPT).expect("opens");
+        file.write(b"first line\n", 1).expect("writes");
+        fs::remove_file(&path).expect("removes");
+        file.write(b"second\n", 2).expect("writes");
+        assert_eq!(fs::read_to_string(&path).expect("exists again"), "second\n");
     }
 }
