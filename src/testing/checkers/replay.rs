@@ -440,14 +440,11 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                 lease != 0
                     && (!truth.leases.iter().any(|life| sure(&life)) || history.calls.iter().any(is_replaced))
             }),
-            DefiniteError::LeaseExists => {
-                let RecordedRequest::Grant(grant) = &call.request else { return violations };
-                truth.leases.iter().any(|life| {
-                    life.id == grant.id
-                        && life.from <= call.returned
-                        && life.gone.is_none_or(|gone| gone >= call.invoked)
-                })
-            }
+            DefiniteError::LeaseExists => truth.leases.iter().any(|life| {
+                matches!(&call.request, RecordedRequest::Grant(grant) if grant.id == life.id)
+                    && life.from <= call.returned
+                    && life.gone.is_none_or(|gone| gone >= call.invoked)
+            }),
             DefiniteError::NoSpace => call.request.is_mutation(),
             DefiniteError::NotTaken => true,
             // C11 checks whether the denial was right.
