@@ -88,12 +88,26 @@ fn is_local(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
+/// Parses an address of `/proc/net/tcp` or `tcp6`, which print it as 32-bit words in host byte order.
+fn listener_address(text: &str) -> Option<(IpAddr, u16)> {
+    let (words, port) = text.split_once(':')?;
+    let word =
+        |nth: usize| Some(u32::from_str_radix(words.get(8 * nth..8 * nth + 8)?, 16).ok()?.to_ne_bytes());
+    let ip = match words.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => {
+            IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(1)?, word(2)?, word(3)?].as_flattened()).ok()?)
+        }
+    };
+    Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
 /// The local processes that listen on the endpoints, by PID.
 #[derive(Clone, Debug, Default)]
 pub struct MemberProcesses(BTreeMap<u32, ServerEndpoint>);
 
 impl MemberProcesses {
-    /// Searches all processes visible to this user for listeners on the ports of the local endpoints. This can take
+    /// Searches all processes visible to this user for listeners on the local endpoints. This can take
     /// a second on a busy machine.
     pub fn find(endpoints: &[ServerEndpoint]) -> MemberProcesses {
         let mut sockets = HashMap::new();
@@ -101,8 +115,12 @@ impl MemberProcesses {
             let text = std::fs::read_to_string(file).unwrap_or_default();
             for fields in text.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>()) {
                 let [_, local, _, LISTENS, _, _, _, _, _, inode, ..] = fields[..] else { continue };
-                let port = local.rsplit_once(':').and_then(|(_, port)| u16::from_str_radix(port, 16).ok());
-                let mut here = endpoints.iter().filter(|one| Some(one.address.port()) == port);
+                let Some((ip, port)) = listener_address(local) else { continue };
+                let mut here = endpoints.iter().filter(|one| {
+                    let wanted = one.address.ip().to_canonical();
+                    one.address.port() == port
+                        && (ip == wanted || ip.is_unspecified() || wanted.is_unspecified())
+                });
                 if let Some(endpoint) = here.find(|one| is_local(one.address.ip())) {
                     sockets.insert(format!("socket:[{inode}]"), endpoint);
                 }
@@ -191,6 +209,8 @@ mod tests {
         let pids =
             || MemberProcesses::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
         assert_eq!(pids(), [std::process::id()]);
+        let other = ServerEndpoint { address: ([127, 0, 0, 2], address.port()).into(), ..endpoint.clone() };
+        assert_eq!(MemberProcesses::find(&[other]).count(), 0, "it listens on another address");
         let own = used(std::process::id()).expect("it is there");
         assert!(own.cpu_seconds > 0.0 && own.memory_bytes > 1 << 20 && own.written_bytes.is_some());
         drop(listener);

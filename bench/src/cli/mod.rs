@@ -27,7 +27,9 @@ type Subcommand = (Command, fn(&ArgMatches) -> Result<(), String>);
 /// Runs the subcommand that the arguments select.
 pub fn main() -> ExitCode {
     crate::system::allow_many_files();
-    if benchmark::is_meant(&std::env::args().collect::<Vec<_>>()) {
+    if benchmark::is_meant(
+        &std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect::<Vec<_>>(),
+    ) {
         return exit_code(benchmark::main());
     }
     let subcommands: [Subcommand; 6] = [
