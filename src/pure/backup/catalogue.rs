@@ -10,7 +10,7 @@ pub struct BackupCatalogue(Vec<BackupObject>);
 
 /// The objects of one chain, by kind and sorted.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "`Kind` describes them")]
+#[allow(missing_docs, reason = "`ObjectKind` describes them")]
 pub struct BackupChain<'a> {
     pub id: ChainId,
     pub bases: &'a [BackupObject],

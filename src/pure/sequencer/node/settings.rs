@@ -85,7 +85,7 @@ pub struct SettingsChanged {
 
 /// A change of settings. A `None` field leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are those of `Settings`")]
+#[allow(missing_docs, reason = "the fields are those of `RuntimeSettings`")]
 pub struct SettingsChange {
     pub log_level: Option<LogLevel>,
     pub quota_bytes: Option<Option<u64>>,
