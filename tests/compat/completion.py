@@ -165,7 +165,7 @@ def check_programs(server):
         name = line.partition("\t")[0]
         page = ask(server, name, "--help")
         heads = re.findall(r"^  (?:etchd|--).*", page, re.MULTILINE)
-        known = {flag for head in heads for flag in re.findall(r"--[a-z-]+", head)}
+        known = {flag for head in heads for flag in re.findall(r"--[a-z0-9-]+", head)}
         offered = {line.partition("\t")[0] for line in ask(server, "__complete", name, "--").splitlines()[:-1]}
         if known != offered:
             yield f"etchd {name}: its help page and its completion differ in {sorted(known ^ offered)}"
