@@ -18,7 +18,7 @@ static HEAP: HeapAllocator = HeapAllocator;
 pub(crate) fn main() {
     // This must precede anything slow, such as an import.
     signals::set_up();
-    stack::run_with_enough(dispatch);
+    stack::run_with_enough_stack(dispatch);
 }
 
 /// Runs the subcommand that the arguments name, or else the server, and exits with its code. Under the name

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd_bench::in_process::{filled, key, scattered};
+use etchd_bench::in_process::{filled_store, key, scattered};
 use etchd_state::api::requests::PutView;
 use etchd_state::apply::Applier;
 use etchd_state::auth::Caller;
@@ -23,7 +23,7 @@ fn put(key: &[u8]) -> PutView<'_> {
     PutView { key, value, lease: 0, prev_kv: false, ignore_value: false, ignore_lease: false }
 }
 
-fn apply(criterion: &mut Criterion) {
+fn bench_puts(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(BATCH));
     let mut applier = Applier::new(Store::new(1), ReplicatedState::default(), 2);
@@ -87,9 +87,9 @@ fn walk(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> u
     }
 }
 
-fn reads(criterion: &mut Criterion) {
+fn bench_reads(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("reads of 1 M keys");
-    let mut store = filled(KEYS);
+    let mut store = filled_store(KEYS);
     let view = store.view();
     let mut next = 0;
     group.bench_function("get", |bencher| {
@@ -116,6 +116,6 @@ fn reads(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20).measurement_time(Duration::from_secs(3));
-    targets = apply, reads
+    targets = bench_puts, bench_reads
 }
 criterion_main!(benches);

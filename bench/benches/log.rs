@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd_bench::in_process::{BatchMemory, key, put_request, value, writer};
+use etchd_bench::in_process::{BatchMemory, key, put_request, value, empty_wal_writer};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::PutView;
@@ -17,7 +17,7 @@ fn framing(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(entries));
         group.bench_function(format!("batch of {entries}, budget 300 ns each"), |bencher| {
             bencher.iter_custom(|rounds| {
-                let (mut log, mut memory) = (writer(), BatchMemory::default());
+                let (mut log, mut memory) = (empty_wal_writer(), BatchMemory::default());
                 let request = put_request(&key(7), &value());
                 let put = PutView::decode(&request).expect("a PutRequest");
                 let header = EntryHeader { id: 1 << 48, username: "", auth_revision: 0 };

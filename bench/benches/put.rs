@@ -8,7 +8,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use etchd_bench::in_process::{
     InProcessServer, RepeatingClient, TOGETHER, field, key, put_request, scattered,
 };
-use etchd_clients::front::resolve;
+use etchd_clients::front::resolve_rpc_path;
 use etchd_protocol::session::{self, Session, SessionEvent, Transmit};
 use etchd_state::api::requests::PutView;
 use etchd_state::api::validate::validate_put;
@@ -23,7 +23,7 @@ fn codec(criterion: &mut Criterion) {
     for part in ["put request, budget 600 ns each", "put answer, budget 200 ns each"] {
         group.bench_function(part, |bencher| {
             bencher.iter_custom(|rounds| {
-                let mut session = Session::new(session::SessionConfig::new(resolve), Monotonic(0));
+                let mut session = Session::new(session::SessionConfig::new(resolve_rpc_path), Monotonic(0));
                 let mut transmit = Transmit::new(1 << 20, 64);
                 let mut client = RepeatingClient::new("/etcdserverpb.KV/Put");
                 session.handle_bytes(Monotonic(0), &client.hello());

@@ -49,15 +49,15 @@ impl UsageSample {
     /// Samples the members' processes and metrics.
     pub fn take(members: &MemberProcesses, access: &ClientCredentials) -> UsageSample {
         let sample = members.0.iter().filter_map(|(pid, endpoint)| {
-            let used = used(*pid)?;
-            Some((*pid, ProcessUsage { syncs: syncs(endpoint, access), ..used }))
+            let used = process_usage(*pid)?;
+            Some((*pid, ProcessUsage { syncs: fetch_sync_count(endpoint, access), ..used }))
         });
         UsageSample(sample.collect())
     }
 
     /// Samples processes without fetching their metrics.
     pub fn of(pids: &[u32]) -> UsageSample {
-        UsageSample(pids.iter().filter_map(|pid| Some((*pid, used(*pid)?))).collect())
+        UsageSample(pids.iter().filter_map(|pid| Some((*pid, process_usage(*pid)?))).collect())
     }
 
     /// The resident memory of all of them.
@@ -140,7 +140,7 @@ impl MemberProcesses {
 
     /// Their total resident memory; `None` if one of them has exited.
     pub fn memory_bytes(&self) -> Option<u64> {
-        self.0.keys().map(|pid| Some(used(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
+        self.0.keys().map(|pid| Some(process_usage(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
     }
 
     /// True if this process is one of them.
@@ -176,7 +176,7 @@ fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Reads a process's usage from `/proc`, without `syncs`; `None` if it has exited.
-fn used(pid: u32) -> Option<ProcessUsage> {
+fn process_usage(pid: u32) -> Option<ProcessUsage> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     Some(ProcessUsage {
         cpu_seconds: crate::system::cpu_of(pid)?,
@@ -192,7 +192,7 @@ pub fn number_after(text: &str, name: &str) -> Option<u64> {
 }
 
 /// The WAL fsync count from a server's metrics.
-fn syncs(endpoint: &ServerEndpoint, access: &ClientCredentials) -> Option<u64> {
+fn fetch_sync_count(endpoint: &ServerEndpoint, access: &ClientCredentials) -> Option<u64> {
     number_after(&metrics::read(endpoint, access).ok()?, &format!("\n{SYNCS}"))
 }
 
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(pids(), [std::process::id()]);
         let other = ServerEndpoint { address: ([127, 0, 0, 2], address.port()).into(), ..endpoint.clone() };
         assert_eq!(MemberProcesses::find(&[other]).count(), 0, "it listens on another address");
-        let own = used(std::process::id()).expect("it is there");
+        let own = process_usage(std::process::id()).expect("it is there");
         assert!(own.cpu_seconds > 0.0 && own.memory_bytes > 1 << 20 && own.written_bytes.is_some());
         drop(listener);
         assert!(pids().is_empty());

@@ -22,12 +22,12 @@ const TIME: Duration = Duration::from_millis(500);
 /// The directory is not writable.
 pub fn measure(directory: &Path, times: &mut Histogram<u64>) -> io::Result<()> {
     let path = directory.join(format!(".etchd-bench-{}", std::process::id()));
-    let result = File::create_new(&path).and_then(|file| write(&file, times));
+    let result = File::create_new(&path).and_then(|file| time_synced_writes(&file, times));
     result.and(remove_file(&path))
 }
 
 /// Prewrites the file, and then overwrites and syncs one block after another for `TIME`.
-fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
+fn time_synced_writes(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
     file.write_all_at(&vec![1; FILE_BYTES as usize], 0)?;
     file.sync_all()?;
     let (begin, mut at) = (Instant::now(), 0);

@@ -15,7 +15,7 @@ const KUBERNETES: &str = "/registry/";
 pub const ALLOWANCE: &str = "allow-foreign-keys";
 
 /// The prefixes under which a scenario puts keys.
-fn written(scenario: &Scenario) -> impl Iterator<Item = &str> {
+fn written_prefixes(scenario: &Scenario) -> impl Iterator<Item = &str> {
     let Scenario { put, txn, update, lease, lock, churn, keys, .. } = scenario;
     let names: Vec<&String> = (put.iter().map(|load| &load.keys))
         .chain(txn.iter().filter(|load| load.puts > 0).map(|load| &load.keys))
@@ -42,7 +42,7 @@ fn is_of_a_scenario(key: &[u8]) -> bool {
 /// # Errors
 /// Fails if a foreign key exists, naming it and the remedy, or if the server can't be queried.
 pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
-    let risky: Vec<&str> = written(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
+    let risky: Vec<&str> = written_prefixes(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
     let (Some(first), Some(endpoint)) = (risky.first(), target.endpoints.first()) else { return Ok(()) };
     let mut control = ControlConnection::open(endpoint, &target.access)?;
     // The user may be allowed to read only the scenario's keys.
@@ -90,8 +90,8 @@ pub fn spare_history(scenario: &mut Scenario, target: &RunTarget) -> Result<Opti
 }
 
 /// Instructions for removing the keys under [`OWN_PREFIX`], if the scenario writes any.
-pub fn removal(scenario: &Scenario) -> Option<String> {
-    let has_own = written(scenario).any(|prefix| prefix.starts_with(OWN_PREFIX));
+pub fn removal_instructions(scenario: &Scenario) -> Option<String> {
+    let has_own = written_prefixes(scenario).any(|prefix| prefix.starts_with(OWN_PREFIX));
     has_own.then(|| {
         format!("The scenario's keys remain in the store. To remove them: etcdctl del --prefix {OWN_PREFIX}")
     })
@@ -140,7 +140,7 @@ mod tests {
         assert!(check(&scenario("/registry/pods/", GETS), &target).is_err(), "filling writes, too");
         assert_eq!(check(&scenario("/registry/pods/", &format!("fill = false\n{GETS}")), &target), Ok(()));
         assert_eq!(check(&scenario("/elsewhere/", PUTS), &target), Ok(()));
-        assert_eq!(removal(&pods), None, "nobody is told to delete under a prefix that others may use");
+        assert_eq!(removal_instructions(&pods), None, "nobody is told to delete under a prefix that others may use");
     }
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
                 "{}",
                 scenario.name
             );
-            assert!(removal(&scenario).is_some_and(|text| text.ends_with("del --prefix /etchd-bench/")));
+            assert!(removal_instructions(&scenario).is_some_and(|text| text.ends_with("del --prefix /etchd-bench/")));
         }
     }
 }

@@ -136,7 +136,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, parts: &[&[u8]
 }
 
 /// A writer for the empty WAL of a new member.
-pub fn writer() -> WalWriter {
+pub fn empty_wal_writer() -> WalWriter {
     let config = WalConfig::standard();
     let recovery = WalRecovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory");
     let Ok(RecoveryOutcome::NoLog(none)) = recovery.finish(None) else { unreachable!("nothing is there") };
@@ -196,7 +196,7 @@ impl InProcessServer {
             ..node::NodeConfig::standard(1)
         };
         let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
-        let mut node = SequencerNode::new(node_config, raft, writer(), RequestIds::new(1, 0), restored);
+        let mut node = SequencerNode::new(node_config, raft, empty_wal_writer(), RequestIds::new(1, 0), restored);
         let ids = RequestIds::new(2, 0);
         let front = ClientFrontend::new(front::FrontConfig::standard(2, 1, ids, &mut Prng::new(1)));
         let view = node.view();
@@ -297,7 +297,7 @@ impl InProcessServer {
 }
 
 /// A store of `keys` keys with 256-byte values, inserted in scattered order.
-pub fn filled(keys: u64) -> Store {
+pub fn filled_store(keys: u64) -> Store {
     let mut store = Store::new(1);
     for number in 0..keys {
         store.put(&key(scattered(number, keys)), &[b'v'; 256], 0);

@@ -64,7 +64,7 @@ pub enum RunEvent {
 }
 
 /// The versions of the keys under each prefix.
-type KeyspaceSnapshot = BTreeMap<Arc<str>, Arc<WatchBaseline>>;
+type BaselinesByPrefix = BTreeMap<Arc<str>, Arc<WatchBaseline>>;
 
 /// The context shared by all phases of a run.
 struct RunContext<'a> {
@@ -124,7 +124,7 @@ fn run_until(
         run.fill(keys)?;
     }
     drop(events.send(RunEvent::Connecting));
-    let before = run.read_before()?;
+    let before = run.read_baselines()?;
     let planned = scenario.duration.0 - scenario.warmup.0;
     let interval = (planned / INTERVALS_MAX).max(Duration::from_secs(1));
     let plans = plan::loads(scenario);
@@ -157,11 +157,11 @@ fn run_until(
     drop(events.send(RunEvent::Checking));
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
-    let (mut after, mut verdict) = (KeyspaceSnapshot::new(), ConsistencyVerdict::default());
+    let (mut after, mut verdict) = (BaselinesByPrefix::new(), ConsistencyVerdict::default());
     // The latencies are worth reporting even if no server is left to check.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
     let are_ends_checked = scenario.watch.is_empty() || have_responses(&done);
-    let (loads, watches) = collect(done, &after);
+    let (loads, watches) = merge_thread_records(done, &after);
     let records: Vec<(&str, &LoadStats)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
     let seconds = (due_until - begin).div_ceil(1_000) as f64 / 1e6;
     let responded = loads.iter().map(|record| record.latency.len() - record.unanswered).sum();
@@ -174,7 +174,7 @@ fn run_until(
         seconds,
         interrupted: due_until < end || ran.len() < scenario.fault.len(),
         interval_seconds: interval.as_secs_f64(),
-        requests: plans.iter().zip(&loads).map(|(load, record)| requests(load, record, seconds)).collect(),
+        requests: plans.iter().zip(&loads).map(|(load, record)| request_report(load, record, seconds)).collect(),
         watches: Vec::new(),
         verdict,
         cost: story.used.and_then(|used| cost_of(used, responded)),
@@ -249,7 +249,7 @@ impl RunContext<'_> {
     }
 
     /// The settings for the load threads, and the channel that receives their start time.
-    fn orders(
+    fn thread_settings(
         &self,
         warmup: Duration,
         duration: Duration,
@@ -279,14 +279,14 @@ impl RunContext<'_> {
             let roles = vec![ConnectionUse::Shared; share.of(self.scenario.connections) as usize];
             plan::filler(keys, *share, self.links(*share, roles, |endpoint| self.headers(endpoint)))
         });
-        let (orders, _) = self.orders(Duration::ZERO, FILL_TIME, FILL_TIME);
+        let (orders, _) = self.thread_settings(Duration::ZERO, FILL_TIME, FILL_TIME);
         // An interrupted fill need not wait for its last responses.
         let orders = ThreadSettings { grace: Duration::ZERO, ..orders };
         let done = threads::run(workers.collect(), self.clock, &orders, &channel().0)?;
         if (self.is_interrupted)() {
             return Err(TOO_EARLY.to_owned());
         }
-        let (loads, _) = collect(done, &KeyspaceSnapshot::new());
+        let (loads, _) = merge_thread_records(done, &BaselinesByPrefix::new());
         let failed = loads.iter().flat_map(|record| &record.errors).next();
         failed.map_or(Ok(()), |(why, count)| {
             Err(format!("cannot preload the keys {}*: {count} requests failed with `{why}`", keys.prefix))
@@ -297,7 +297,7 @@ impl RunContext<'_> {
     /// baselines, and `members` the endpoints whose local processes are sampled.
     fn measure(
         &self,
-        before: &KeyspaceSnapshot,
+        before: &BaselinesByPrefix,
         members: &[ServerEndpoint],
         interval: Duration,
         events: &Sender<RunEvent>,
@@ -308,7 +308,7 @@ impl RunContext<'_> {
                 self.links(*share, plan::roles(self.scenario, *share), |endpoint| self.protocol(endpoint));
             plan::worker(self.scenario, *share, links, before)
         });
-        let (mut orders, begun) = self.orders(warmup.0, duration.0, interval);
+        let (mut orders, begun) = self.thread_settings(warmup.0, duration.0, interval);
         if self.scenario.gateway {
             orders.access = orders.access.for_gateway()?;
         }
@@ -318,7 +318,7 @@ impl RunContext<'_> {
         let nanos = |time: Duration| time.as_nanos() as Nanos;
         let has_failed = &AtomicBool::new(false);
         std::thread::scope(|scope| {
-            scope.spawn(|| add_ticks(heard.into_iter(), self.shares.len(), events));
+            scope.spawn(|| merge_ticks(heard.into_iter(), self.shares.len(), events));
             let beside = scope.spawn(move || {
                 // If the run never starts, the load threads report the error.
                 let begin = begun.recv().ok()?;
@@ -371,7 +371,7 @@ impl RunContext<'_> {
     }
 
     /// Connects to the first server that responds. After a fault, some may be down or frozen.
-    fn control(&self) -> Result<ControlConnection, String> {
+    fn connect_to_any(&self) -> Result<ControlConnection, String> {
         let mut last = "no endpoint was specified".to_owned();
         let open = |endpoint| {
             let mut control = ControlConnection::open(endpoint, &self.target.access)?;
@@ -384,7 +384,7 @@ impl RunContext<'_> {
 
     /// Reads the versions of all keys that are watched or written, except those that only lease and churn loads
     /// write.
-    fn read_before(&self) -> Result<KeyspaceSnapshot, String> {
+    fn read_baselines(&self) -> Result<BaselinesByPrefix, String> {
         let Scenario { put, txn, update, lock, watch, keys, .. } = self.scenario;
         let names = (put.iter().map(|load| &load.keys))
             .chain(txn.iter().map(|load| &load.keys))
@@ -392,7 +392,7 @@ impl RunContext<'_> {
             .chain(lock.iter().map(|load| &load.keys))
             .chain(watch.iter().map(|load| &load.keys));
         let prefixes: BTreeSet<&str> = names.map(|name| keys[name].prefix.as_str()).collect();
-        let mut control = self.control()?;
+        let mut control = self.connect_to_any()?;
         let read = prefixes.into_iter().map(|prefix| {
             let baseline = control.read_keys(prefix, None, |_| {})?;
             Ok((prefix.into(), Arc::new(baseline)))
@@ -407,8 +407,8 @@ impl RunContext<'_> {
     fn check(
         &self,
         mut logs: BTreeMap<String, ObservationLog>,
-        before: &KeyspaceSnapshot,
-        after: &mut KeyspaceSnapshot,
+        before: &BaselinesByPrefix,
+        after: &mut BaselinesByPrefix,
         verdict: &mut ConsistencyVerdict,
     ) -> Result<(), String> {
         logs.values_mut().for_each(|log| log.evaluate(verdict));
@@ -421,10 +421,10 @@ impl RunContext<'_> {
             // are not checked again.
             let latest = self.clock.now() + GRACE.as_nanos() as Nanos;
             let now = loop {
-                let result = self.control().and_then(|mut control| {
+                let result = self.connect_to_any().and_then(|mut control| {
                     control.read_keys(prefix, log.as_ref().map(|_| value_bytes), |found| {
                         if let Some(log) = &mut log {
-                            log.find(found, &earlier.versions, &values, verdict);
+                            log.verify_final_key(found, &earlier.versions, &values, verdict);
                         }
                     })
                 });
@@ -436,7 +436,7 @@ impl RunContext<'_> {
                 }
             };
             if let Some(mut log) = log {
-                log.finish(verdict);
+                log.count_missing_keys(verdict);
             }
             after.insert(prefix.clone(), Arc::new(now));
         }
@@ -463,12 +463,12 @@ fn have_responses(done: &[ThreadResult]) -> bool {
 }
 
 /// Merges the threads' records. `after` holds the final key versions.
-fn collect(
+fn merge_thread_records(
     done: Vec<ThreadResult>,
-    after: &KeyspaceSnapshot,
+    after: &BaselinesByPrefix,
 ) -> (Vec<LoadStats>, Vec<(LoadStats, WatchViolations)>) {
     // A write without a response may have been applied after the watchers stopped, so its event is not missing.
-    let after = if have_responses(&done) { after } else { &KeyspaceSnapshot::new() };
+    let after = if have_responses(&done) { after } else { &BaselinesByPrefix::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
     let (mut loads, mut watches) = (first.loads, first.watches);
@@ -483,7 +483,7 @@ fn collect(
 }
 
 /// Merges the threads' ticks, and forwards each interval once all threads have reported it.
-fn add_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, events: &Sender<RunEvent>) {
+fn merge_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, events: &Sender<RunEvent>) {
     let mut open: BTreeMap<usize, (usize, IntervalStats)> = BTreeMap::new();
     for tick in ticks {
         let interval = tick.interval;
@@ -506,7 +506,7 @@ fn add_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, events:
     }
 }
 
-fn requests(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64) -> RequestReport {
+fn request_report(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64) -> RequestReport {
     RequestReport {
         name: load.name.clone(),
         request: load.request.to_owned(),
@@ -698,7 +698,7 @@ mod tests {
         let scenario = Scenario::parse(TEXT).expect("it is right");
         let keys = |versions: &[(u64, i64)]| {
             let baseline = WatchBaseline { revision: 1, versions: versions.iter().copied().collect() };
-            KeyspaceSnapshot::from([("/a/".into(), Arc::new(baseline))])
+            BaselinesByPrefix::from([("/a/".into(), Arc::new(baseline))])
         };
         let missing = [false, true].map(|has_sent| {
             let links = vec![(HeaderEncoder::new("stub:2379", false, None), ConnectionUse::Shared)];
@@ -709,7 +709,7 @@ mod tests {
                 worker.turn(0);
             }
             let done = ThreadResult { worker, due_until: 1, end: 1, busy: 0.0, is_uring: false };
-            collect(vec![done], &keys(&[(0, 1)])).1[0].1.missing
+            merge_thread_records(vec![done], &keys(&[(0, 1)])).1[0].1.missing
         });
         assert_eq!(missing, [5, 0]);
     }

@@ -93,7 +93,7 @@ pub fn search(
         look(&step);
         Ok(step)
     };
-    highest(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
+    highest_passing_rate(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
 }
 
 /// Checks a run against the target. Fails if it missed the target while the tool was the bottleneck.
@@ -118,7 +118,7 @@ fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Resu
 
 /// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it. From
 /// `begin`, it doubles or quarters the rate until it has both bounds, and then bisects.
-fn highest(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Result<Option<f64>, String> {
+fn highest_passing_rate(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Result<Option<f64>, String> {
     let (mut kept, mut broken, mut rate) = (None, None, begin);
     for _ in 0..STEPS_MAX {
         if keeps(rate)? {
@@ -167,7 +167,7 @@ mod tests {
     fn the_highest_rate() {
         for limit in [3.0, 900.0, 1_000.0, 123_456.0] {
             let mut runs = 0;
-            let found = highest(1_000.0, |rate| {
+            let found = highest_passing_rate(1_000.0, |rate| {
                 runs += 1;
                 Ok(rate <= limit)
             });
@@ -177,6 +177,6 @@ mod tests {
                 "{found} of {limit}, {runs} runs"
             );
         }
-        assert_eq!(highest(1_000.0, |_| Ok(false)), Ok(None));
+        assert_eq!(highest_passing_rate(1_000.0, |_| Ok(false)), Ok(None));
     }
 }

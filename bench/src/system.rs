@@ -16,7 +16,7 @@ const SAME_INTERRUPT_MS: u64 = 200;
 /// The millisecond of the first interrupt, or 0.
 static INTERRUPTED_AT: AtomicU64 = AtomicU64::new(0);
 
-fn seconds(clock: libc::clockid_t) -> Option<f64> {
+fn clock_seconds(clock: libc::clockid_t) -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the time is valid for the call.
     let result = unsafe { libc::clock_gettime(clock, &raw mut time) };
@@ -25,7 +25,7 @@ fn seconds(clock: libc::clockid_t) -> Option<f64> {
 
 /// Seconds of CPU time of the calling thread.
 pub fn own_cpu() -> f64 {
-    seconds(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock")
+    clock_seconds(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock")
 }
 
 /// A process's CPU time in seconds, including exited threads; `None` if it is gone. `/proc` has only 10 ms
@@ -34,7 +34,7 @@ pub fn cpu_of(pid: u32) -> Option<f64> {
     let mut clock = 0;
     // SAFETY: `clock` is valid for the call.
     let result = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
-    if result == 0 { seconds(clock) } else { None }
+    if result == 0 { clock_seconds(clock) } else { None }
 }
 
 /// Seconds of CPU time of all child processes that have ended and were waited for.
@@ -73,7 +73,7 @@ pub fn freeze(child: &Child) {
 ///
 /// # Errors
 /// The system call fails.
-pub fn give_way() -> io::Result<()> {
+pub fn lower_priority() -> io::Result<()> {
     // SAFETY: the call takes no pointers. Linux keeps a priority for each thread.
     let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -135,9 +135,9 @@ pub fn allow_many_files() {
 
 /// Installs handlers so that the first SIGINT or SIGTERM only sets [`is_interrupted`], which lets the tool report
 /// partial results and remove its files. A second signal terminates the process.
-pub fn note_interrupts() {
+pub fn install_interrupt_handlers() {
     extern "C" fn note(signal: libc::c_int) {
-        let now = (seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;
+        let now = (clock_seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;
         let first = INTERRUPTED_AT.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
         if first.is_err_and(|first| now > first + SAME_INTERRUPT_MS) {
             // SAFETY: both calls take no pointers, and are async-signal-safe.

@@ -445,14 +445,14 @@ impl<T> SlotDirectory<T> {
         (block, from_one - (FIRST_BLOCK << block))
     }
 
-    fn place(&self, number: u32) -> Option<&AtomicPtr<T>> {
+    fn slot_of(&self, number: u32) -> Option<&AtomicPtr<T>> {
         let (block, index) = SlotDirectory::<T>::locate(number);
         self.blocks.get(block)?.get()?.get(index)
     }
 
     /// True if there is a value with this number.
     pub fn is_taken(&self, number: u32) -> bool {
-        self.place(number).is_some_and(|place| !place.load(Ordering::Acquire).is_null())
+        self.slot_of(number).is_some_and(|place| !place.load(Ordering::Acquire).is_null())
     }
 
     /// Adds a value under a number that is free.
@@ -469,7 +469,7 @@ impl<T> SlotDirectory<T> {
 
     /// The value with this number.
     pub fn get(&self, number: u32) -> Option<Arc<T>> {
-        let thing = self.place(number)?.load(Ordering::Acquire);
+        let thing = self.slot_of(number)?.load(Ordering::Acquire);
         if thing.is_null() {
             return None;
         }
@@ -484,7 +484,7 @@ impl<T> SlotDirectory<T> {
     /// Calls `look` with the value that has this number, if there is one. Unlike [`SlotDirectory::get`], it does not
     /// touch the reference count.
     pub fn look(&self, number: u32, look: impl FnOnce(&T)) {
-        let Some(place) = self.place(number) else { return };
+        let Some(place) = self.slot_of(number) else { return };
         // SAFETY: the pointer is null or came from `Arc::into_raw`, and the slot holds that reference until this
         // call returns, as the caller of `take` has promised.
         if let Some(thing) = unsafe { place.load(Ordering::Acquire).as_ref() } {
@@ -498,7 +498,7 @@ impl<T> SlotDirectory<T> {
     /// No other thread may be inside of `get(number)` or `look(number)`. None may call them until it has observed
     /// that the number was reassigned.
     pub unsafe fn take(&self, number: u32) -> Option<Arc<T>> {
-        let thing = self.place(number)?.swap(std::ptr::null_mut(), Ordering::AcqRel);
+        let thing = self.slot_of(number)?.swap(std::ptr::null_mut(), Ordering::AcqRel);
         if thing.is_null() {
             return None;
         }

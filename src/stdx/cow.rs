@@ -329,7 +329,7 @@ fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
 }
 
 /// Gives mutable access to a node. A shared node is copied first, with spare capacity for growth.
-fn own<K: Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>) -> &mut CowNode<K, V> {
+fn make_writable<K: Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>) -> &mut CowNode<K, V> {
     fn copy<T: Clone>(items: &[T]) -> Vec<T> {
         let mut copied = Vec::with_capacity(FANOUT + 1);
         copied.extend_from_slice(items);
@@ -360,7 +360,7 @@ fn insert<K: Ord + Clone, V: Clone + Weighted>(
     key: K,
     value: V,
 ) -> (Option<V>, Option<CowChild<K, V>>) {
-    match own(node) {
+    match make_writable(node) {
         CowNode::Leaf(items) => {
             let at = match items.binary_search_by(|item| item.0.cmp(&key)) {
                 Ok(at) => return (Some(std::mem::replace(&mut items[at].1, value)), None),
@@ -402,7 +402,7 @@ fn change_last<K: Clone, V: Clone + Weighted, R>(
     before: &impl Fn(&K) -> bool,
     change: impl FnOnce(&mut V) -> R,
 ) -> (R, TotalsChange) {
-    match own(node) {
+    match make_writable(node) {
         CowNode::Leaf(items) => {
             let at = items.partition_point(|item| before(&item.0)) - 1;
             let value = &mut items[at].1;
@@ -421,7 +421,7 @@ fn change_last<K: Clone, V: Clone + Weighted, R>(
 
 /// Removes a key that exists below `node`.
 fn remove<K: Ord + Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>, key: &K) -> Option<V> {
-    match own(node) {
+    match make_writable(node) {
         CowNode::Leaf(items) => {
             let at = items.binary_search_by(|item| item.0.cmp(key)).ok()?;
             Some(items.remove(at).1)
@@ -453,7 +453,7 @@ fn refill<K: Clone, V: Clone + Weighted>(children: &mut Vec<CowChild<K, V>>, at:
     let left = if at + 1 < children.len() { at } else { at - 1 };
     let mut right = children.remove(left + 1);
     let target = &mut children[left];
-    let rest = match (own(&mut target.node), own(&mut right.node)) {
+    let rest = match (make_writable(&mut target.node), make_writable(&mut right.node)) {
         (CowNode::Leaf(a), CowNode::Leaf(b)) => join(a, b).map(CowNode::Leaf),
         (CowNode::Inner(a), CowNode::Inner(b)) => join(a, b).map(CowNode::Inner),
         (CowNode::Leaf(_), CowNode::Inner(_)) | (CowNode::Inner(_), CowNode::Leaf(_)) => {

@@ -61,7 +61,7 @@ mod x86_64 {
                 let steps = first.iter().zip(second).zip(last);
                 let (a, b, c) =
                     steps.fold((sum, 0, 0), |(a, b, c), ((x, y), z)| (add(a, x), add(b, y), add(c, z)));
-                sum = _mm_crc32_u64(0, moved(a, 2 * third) ^ moved(b, third)) ^ c;
+                sum = _mm_crc32_u64(0, shift_by_words(a, 2 * third) ^ shift_by_words(b, third)) ^ c;
                 words = &last[third..];
             }
             state = words.iter().fold(sum, add) as u32;
@@ -82,7 +82,7 @@ mod x86_64 {
 
     /// The word whose checksum equals `sum` extended by `words` zero words.
     #[target_feature(enable = "pclmulqdq")]
-    fn moved(sum: u64, words: usize) -> u64 {
+    fn shift_by_words(sum: u64, words: usize) -> u64 {
         let [sum, factor] = [sum.cast_signed(), i64::from(FACTORS[words - 1])];
         _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(sum), _mm_cvtsi64_si128(factor)))
             .cast_unsigned()

@@ -21,7 +21,7 @@ pub(crate) struct FileExtent {
 
 impl FileExtent {
     /// Calls `act` with the file and the bytes of the extent.
-    fn with(&self, act: fn(&dyn FileBacking, &[u8])) {
+    fn with_backing(&self, act: fn(&dyn FileBacking, &[u8])) {
         let backing = self.buffer.backing().expect("only files are fetched from");
         act(backing, &self.buffer.bytes()[self.range.clone()]);
     }
@@ -29,8 +29,8 @@ impl FileExtent {
 
 /// Reads all extents at the same time, and waits for them.
 pub(crate) fn load(extents: &[FileExtent]) {
-    extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.announce(bytes)));
-    extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.load(bytes)));
+    extents.iter().for_each(|extent| extent.with_backing(|backing, bytes| backing.announce(bytes)));
+    extents.iter().for_each(|extent| extent.with_backing(|backing, bytes| backing.load(bytes)));
 }
 
 /// The bytes that an operation waits for. Dropping this value ends the wait.
@@ -47,7 +47,7 @@ impl Fetch {
     }
 
     /// A handle that shows when this fetch is over. It does not block.
-    pub fn wait(&self) -> FetchWait {
+    pub fn waiter(&self) -> FetchWait {
         FetchWait(Arc::downgrade(&self.is_in_flight))
     }
 

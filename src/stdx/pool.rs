@@ -112,7 +112,7 @@ impl MemoryPool {
     #[inline]
     fn take_slot(&self, blocks: &mut SizeClass, pages: PageSource, size: usize) -> (NonNull<u8>, SlotOffset) {
         if blocks.first.is_null() {
-            blocks.first = self.begin_block(pages, size);
+            blocks.first = self.map_block(pages, size);
         }
         let block = blocks.first;
         // SAFETY: the blocks in the list are mapped, and are touched only under their lock, which is held
@@ -139,7 +139,7 @@ impl MemoryPool {
 
     /// Maps an empty block with slots of `size` bytes, and leaves it unlinked. Failure is an allocation error.
     #[cold]
-    fn begin_block(&self, pages: PageSource, size: usize) -> *mut BlockHeader {
+    fn map_block(&self, pages: PageSource, size: usize) -> *mut BlockHeader {
         let Some(memory) = pages.map(BLOCK_BYTES) else {
             handle_alloc_error(
                 Layout::from_size_align(BLOCK_BYTES, PageSource::PAGE_BYTES).expect("it is one"),
@@ -177,7 +177,7 @@ impl MemoryPool {
         let block = unsafe { memory.as_ptr().byte_sub(offset) }.cast::<BlockHeader>();
         // SAFETY: these fields never change, and the block lives as long as an object in it.
         let (shared, size) = unsafe { (&*(*block).shared, (*block).size as usize) };
-        let mut blocks = lock(shared, size);
+        let mut blocks = lock_size_class(shared, size);
         // SAFETY: the lock of the block is held.
         let head = unsafe { &mut *block };
         let had_space = head.has_space();
@@ -194,7 +194,7 @@ impl MemoryPool {
             blocks.unlink(head);
             drop(blocks);
             // SAFETY: the block is empty and unreachable.
-            unsafe { BlockHeader::end(block) };
+            unsafe { BlockHeader::unmap_block(block) };
         }
     }
 }
@@ -212,7 +212,7 @@ pub unsafe trait Allocate {
 unsafe impl Allocate for MemoryPool {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
-        self.alloc_with(layout, |pages, size| self.take_slot(&mut lock(&self.0, size), pages, size))
+        self.alloc_with(layout, |pages, size| self.take_slot(&mut lock_size_class(&self.0, size), pages, size))
     }
 }
 
@@ -236,7 +236,7 @@ unsafe impl Allocate for SlotBatch<'_> {
         self.pool.alloc_with(layout, |pages, size| {
             let taken = &mut self.taken.borrow_mut()[size / STEP - 1];
             if taken.is_empty() {
-                let mut blocks = lock(&self.pool.0, size);
+                let mut blocks = lock_size_class(&self.pool.0, size);
                 taken.extend((0..BATCH_BYTES / size).map(|_| self.pool.take_slot(&mut blocks, pages, size)));
                 taken.reverse();
             }
@@ -271,7 +271,7 @@ impl Drop for MemoryPool {
                     blocks.unlink(head);
                     drop(blocks);
                     // SAFETY: the block is empty and unreachable.
-                    unsafe { BlockHeader::end(block) };
+                    unsafe { BlockHeader::unmap_block(block) };
                     break;
                 }
                 block = head.next;
@@ -281,7 +281,7 @@ impl Drop for MemoryPool {
 }
 
 #[inline]
-fn lock(shared: &PoolState, size: usize) -> MutexGuard<'_, SizeClass> {
+fn lock_size_class(shared: &PoolState, size: usize) -> MutexGuard<'_, SizeClass> {
     shared.sizes[size / STEP - 1].lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -323,7 +323,7 @@ impl BlockHeader {
     ///
     /// # Safety
     /// The block is unused and unreachable, and its lock is not held.
-    unsafe fn end(block: *mut BlockHeader) {
+    unsafe fn unmap_block(block: *mut BlockHeader) {
         // SAFETY: the block holds one reference of the `Arc`, and releases it once.
         let shared = unsafe { Arc::from_raw((*block).shared) };
         let pages = shared.pages.expect("blocks have come from there");

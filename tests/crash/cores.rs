@@ -131,7 +131,7 @@ fn truth(server: &Server, requested: &BTreeMap<i64, SimTime>, upto: i64) -> Grou
     truth.lives.push(LeadershipPeriod { ready: 0, ended: SimTime::MAX });
     while truth.revision() < upto {
         let message = watcher.next_message(stream).expect("the watch goes on");
-        for event in responses::watch(&message).events {
+        for event in responses::decode_watch(&message).events {
             if event.kv.mod_revision > truth.revision() {
                 assert_eq!(event.kv.mod_revision, truth.revision() + 1, "a revision is missing");
                 // A revision is never published before the one that precedes it.
@@ -235,7 +235,7 @@ fn watch(mut watcher: Client, stream: u32, upto: Arc<Mutex<Option<i64>>>) -> i64
     let mut last = 1;
     loop {
         let message = watcher.next_message(stream).expect("the watch goes on");
-        for event in responses::watch(&message).events {
+        for event in responses::decode_watch(&message).events {
             let revision = event.kv.mod_revision;
             assert!(revision == last || revision == last + 1, "from {last} to {revision}");
             last = revision;

@@ -308,7 +308,7 @@ fn records(changes: usize) -> Vec<u8> {
         }
         store.end_txn();
     }
-    store.cut().segments[0].image.bytes().to_vec()
+    store.seal_for_checkpoint().segments[0].image.bytes().to_vec()
 }
 
 /// The segments of a WAL with this number of entries.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use etchd_backup_core::catalogue::{BackupCatalogue, RestorePoint};
 use etchd_backup_core::changes::ChangeBatch;
-use etchd_backup_core::choice::StateSearch;
+use etchd_backup_core::choice::RestorePointSearch;
 use etchd_backup_core::names::BackupObject;
 use etchd_backup_core::replay::{self, ReadError};
 use etchd_backup_core::retention::Retention;
-use etchd_clients::front::resolve;
+use etchd_clients::front::resolve_rpc_path;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, DiscoveryRegistry};
@@ -112,7 +112,7 @@ pub(crate) fn http1(input: &[u8]) {
 
 fn connection(input: &[u8], protocols: AcceptedProtocols) {
     let mut now = Monotonic(1);
-    let mut session = Session::new(SessionConfig { protocols, ..SessionConfig::new(resolve) }, now);
+    let mut session = Session::new(SessionConfig { protocols, ..SessionConfig::new(resolve_rpc_path) }, now);
     let mut transmit = Transmit::new(64 * 1024, 16);
     let mut rest = input;
     let mut turn = input.len();
@@ -254,12 +254,12 @@ pub(crate) fn json(input: &[u8]) {
         version: HttpVersion::Http11,
     };
     // The receiver of a message has to be able to decode it.
-    for message in gateway::begin(&request, 1 << 20).map(|begun| begun.messages).unwrap_or_default() {
+    for message in gateway::parse_request(&request, 1 << 20).map(|begun| begun.messages).unwrap_or_default() {
         let mut reader = protobuf::FieldReader::new(&message);
         while reader.next().expect("it was just written").is_some() {}
     }
     // A WebSocket that sends the lines of a body as messages yields the same requests as that body.
-    let whole = gateway::begin(&HttpRequest { path: "/v3/watch".to_owned(), ..request }, usize::MAX);
+    let whole = gateway::parse_request(&HttpRequest { path: "/v3/watch".to_owned(), ..request }, usize::MAX);
     let (mut text, mut requests) = (SocketText::new(Rpc::Watch, usize::MAX), Vec::new());
     'lines: for line in body.split(|byte| *byte == b'\n') {
         text.append(line.to_vec());
@@ -484,7 +484,7 @@ pub(crate) fn log(input: &[u8]) {
     assert!(gaps.iter().all(|(first, last)| first <= last && !left.entries.contains_key(first)));
     let mut remains = wal::IntactWalState::default();
     for (image, number) in input.chunks(SEGMENT_BYTES as usize).zip(1..) {
-        remains.add(&log_config(), number, Some(image));
+        remains.add_segment(&log_config(), number, Some(image));
         std::hint::black_box(wal::verify(number, image.len() as u64, image)).ok();
     }
     std::hint::black_box(remains.floor(wal::Lsn(0), wal::EndMark::decode(input)));
@@ -645,7 +645,7 @@ pub(crate) fn backups(input: &[u8]) {
         objects.push(object);
         rest = &rest[end + 1..];
     }
-    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::of(last, Bytes::copy_from_slice(rest)))
+    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::decode_object(last, Bytes::copy_from_slice(rest)))
     {
         changes.commits.iter().flat_map(|commit| &commit.events).for_each(|event| drop(event.key_value()));
     }
@@ -664,7 +664,7 @@ pub(crate) fn backups(input: &[u8]) {
         {
             let catalogue = &mut catalogue.clone();
             assert!(
-                StateSearch { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }
+                RestorePointSearch { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }
                     .state_at(point)
                     .is_err()
             );

@@ -45,7 +45,7 @@ struct EchoParameters<'a> {
 
 impl EchoParameters<'_> {
     /// The runtimes' log file. It is prewritten with zeros, like our WAL segments.
-    fn file(&self) -> Option<File> {
+    fn open_log_file(&self) -> Option<File> {
         let path = self.directory?.join("log");
         if !path.exists() {
             std::fs::write(&path, vec![0; SEGMENT_BYTES as usize]).expect("writes");
@@ -56,7 +56,7 @@ impl EchoParameters<'_> {
 }
 
 /// The file offset of a block. The log wraps around at the end of its only segment.
-fn place(block: u64) -> u64 {
+fn block_offset(block: u64) -> u64 {
     block * BLOCK as u64 % SEGMENT_BYTES
 }
 
@@ -68,7 +68,7 @@ fn aligned_block() -> (Vec<u8>, usize) {
 }
 
 /// Runs a server against clients that each keep one message in flight.
-fn cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> VariantCost {
+fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> VariantCost {
     std::thread::scope(|scope| {
         let (report, address) = mpsc::channel();
         scope.spawn(move || serve(EchoParameters { report, directory }));
@@ -139,7 +139,7 @@ fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) 
             let mut block = io.log_buffer(BLOCK);
             received.iter().for_each(|(_, bytes)| block.extend_from_slice(bytes));
             block.resize_zeroed(BLOCK);
-            io.log_write(blocks, 1, place(blocks), block);
+            io.log_write(blocks, 1, block_offset(blocks), block);
             blocks += 1;
             std::mem::swap(&mut writing, &mut received);
         }
@@ -195,7 +195,7 @@ impl WriteQueue {
             .await;
             let (bytes, clients) = (self.bytes.take(), self.clients.take());
             self.begun.set(self.begun.get() + 1);
-            write(&bytes, place(self.durable.get())).await;
+            write(&bytes, block_offset(self.durable.get())).await;
             self.durable.set(self.begun.get());
             clients.into_iter().for_each(Waker::wake);
         }
@@ -211,7 +211,7 @@ fn on_monoio(job: EchoParameters<'_>) {
     let builder = monoio::RuntimeBuilder::<monoio::IoUringDriver>::new().uring_builder(ring);
     builder.build().expect("io_uring works here").block_on(async {
         let (listener, log) = (monoio::net::TcpListener::bind(ANY).expect("binds"), WriteQueue::new(&job));
-        if let Some(file) = job.file() {
+        if let Some(file) = job.open_log_file() {
             let (file, log) = (monoio::fs::File::from_std(file).expect("takes it"), log.clone());
             let (mut space, first) = aligned_block();
             let write = async move |bytes: &[u8], at| {
@@ -249,7 +249,7 @@ fn on_glommio(job: EchoParameters<'_>) {
 
     glommio::LocalExecutor::default().run(async {
         let (listener, log) = (glommio::net::TcpListener::bind(ANY).expect("binds"), WriteQueue::new(&job));
-        if let Some(directory) = job.file().and(job.directory) {
+        if let Some(directory) = job.open_log_file().and(job.directory) {
             let mut options = glommio::io::OpenOptions::new();
             let file = options.write(true).custom_flags(libc::O_DSYNC).dma_open(directory.join("log")).await;
             let (file, log) = (file.expect("opens"), log.clone());
@@ -287,7 +287,7 @@ fn on_tokio(job: EchoParameters<'_>) {
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let (listener, log) =
             (tokio::net::TcpListener::bind(ANY).await.expect("binds"), WriteQueue::new(&job));
-        if let Some(file) = job.file() {
+        if let Some(file) = job.open_log_file() {
             let (file, log, (mut space, first)) = (Arc::new(file), log.clone(), aligned_block());
             // tokio writes files on a thread of its pool.
             let write = async move |bytes: &[u8], at| {
@@ -324,11 +324,11 @@ pub fn foundations() {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),
             &[
-                ("our reactor", &|| cost(|job| on_our_edge(ring_all, &job), directory)),
-                ("our epoll edge", &|| cost(|job| on_our_edge(epoll, &job), directory)),
-                ("monoio", &|| cost(on_monoio, directory)),
-                ("glommio", &|| cost(on_glommio, directory)),
-                ("tokio", &|| cost(on_tokio, directory)),
+                ("our reactor", &|| echo_cost(|job| on_our_edge(ring_all, &job), directory)),
+                ("our epoll edge", &|| echo_cost(|job| on_our_edge(epoll, &job), directory)),
+                ("monoio", &|| echo_cost(on_monoio, directory)),
+                ("glommio", &|| echo_cost(on_glommio, directory)),
+                ("tokio", &|| echo_cost(on_tokio, directory)),
             ],
         );
     }

@@ -38,16 +38,16 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// This thread's CPU time in nanoseconds.
 fn thread_cpu() -> u64 {
-    on_cpu("/proc/thread-self/schedstat")
+    schedstat_cpu_nanos("/proc/thread-self/schedstat")
 }
 
 /// The CPU time of all running threads, in nanoseconds.
 fn process_cpu() -> u64 {
     let tasks = fs::read_dir("/proc/self/task").expect("this process is there");
-    tasks.map(|task| on_cpu(&format!("{}/schedstat", task.expect("a thread").path().display()))).sum()
+    tasks.map(|task| schedstat_cpu_nanos(&format!("{}/schedstat", task.expect("a thread").path().display()))).sum()
 }
 
-fn on_cpu(path: &str) -> u64 {
+fn schedstat_cpu_nanos(path: &str) -> u64 {
     // The thread may have ended in the meantime.
     let text = fs::read_to_string(path).unwrap_or_default();
     text.split_whitespace().next().map_or(0, |number| number.parse().expect("a number"))
@@ -158,7 +158,7 @@ fn echo_cost<I: HostIo>(
     })
 }
 
-fn echoes() {
+fn compare_echoes() {
     let not_deferred = RingFeatures { deferred_task_work: false, ..RingFeatures::ALL };
     for (bytes, depth) in [(64, 1), (64, 8), (4_096, 8)] {
         compare(
@@ -212,7 +212,7 @@ fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) ->
     })
 }
 
-fn wakes() {
+fn compare_wakes() {
     let no_messages = RingFeatures { messages: false, ..RingFeatures::ALL };
     compare(
         "two loops wake each other, for each wake, both threads",
@@ -279,7 +279,7 @@ fn log_cost<I: HostIo + FaultInjection>(
 /// The negated error EOPNOTSUPP.
 const UNSUPPORTED: i32 = -95;
 
-fn logs() {
+fn compare_log_writes() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let directory = parent.join(format!("etchd-edges-{}", std::process::id()));
     fs::create_dir(&directory).expect("makes a directory");
@@ -305,9 +305,9 @@ fn logs() {
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|name| !name.starts_with('-')).collect();
     let parts: &[(&str, fn())] = &[
-        ("echo", echoes),
-        ("wake", wakes),
-        ("log", logs),
+        ("echo", compare_echoes),
+        ("wake", compare_wakes),
+        ("log", compare_log_writes),
         #[cfg(feature = "foundations")]
         ("foundations", foundations::foundations),
     ];

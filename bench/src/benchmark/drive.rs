@@ -70,7 +70,7 @@ impl LoadDriver {
     }
 
     /// The Unix time of the clock's zero, in nanoseconds.
-    pub fn epoch(&self) -> u64 {
+    pub fn clock_zero_unix_nanos(&self) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         (now.as_nanos() as u64).saturating_sub(self.clock.now())
     }
@@ -88,7 +88,7 @@ impl LoadDriver {
         // A client has one request in flight, so it can't use more than one connection.
         let connections = load.connections.min(load.clients).max(1);
         let threads = self.target.threads.min(connections);
-        let run = Prng::new(self.epoch()).next_u64();
+        let run = Prng::new(self.clock_zero_unix_nanos()).next_u64();
         let workers = (0..threads).map(|thread| {
             let share = ThreadShare { thread, threads, run };
             let total = load.total / u64::from(threads)

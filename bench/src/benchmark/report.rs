@@ -92,7 +92,7 @@ impl RunSamples {
                 add(format_args!("  {percentile}% in {} secs.\n", number(latency)));
             }
             if let Some(epoch) = form.by_second {
-                add(format_args!("{}\n", self.seconds(epoch)));
+                add(format_args!("{}\n", self.per_second_csv(epoch)));
             }
         }
         if !self.errors.is_empty() {
@@ -123,7 +123,7 @@ impl RunSamples {
 
     /// Statistics of the requests started in each second, as CSV. `epoch` is the Unix time of the run clock's zero,
     /// in nanoseconds.
-    fn seconds(&self, epoch: u64) -> String {
+    fn per_second_csv(&self, epoch: u64) -> String {
         let mut all: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for sample in &self.samples {
             all.entry((epoch + sample.began) / 1_000_000_000).or_default().push(sample.took);

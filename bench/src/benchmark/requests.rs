@@ -118,7 +118,7 @@ impl PutGenerator {
     }
 
     /// Returns the global index of this thread's next request, and advances it.
-    pub fn place(&mut self) -> u64 {
+    pub fn next_index(&mut self) -> u64 {
         let place = self.next;
         self.next += self.step;
         place
@@ -132,7 +132,7 @@ impl PutGenerator {
 
     /// Appends the next put.
     pub fn write_next(&mut self, message: &mut Vec<u8>) {
-        let place = self.place();
+        let place = self.next_index();
         let keys = self.writes.keys;
         let number = if self.writes.is_sequential { place % keys } else { self.random.below(keys) };
         self.write(number, message);

@@ -186,7 +186,7 @@ impl StmLoad {
 
 impl StmTransaction {
     /// The step at which the transaction starts, resumes or retries.
-    fn first(&self) -> StmStep {
+    fn read_or_commit_step(&self) -> StmStep {
         if self.keys.iter().all(|key| self.reads.contains_key(key)) { StmStep::Commit } else { StmStep::Read }
     }
 
@@ -284,7 +284,7 @@ impl RequestKind for StmLoad {
             has_failed: false,
         };
         running.step = match self.settings.locker {
-            StmLock::Stm => running.first(),
+            StmLock::Stm => running.read_or_commit_step(),
             StmLock::Client => StmStep::Enter,
             StmLock::Service => StmStep::Lock,
         };
@@ -372,9 +372,9 @@ impl RequestKind for StmLoad {
             }
             StmStep::Look if running.before.is_some() => Some(StmStep::Wait),
             StmStep::Lock | StmStep::Enter | StmStep::Look | StmStep::Wait | StmStep::Read => {
-                Some(running.first())
+                Some(running.read_or_commit_step())
             }
-            StmStep::Commit if !running.has_succeeded => Some(running.first()),
+            StmStep::Commit if !running.has_succeeded => Some(running.read_or_commit_step()),
             StmStep::Commit => has_lock.then_some(StmStep::Unlock),
             StmStep::Unlock => None,
         };

@@ -103,7 +103,7 @@ impl WatchLoad {
 
 impl WatchStreamSpec {
     /// Removes the next key and returns the request that creates its watcher; `None` if no key is left.
-    fn create(&mut self) -> Option<Vec<u8>> {
+    fn next_create_request(&mut self) -> Option<Vec<u8>> {
         let (mut create, mut message) = (Vec::new(), Vec::new());
         put_bytes_field(&mut create, 1, &self.keys.pop_front()?);
         put_int_field(&mut create, 3, self.revision);
@@ -116,7 +116,7 @@ impl WatchStreamSpec {
 impl RequestKind for WatchLoad {
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut stream = self.streams.pop_front().expect("there is one for each request");
-        message.extend(stream.create().expect("a stream has a watcher"));
+        message.extend(stream.next_create_request().expect("a stream has a watcher"));
         let number = self.number;
         self.number += 1;
         let note = self.running.add(OpenWatchStream {
@@ -155,7 +155,7 @@ impl RequestKind for WatchLoad {
     fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
         if std::mem::take(&mut running.is_next)
-            && let Some(create) = running.stream.create()
+            && let Some(create) = running.stream.next_create_request()
         {
             return CallFollowUp::Send(create);
         }

@@ -56,7 +56,7 @@ fn check_key(prefix: &str, seen: &[KeyObservation], verdict: &mut ConsistencyVer
         if is_stale || is_other {
             verdict.contradictions += 1;
             let (key, what) = (one.key, if one.is_write { "a put" } else { "a read" });
-            verdict.example(|| match is_stale {
+            verdict.add_example(|| match is_stale {
                 true => format!(
                     "{what} of {prefix}{key:08} returned revision {}, but {newest} had been observed before it started",
                     one.revision

@@ -56,7 +56,7 @@ impl ConsistencyVerdict {
         self.lost + self.altered + self.contradictions + self.shared_locks == 0
     }
 
-    fn example(&mut self, text: impl FnOnce() -> String) {
+    fn add_example(&mut self, text: impl FnOnce() -> String) {
         if self.examples.len() < EXAMPLES_MAX {
             self.examples.push(text());
         }
@@ -131,7 +131,7 @@ impl ObservationLog {
 
     /// Records a put for the watch checks only. It is not read back at the end. Does nothing unless the log keeps
     /// events and has fewer than `EVENTS_MAX`.
-    pub fn event(&mut self, event: ExpectedEvent) {
+    pub fn record_event(&mut self, event: ExpectedEvent) {
         if self.keeps_events && self.events.len() < EVENTS_MAX {
             self.events.push(event);
         }
@@ -143,9 +143,9 @@ impl ObservationLog {
     }
 
     /// Records a put that was acknowledged at `revision`.
-    pub fn put(&mut self, key: u64, times: CallTimes, revision: i64) {
+    pub fn record_put(&mut self, key: u64, times: CallTimes, revision: i64) {
         self.written.entry(key).or_default().add(AcknowledgedPuts { count: 1, revision, stamp: times.due });
-        self.event(ExpectedEvent { key, revision, due: times.due });
+        self.record_event(ExpectedEvent { key, revision, due: times.due });
         if self.is_sampled(key) {
             let stamp = if self.is_stamped { times.due } else { 0 };
             self.seen.push(KeyObservation::new(key, times, revision, stamp, true));
@@ -154,14 +154,14 @@ impl ObservationLog {
 
     /// Records a read that observed the put at `revision`, which was due at `stamp`. Ignores keys that are not
     /// sampled.
-    pub fn got(&mut self, key: u64, times: CallTimes, revision: i64, stamp: Nanos) {
+    pub fn record_read(&mut self, key: u64, times: CallTimes, revision: i64, stamp: Nanos) {
         if self.is_sampled(key) {
             self.seen.push(KeyObservation::new(key, times, revision, stamp, false));
         }
     }
 
     /// Records that a lock was held, up to `SEEN_MAX` times.
-    pub fn held(&mut self, hold: LockHoldInterval) {
+    pub fn record_lock_hold(&mut self, hold: LockHoldInterval) {
         if self.holds.len() < SEEN_MAX {
             self.holds.push(hold);
         }
@@ -202,7 +202,7 @@ impl ObservationLog {
         for pair in self.holds.windows(2) {
             if pair[0].lock == pair[1].lock && pair[1].from < pair[0].to {
                 verdict.shared_locks += 1;
-                verdict.example(|| format!("two clients held the lock {}{:08}", self.prefix, pair[0].lock));
+                verdict.add_example(|| format!("two clients held the lock {}{:08}", self.prefix, pair[0].lock));
             }
         }
     }

@@ -42,7 +42,7 @@ pub struct FinalKeyState<'a> {
 impl ObservationLog {
     /// Compares a key with its acknowledged puts, and removes it from the log. `before` holds the versions from
     /// before the run.
-    pub fn find(
+    pub fn verify_final_key(
         &mut self,
         found: FinalKeyState<'_>,
         before: &KeyVersions,
@@ -57,7 +57,7 @@ impl ObservationLog {
         let missing = (expected - found.version).max(0) as u64;
         if missing > 0 || found.revision < written.revision {
             verdict.lost += missing.min(written.count).max(1);
-            verdict.example(|| {
+            verdict.add_example(|| {
                 format!(
                     "{} has version {} and revision {}, but the acknowledged puts imply {expected} and {}",
                     name(),
@@ -71,17 +71,17 @@ impl ObservationLog {
             values.write(written.stamp, self.value_bytes, &mut expected);
             if expected != found.value {
                 verdict.altered += 1;
-                verdict.example(|| format!("{} has a different value from the one that was written", name()));
+                verdict.add_example(|| format!("{} has a different value from the one that was written", name()));
             }
         }
     }
 
     /// Counts the writes to keys that were never found as lost.
-    pub fn finish(&mut self, verdict: &mut ConsistencyVerdict) {
+    pub fn count_missing_keys(&mut self, verdict: &mut ConsistencyVerdict) {
         for (key, written) in self.written.drain() {
             verdict.writes += written.count;
             verdict.lost += written.count;
-            verdict.example(|| format!("{}{key:08} was written but is missing", self.prefix));
+            verdict.add_example(|| format!("{}{key:08} was written but is missing", self.prefix));
         }
     }
 }

@@ -71,7 +71,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     files::check(arguments, &["json", "html"])?;
     admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
-    crate::system::note_interrupts();
+    crate::system::install_interrupt_handlers();
     let measured = with_progress(Verbosity::Waits, |events| {
         compare(&scenario, &text, &contenders, rounds, events, |round, name, report| {
             eprintln!("finished round {} of {rounds}: {name}", round + 1);

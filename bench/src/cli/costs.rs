@@ -45,7 +45,7 @@ pub fn command() -> Command {
         )
 }
 
-fn line(row: &CostRow) -> String {
+fn format_row(row: &CostRow) -> String {
     let name = format!("{:<25} {:<13}", row.name, row.setup.name());
     if let Some(why) = &row.error {
         return format!("{name} failed: {why}");
@@ -59,14 +59,14 @@ fn line(row: &CostRow) -> String {
 }
 
 /// Prints the rows, and how many of them miss their target.
-fn print(programs: &[ServerProgram; 2], rows: &[CostRow]) {
+fn print_table(programs: &[ServerProgram; 2], rows: &[CostRow]) {
     let [first, second] = programs.each_ref().map(|program| &program.name);
     println!("{:39} {:>19}  {:40} {:>19}", "", "CPU time", "", "wall time");
     println!(
         "{:<25} {:<13} {first:>9} {second:>9}  {:<40} {first:>9} {second:>9}  gain",
         "row", "setup", "gain"
     );
-    rows.iter().for_each(|row| println!("{}", line(row)));
+    rows.iter().for_each(|row| println!("{}", format_row(row)));
     let margins: Vec<f64> = rows.iter().filter_map(CostRow::margin).collect();
     let missed = margins.iter().filter(|margin| **margin < 1.0).count();
     println!(
@@ -101,17 +101,17 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     };
     files::check(arguments, &["json"])?;
     let (servers, machine) = describe(&programs, settings.directory)?;
-    system::note_interrupts();
+    system::install_interrupt_handlers();
     let mut rows = Vec::new();
     let ran = setups.iter().try_for_each(|setup| {
         costs::run(&programs, &operations, *setup, &settings, |row| {
-            eprintln!("{}", line(&row));
+            eprintln!("{}", format_row(&row));
             rows.push(row);
         })
     });
     if !rows.is_empty() {
         costs::sort(&mut rows);
-        print(&programs, &rows);
+        print_table(&programs, &rows);
         if let Some(file) = arguments.get_one::<PathBuf>("json") {
             let CostSettings { rounds, keys, .. } = settings;
             let results = json!({

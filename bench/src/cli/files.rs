@@ -19,7 +19,7 @@ pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
         Some(file) if scenario.is_some() && identity(file) == scenario => {
             Err(format!("--{option} {}: this would overwrite the scenario file", file.display()))
         }
-        Some(file) => try_file(file).map_err(|error| format!("--{option} {}: {error}", file.display())),
+        Some(file) => check_writable(file).map_err(|error| format!("--{option} {}: {error}", file.display())),
         None => Ok(()),
     })
 }
@@ -28,7 +28,7 @@ pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
 ///
 /// # Errors
 /// Returns the error that writing it would cause.
-pub fn try_file(file: &Path) -> io::Result<()> {
+pub fn check_writable(file: &Path) -> io::Result<()> {
     match File::create_new(file) {
         Ok(_) => fs::remove_file(file),
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn a_try_changes_nothing() {
         let directory = TempDirectory::new(&std::env::temp_dir()).expect("it can be made");
-        let tried = |name: &str| try_file(&directory.path().join(name)).map_err(|error| error.kind());
+        let tried = |name: &str| check_writable(&directory.path().join(name)).map_err(|error| error.kind());
         fs::write(directory.path().join("old"), "kept").expect("it can be written");
         assert_eq!([tried("old"), tried("new")], [Ok(()), Ok(())]);
         assert_eq!([tried("no/new"), tried(".")], [Err(ErrorKind::NotFound), Err(ErrorKind::IsADirectory)]);

@@ -51,7 +51,7 @@ fn show(heard: &Receiver<RunEvent>, shown: Verbosity) {
         }
         let line = match heard.recv_timeout(LOOK) {
             Ok(events) => {
-                let line = progress.hear(events, began.elapsed());
+                let line = progress.handle_event(events, began.elapsed());
                 if shown == Verbosity::All { line } else { None }
             }
             Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
@@ -78,9 +78,9 @@ struct ProgressFormatter {
 impl ProgressFormatter {
     /// Returns the line to print for an event, if any. Every event but a tick starts a new step and resets the
     /// reminders.
-    fn hear(&mut self, events: RunEvent, now: Duration) -> Option<String> {
+    fn handle_event(&mut self, events: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match events {
-            RunEvent::Tick(tick) => return Some(self.interval(&tick)),
+            RunEvent::Tick(tick) => return Some(self.interval_line(&tick)),
             RunEvent::Connecting => ("waiting for the servers".to_owned(), now, false),
             RunEvent::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),
             RunEvent::Begins(names, duration) => {
@@ -96,7 +96,7 @@ impl ProgressFormatter {
     }
 
     /// Formats each load's response count and p99 in an interval, and the number of requests in flight.
-    fn interval(&self, tick: &IntervalStats) -> String {
+    fn interval_line(&self, tick: &IntervalStats) -> String {
         let loads = self.names.iter().zip(&tick.latencies).map(|(name, times)| match times.len() {
             0 => format!("{name} 0 p99 -"),
             count => {
@@ -131,7 +131,7 @@ mod tests {
 
     fn begun() -> ProgressFormatter {
         let mut progress = ProgressFormatter::default();
-        progress.hear(
+        progress.handle_event(
             RunEvent::Begins(vec!["put".into(), "get".into()], Duration::from_secs(10)),
             Duration::ZERO,
         );
@@ -143,7 +143,7 @@ mod tests {
         let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
         latencies[1].record(250).expect("it grows");
         let line = begun()
-            .hear(RunEvent::Tick(IntervalStats { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
+            .handle_event(RunEvent::Tick(IntervalStats { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
         assert_eq!(line.as_deref(), Some("   1  put 0 p99 -   get 1 p99 0.25 us   waiting 7"));
     }
 
@@ -151,7 +151,7 @@ mod tests {
     fn a_long_wait_is_not_silent() {
         let (mut progress, at) = (begun(), Duration::from_secs);
         let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.remind(at(second))).collect();
-        progress.hear(RunEvent::Checking, at(20));
+        progress.handle_event(RunEvent::Checking, at(20));
         lines.extend((20..=26).filter_map(|second| progress.remind(at(second))));
         let expected = [
             "still waiting for outstanding responses and commands after 3 s",

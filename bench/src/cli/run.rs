@@ -76,7 +76,7 @@ pub fn admit<'a>(
             }
         }
     }
-    if let Some(removal) = footprint::removal(scenario) {
+    if let Some(removal) = footprint::removal_instructions(scenario) {
         eprintln!("{removal}");
     }
     Ok(())
@@ -191,7 +191,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         None => Ok(()),
     };
     measure_disk()?;
-    crate::system::note_interrupts();
+    crate::system::install_interrupt_handlers();
     let shown = if arguments.get_flag("quiet") { Verbosity::Nothing } else { Verbosity::All };
     let mut report = with_progress(shown, |events| run(&scenario, &text, &target, events))?;
     measure_disk()?;

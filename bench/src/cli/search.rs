@@ -34,7 +34,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let promise = arguments.get_one::<LatencyTarget>("promise").expect("it is required");
     let target = target(arguments)?;
     admit(&mut scenario, [&target], arguments)?;
-    system::note_interrupts();
+    system::install_interrupt_handlers();
     let mut kept: Option<f64> = None;
     let found = with_progress(Verbosity::Waits, |events| {
         search(&scenario, &text, &target, promise, events, |step| {

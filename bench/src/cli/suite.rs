@@ -67,7 +67,7 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(u64).range(1_000..=20_000_000)),
             option("time", "TIME", "Base duration of time-limited loads")
                 .default_value("1s")
-                .value_parser(load_time),
+                .value_parser(parse_load_time),
             file("benchmark", "Path to etcd's `benchmark` binary, required for the `go-put` rows"),
             file("markdown", "Write a Markdown report, including the method and the hardware"),
             file("svg", "Write a bar chart of the headline rows"),
@@ -76,14 +76,14 @@ pub fn command() -> Command {
         .args(target_options().into_iter().filter(|option| option.get_id() == "threads"))
 }
 
-fn load_time(text: &str) -> Result<Duration, String> {
+fn parse_load_time(text: &str) -> Result<Duration, String> {
     let TimeSpan(time) = text.parse()?;
     let allowed = Duration::from_millis(50)..=Duration::from_secs(600);
     allowed.contains(&time).then_some(time).ok_or_else(|| "must be between 50ms and 10m".to_owned())
 }
 
 /// Parses `NAME=COMMAND`.
-fn program(text: &str) -> Result<ServerProgram, String> {
+fn parse_program(text: &str) -> Result<ServerProgram, String> {
     let is_name = |name: &str| !name.is_empty() && !name.contains(|one: char| one.is_control() || one == ' ');
     match text.split_once('=') {
         Some((name, command)) if is_name(name) && !command.trim().is_empty() => {
@@ -99,7 +99,7 @@ fn program(text: &str) -> Result<ServerProgram, String> {
 /// The servers that the options name.
 pub fn programs(arguments: &ArgMatches) -> Result<Vec<ServerProgram>, String> {
     let texts = arguments.get_many::<String>("server").into_iter().flatten();
-    let programs = texts.map(|text| program(text)).collect::<Result<Vec<_>, _>>()?;
+    let programs = texts.map(|text| parse_program(text)).collect::<Result<Vec<_>, _>>()?;
     names::check("servers", programs.iter().map(|one| one.name.as_str()))?;
     Ok(programs)
 }
@@ -114,7 +114,7 @@ pub fn describe(
         let command = without_dir(&one.command).to_owned();
         servers.push(MeasuredServer { name: one.name.clone(), command, version: one.version()? });
     }
-    let machine = Machine::look(directory)?;
+    let machine = Machine::inspect(directory)?;
     if machine.busy > BUSY_MAX {
         eprintln!("warning: other processes are using {:.0} % of the CPUs", machine.busy * 100.0);
     }
@@ -128,7 +128,7 @@ fn without_dir(command: &str) -> &str {
 }
 
 /// Prints the name and meaning of every row, for a large store of `keys` keys.
-fn list(keys: u64) {
+fn print_rows(keys: u64) {
     for group in GROUPS {
         for measurement in group.measurements {
             let note = if measurement.when.is_requested() { " (optional)" } else { "" };
@@ -186,7 +186,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         benchmark: arguments.get_one::<PathBuf>("benchmark").cloned(),
     };
     if arguments.get_flag("list") {
-        list(settings.keys);
+        print_rows(settings.keys);
         return Ok(());
     }
     let selection = RowSelection::new(arguments.get_many("rows").into_iter().flatten().cloned().collect())?;
@@ -198,7 +198,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     }
     files::check(arguments, &["json", "markdown", "svg", "headlines"])?;
     let (servers, machine) = describe(&programs, &settings.directory)?;
-    system::note_interrupts();
+    system::install_interrupt_handlers();
     let name = |server: usize| &programs[server].name;
     let gains =
         pairs(programs.len()).map(|(server, other)| format!("gain of {} over {}", name(server), name(other)));
@@ -260,13 +260,13 @@ mod tests {
 
     #[test]
     fn servers_and_their_commands() {
-        let two = program("two= /opt/etchd --shards=2 --wal-dir /a/b").expect("it is one");
+        let two = parse_program("two= /opt/etchd --shards=2 --wal-dir /a/b").expect("it is one");
         assert_eq!(
             (two.name.as_str(), without_dir(&two.command)),
             ("two", "etchd --shards=2 --wal-dir /a/b")
         );
         for text in ["etchd", "=etchd", "a=", "etchd --shards=2"] {
-            assert!(program(text).is_err(), "{text}");
+            assert!(parse_program(text).is_err(), "{text}");
         }
     }
 }

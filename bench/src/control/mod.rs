@@ -252,7 +252,7 @@ impl ControlConnection {
     pub fn open(endpoint: &ServerEndpoint, access: &ClientCredentials) -> Result<ControlConnection, String> {
         let mut control = ControlConnection::dial(endpoint, access, None)?;
         let Some(user) = &access.login else { return Ok(control) };
-        match control.try_call(AUTHENTICATE, &login::request_token(&user.user, &user.password))? {
+        match control.try_call(AUTHENTICATE, &login::encode_login_request(&user.user, &user.password))? {
             Ok(response) => {
                 let token = login::read_token(&response)
                     .map_err(|_| format!("{}: malformed authentication response", endpoint.authority))?;
@@ -345,22 +345,22 @@ impl ControlConnection {
     pub fn send(&mut self) -> Result<(), String> {
         let output = self.connection.take_output(Vec::new(), &mut Vec::new());
         let sent = self.stream.write_all(&output).and_then(|()| self.stream.flush());
-        sent.map_err(|error| self.failure(&error))
+        sent.map_err(|error| self.describe_io_error(&error))
     }
 
-    fn failure(&self, error: &std::io::Error) -> String {
+    fn describe_io_error(&self, error: &std::io::Error) -> String {
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref());
         match (error.kind(), of_tls.map(hints::for_error)) {
             (ErrorKind::WouldBlock, _) => format!("{}: the server did not respond", self.authority),
             (_, Some(Some(hint))) => format!("{}: {error}. {hint}", self.authority),
             (_, Some(None)) => format!("{}: {error}", self.authority),
-            (ErrorKind::UnexpectedEof, None) => self.loss(CLOSED),
-            (_, None) => self.loss(&error.to_string()),
+            (ErrorKind::UnexpectedEof, None) => self.describe_loss(CLOSED),
+            (_, None) => self.describe_loss(&error.to_string()),
         }
     }
 
     /// Formats the error for a lost connection, with a TLS hint if the server never responded.
-    fn loss(&self, why: &str) -> String {
+    fn describe_loss(&self, why: &str) -> String {
         if self.has_responded {
             format!("{}: {why}", self.authority)
         } else {
@@ -372,16 +372,16 @@ impl ControlConnection {
     fn exchange(&mut self, response: &mut ResponseCollector<'_>) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
-            Ok(0) => return Err(self.loss(CLOSED)),
+            Ok(0) => return Err(self.describe_loss(CLOSED)),
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-            result => result.map_err(|error| self.failure(&error))?,
+            result => result.map_err(|error| self.describe_io_error(&error))?,
         };
         let received = self.connection.receive(&self.buffer[..count], response);
         self.has_responded |= response.messages > 0 || response.end.is_some();
         match received {
             // If the call has ended, its own result takes precedence over the connection's error.
-            Err(why) if response.end.is_none() => Err(self.loss(why)),
+            Err(why) if response.end.is_none() => Err(self.describe_loss(why)),
             _ => Ok(true),
         }
     }
@@ -399,7 +399,7 @@ impl ControlConnection {
     ) -> Result<ResponseCollector<'a>, String> {
         while response.end.is_none() && response.messages < messages && !response.is_enough {
             if !self.exchange(&mut response)? {
-                return Err(self.failure(&ErrorKind::WouldBlock.into()));
+                return Err(self.describe_io_error(&ErrorKind::WouldBlock.into()));
             }
         }
         self.send()?;
@@ -417,12 +417,12 @@ impl ControlConnection {
     ///
     /// # Errors
     /// Fails if no attempt succeeds within `LONG_TIMEOUT`, or the connection is lost.
-    pub fn insist(mut self, path: &'static str, message: &[u8], every: Duration) -> Result<(), String> {
+    pub fn retry_until_success(mut self, path: &'static str, message: &[u8], every: Duration) -> Result<(), String> {
         self.set_timeout(every)?;
         let (began, mut due, mut response) = (Instant::now(), Instant::now(), ResponseCollector::default());
         while !matches!(response.end, Some(Ok(()))) {
             if began.elapsed() > LONG_TIMEOUT {
-                return Err(self.failure(&ErrorKind::WouldBlock.into()));
+                return Err(self.describe_io_error(&ErrorKind::WouldBlock.into()));
             }
             if due <= Instant::now() {
                 self.connection.call(path, message, true, ());
@@ -510,7 +510,7 @@ impl ControlConnection {
     ///
     /// # Errors
     /// The server does not respond.
-    pub fn watched(&mut self) -> Result<Vec<u8>, String> {
+    pub fn receive_message(&mut self) -> Result<Vec<u8>, String> {
         Ok(self.receive(1)?.message)
     }
 

@@ -20,12 +20,12 @@ fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) ->
 }
 
 /// Like `fixed`, for an RPC that only etchd has, and only over gRPC.
-fn own(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
-    TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only(CostSetup::GRPC) }
+fn etchd_only(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
+    TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only_in(CostSetup::GRPC) }
 }
 
 /// Operations that change nothing.
-pub fn status() -> Vec<TimedOperation> {
+pub fn status_operations() -> Vec<TimedOperation> {
     vec![
         fixed("status", "Status", 500, Vec::new()),
         fixed("member-list", "MemberList", 500, Vec::new()),
@@ -44,23 +44,23 @@ pub fn status() -> Vec<TimedOperation> {
                 metrics::read(&target.endpoints[0], &target.access).map_err(|it| it.to_string())
             })
         })
-        .only(CostSetup::GRPC),
-        own("etchd-top", "Top", 100, Vec::new()),
-        own("etchd-size", "Size", 2, message! { 2: 2, 3: 1 }),
-        own("etchd-settings", "Change", 300, Vec::new()),
-        own("etchd-shadow-report", "Report", 100, Vec::new()),
+        .only_in(CostSetup::GRPC),
+        etchd_only("etchd-top", "Top", 100, Vec::new()),
+        etchd_only("etchd-size", "Size", 2, message! { 2: 2, 3: 1 }),
+        etchd_only("etchd-settings", "Change", 300, Vec::new()),
+        etchd_only("etchd-shadow-report", "Report", 100, Vec::new()),
     ]
 }
 
 /// Overwrites half of the keys, and returns the request that compacts their old versions.
-fn obsolete(session: &mut CostSession, is_physical: bool) -> Result<Vec<u8>, String> {
+fn prepare_compaction(session: &mut CostSession, is_physical: bool) -> Result<Vec<u8>, String> {
     session.fill(PODS, session.keys / 2, SMALL_BYTES, 0)?;
     Ok(message! { 1: session.client.revision()?, 2: i64::from(is_physical) })
 }
 
 fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
     TimedOperation::new(name, "Compact", move |session| {
-        let request = obsolete(session, is_physical)?;
+        let request = prepare_compaction(session, is_physical)?;
         session.time(1, |session, _| session.call("Compact", &request))
     })
 }
@@ -68,15 +68,15 @@ fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
 /// Times `count` calls with an empty request, after an untimed physical compaction.
 fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> TimedOperation {
     TimedOperation::new(name, rpc, move |session| {
-        let request = obsolete(session, true)?;
-        session.prepare("Compact", &request)?;
+        let request = prepare_compaction(session, true)?;
+        session.call_untimed("Compact", &request)?;
         // Servers remember the hash at a compaction's revision.
-        session.prepare("Put", &put(PODS, 0, SMALL_BYTES))?;
+        session.call_untimed("Put", &put(PODS, 0, SMALL_BYTES))?;
         session.time(count, |session, _| session.download(rpc, &[], |_| ()))
     })
 }
 
-pub fn maintenance() -> Vec<TimedOperation> {
+pub fn maintenance_operations() -> Vec<TimedOperation> {
     vec![
         compact("compact", false),
         compact("compact-physical", true),
@@ -101,14 +101,14 @@ fn with_users(
 ) -> TimedOperation {
     TimedOperation::new(name, rpcs, move |session| {
         if !std::mem::replace(&mut session.has_users, true) {
-            session.prepare("RoleAdd", &message! { 1: "app" })?;
+            session.call_untimed("RoleAdd", &message! { 1: "app" })?;
             let permission = message! { 1: 2, 2: PODS, 3: "/pods0" };
-            session.prepare("RoleGrantPermission", &message! { 1: "app", 2: permission })?;
+            session.call_untimed("RoleGrantPermission", &message! { 1: "app", 2: permission })?;
             for name in ["root", "app"] {
-                session.prepare("UserAdd", &message! { 1: name, 2: "root" })?;
-                session.prepare("UserGrantRole", &message! { 1: name, 2: name })?;
+                session.call_untimed("UserAdd", &message! { 1: name, 2: "root" })?;
+                session.call_untimed("UserGrantRole", &message! { 1: name, 2: name })?;
             }
-            session.prepare("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
+            session.call_untimed("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
         }
         turn(session)
     })
@@ -138,16 +138,16 @@ fn log_in(session: &mut CostSession, user: Option<&str>) -> Result<(), String> {
 /// Times requests of the user `app` while authentication is on.
 fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     with_users(name, rpc, move |session| {
-        session.prepare("AuthEnable", &[])?;
+        session.call_untimed("AuthEnable", &[])?;
         log_in(session, Some("app"))?;
         let cost = session.time(count, |session, _| session.call(rpc, &request))?;
         log_in(session, Some("root"))?;
-        session.prepare("AuthDisable", &[])?;
+        session.call_untimed("AuthDisable", &[])?;
         log_in(session, None).map(|()| cost)
     })
 }
 
-pub fn auth() -> Vec<TimedOperation> {
+pub fn auth_operations() -> Vec<TimedOperation> {
     let (app, new) = (|| message! { 1: "app" }, || message! { 1: "new" });
     let (role, permission) = (|| message! { 1: "root", 2: "app" }, message! { 2: "/a" });
     vec![
@@ -193,25 +193,25 @@ fn with_new_member(
     turn: fn(&mut CostSession) -> Result<OperationCost, String>,
 ) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
-        let new = session.cluster.another(session.cluster.directory.path())?;
+        let new = session.cluster.start_another(session.cluster.directory.path())?;
         let own = std::mem::replace(&mut session.cluster, new);
-        session.disturb();
+        session.note_untimed_work();
         let cost = turn(session);
         session.cluster = own;
         cost
     };
-    TimedOperation::new(name, rpcs, turn).only(&[CostSetup::Single])
+    TimedOperation::new(name, rpcs, turn).only_in(&[CostSetup::Single])
 }
 
 /// Times the start of the killed member, until it serves a linearizable read.
-fn start(session: &mut CostSession) -> Result<OperationCost, String> {
+fn time_restart(session: &mut CostSession) -> Result<OperationCost, String> {
     session.time(1, |session, _| session.cluster.restart(0))
 }
 
-pub fn members() -> Vec<TimedOperation> {
+pub fn member_operations() -> Vec<TimedOperation> {
     vec![
         TimedOperation::new("member-update", "MemberUpdate", |session| {
-            let members = session.prepare("MemberList", &[])?;
+            let members = session.call_untimed("MemberList", &[])?;
             let member = bytes_field(&members, 2);
             let request = message! { 1: int_field(member, 1), 2: bytes_field(member, 3) };
             session.time(20, |session, _| session.call("MemberUpdate", &request))
@@ -230,7 +230,7 @@ pub fn members() -> Vec<TimedOperation> {
             let learner = session.cluster.add_learner(|control| control.is_leader().map(drop))?;
             let (mut control, request) = (session.cluster.control(0)?, message! { 1: learner.id });
             control.call(path("Put"), &put(PODS, 0, SMALL_BYTES))?;
-            session.time(1, |session, _| control.call(session.timed("MemberPromote"), &request))
+            session.time(1, |session, _| control.call(session.note_timed_rpc("MemberPromote"), &request))
         }),
         TimedOperation::new("move-leader", "MoveLeader", |session| {
             let other = session.cluster.control((session.member + 1) % 3)?;
@@ -238,21 +238,21 @@ pub fn members() -> Vec<TimedOperation> {
             let ids = [controls[1].member_id()?, controls[0].member_id()?].map(u64::cast_signed);
             session.time(4, |session, number| {
                 let at = number as usize % 2;
-                controls[at].call(session.timed("MoveLeader"), &message! { 1: ids[at] })
+                controls[at].call(session.note_timed_rpc("MoveLeader"), &message! { 1: ids[at] })
             })
         })
-        .only(&[CostSetup::Leader]),
+        .only_in(&[CostSetup::Leader]),
         with_new_member("start-empty", "", |session| {
             session.cluster.kill(0);
             std::fs::remove_dir_all(session.cluster.data_directory(0)).map_err(|error| error.to_string())?;
-            start(session)
+            time_restart(session)
         }),
         TimedOperation::new("start-after-kill", "", |session| {
             session.cluster.kill(0);
-            let cost = start(session)?;
+            let cost = time_restart(session)?;
             session.client = session.connect()?;
             Ok(cost)
         })
-        .only(&[CostSetup::Single]),
+        .only_in(&[CostSetup::Single]),
     ]
 }

@@ -24,18 +24,18 @@ fn command(session: &CostSession, tool: &str) -> Result<Command, String> {
 }
 
 /// An etchd or `etcdctl` command with the flags that connect it to the session's member.
-fn client(session: &CostSession, arguments: &str) -> Result<Command, String> {
+fn client_command(session: &CostSession, arguments: &str) -> Result<Command, String> {
     let mut command = command(session, "etcdctl")?;
     command.args(arguments.split(' ')).args(session.cluster.client_flags(session.member));
     Ok(command)
 }
 
-fn not_run(command: &Command, error: &std::io::Error) -> String {
+fn describe_spawn_error(command: &Command, error: &std::io::Error) -> String {
     format!("{}: {error}", command.get_program().display())
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let output = command.output().map_err(|error| not_run(command, &error))?;
+    let output = command.output().map_err(|error| describe_spawn_error(command, &error))?;
     let failed =
         || format!("{}: {}", output.status, printable(String::from_utf8_lossy(&output.stderr).trim()));
     output.status.success().then_some(()).ok_or_else(failed)
@@ -44,10 +44,10 @@ fn run(command: &mut Command) -> Result<(), String> {
 /// Times `count` runs of a client command against the server.
 fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
-        let mut command = client(session, &arguments)?;
+        let mut command = client_command(session, &arguments)?;
         session.time(count, |_, _| run(&mut command))
     })
-    .only(CostSetup::GRPC)
+    .only_in(CostSetup::GRPC)
 }
 
 /// Times a command that needs no server.
@@ -57,12 +57,12 @@ fn offline(name: &'static str, arguments: &'static str) -> TimedOperation {
         command.args(arguments.split(' '));
         session.time(5, |_, _| run(&mut command))
     })
-    .only(&[CostSetup::Single])
+    .only_in(&[CostSetup::Single])
 }
 
 fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf, String> {
     let (file, mut content) = (directory.join("snapshot.db"), Vec::new());
-    session.disturb();
+    session.note_untimed_work();
     session.client.download(path("Snapshot"), &[], |part| content.extend_from_slice(bytes_field(part, 3)))?;
     std::fs::write(&file, content).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(file)
@@ -79,17 +79,17 @@ fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool)
         command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| has_target));
         session.time(1, |_, _| run(&mut command))
     })
-    .only(&[CostSetup::Single])
+    .only_in(&[CostSetup::Single])
 }
 
 /// Watches the history of the small values, and kills the command after the last event.
 fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
-    let mut command = client(session, &format!("watch --prefix {PODS} --rev 1"))?;
-    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| not_run(&command, &error))?;
+    let mut command = client_command(session, &format!("watch --prefix {PODS} --rev 1"))?;
+    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| describe_spawn_error(&command, &error))?;
     let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n').map_while(Result::ok);
     let expected = 2 * session.keys as usize;
     let found = lines.filter(|line| line.starts_with(PODS.as_bytes())).take(expected).count();
-    child.kill().and_then(|()| child.wait()).map_err(|error| not_run(&command, &error))?;
+    child.kill().and_then(|()| child.wait()).map_err(|error| describe_spawn_error(&command, &error))?;
     (found == expected).then_some(()).ok_or(format!("the command printed {found} of {expected} events"))
 }
 
@@ -98,7 +98,7 @@ pub fn operations() -> Vec<TimedOperation> {
         online("cli-get", 5, format!("get {}", key(SETTINGS, 0))),
         online("cli-get-all", 1, format!("get --prefix {PODS}")),
         online("cli-get-keys-only", 1, format!("get --prefix --keys-only {PODS}")),
-        TimedOperation::new("cli-watch", "", |session| session.time(1, watch)).only(CostSetup::GRPC),
+        TimedOperation::new("cli-watch", "", |session| session.time(1, watch)).only_in(CostSetup::GRPC),
         online("cli-put", 5, "put /cli value".to_owned()),
         online("cli-del", 5, "del /cli".to_owned()),
         online("cli-endpoint-health", 5, "endpoint health".to_owned()),

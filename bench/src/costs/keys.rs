@@ -36,7 +36,7 @@ fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSessio
             (found == keys(session)).then_some(()).ok_or(format!("the stream had {found} keys"))
         })
     };
-    TimedOperation::new(name, "RangeStream", turn).only(CostSetup::GRPC)
+    TimedOperation::new(name, "RangeStream", turn).only_in(CostSetup::GRPC)
 }
 
 pub fn reads() -> Vec<TimedOperation> {
@@ -125,7 +125,7 @@ pub fn writes() -> Vec<TimedOperation> {
         TimedOperation::new("txn-update", "Txn", |session| {
             // As Kubernetes updates an object: compare its revision, and read it if that fails.
             let (key, value) = (key(WRITTEN, 0), value(0, LARGE_BYTES));
-            let mut known = revision(&session.prepare("Put", &message! { 1: key, 2: value })?);
+            let mut known = revision(&session.call_untimed("Put", &message! { 1: key, 2: value })?);
             session.time(100, |session, _| {
                 let request = message! {
                     1: message! { 2: 2, 3: key, 6: known },

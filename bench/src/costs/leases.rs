@@ -10,7 +10,7 @@ const LEASED: &str = "/leased/";
 const TTL: i64 = 36_000;
 
 fn grant(session: &mut CostSession) -> Result<i64, String> {
-    Ok(int_field(&session.prepare("LeaseGrant", &message! { 1: TTL })?, 2))
+    Ok(int_field(&session.call_untimed("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
 /// Times an operation on a lease with `keys` attached keys, and then revokes the lease.
@@ -24,7 +24,7 @@ fn with_lease(
         let lease = grant(session)?;
         session.fill(LEASED, keys, SMALL_BYTES, lease)?;
         let cost = session.time(count, |session, _| operation(session, lease))?;
-        session.prepare("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
+        session.call_untimed("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
     })
 }
 
@@ -32,8 +32,8 @@ fn with_lease(
 fn keepalives(name: &'static str, count: u64, in_flight: usize) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });
-        control.begin(session.timed("LeaseKeepAlive"), &request);
-        control.watched()?;
+        control.begin(session.note_timed_rpc("LeaseKeepAlive"), &request);
+        control.receive_message()?;
         let requests = vec![request; in_flight];
         session.time(count, |_, _| {
             let mut ttls = Vec::new();
@@ -45,10 +45,10 @@ fn keepalives(name: &'static str, count: u64, in_flight: usize) -> TimedOperatio
             ttls.iter().all(|ttl| *ttl == TTL).then_some(()).ok_or("the lease was not renewed".to_owned())
         })
     };
-    TimedOperation::new(name, "LeaseKeepAlive", turn).only(CostSetup::GRPC)
+    TimedOperation::new(name, "LeaseKeepAlive", turn).only_in(CostSetup::GRPC)
 }
 
-fn campaign(lease: i64) -> Vec<u8> {
+fn campaign_request(lease: i64) -> Vec<u8> {
     message! { 1: "/election", 2: lease, 3: value(0, SMALL_BYTES) }
 }
 
@@ -61,9 +61,9 @@ fn as_leader(
 ) -> TimedOperation {
     TimedOperation::new(name, rpcs, move |session| {
         let lease = grant(session)?;
-        let elected = session.prepare("Campaign", &campaign(lease))?;
+        let elected = session.call_untimed("Campaign", &campaign_request(lease))?;
         let cost = session.time(count, |session, _| operation(session, bytes_field(&elected, 2)))?;
-        session.prepare("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
+        session.call_untimed("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
     })
 }
 
@@ -99,7 +99,7 @@ pub fn operations() -> Vec<TimedOperation> {
             session.call("Unlock", &message! { 1: bytes_field(&locked, 2) })
         }),
         with_lease("election-campaign-resign", "Campaign Resign", [50, 0], |session, lease| {
-            let elected = session.call("Campaign", &campaign(lease))?;
+            let elected = session.call("Campaign", &campaign_request(lease))?;
             session.call("Resign", &message! { 1: bytes_field(&elected, 2) })
         }),
         as_leader("election-proclaim", "Proclaim", 100, |session, leader| {
@@ -110,8 +110,8 @@ pub fn operations() -> Vec<TimedOperation> {
         }),
         as_leader("election-observe", "Observe", 100, |session, _| {
             let mut control = session.connect()?;
-            control.begin(session.timed("Observe"), &message! { 1: "/election" });
-            control.watched()
+            control.begin(session.note_timed_rpc("Observe"), &message! { 1: "/election" });
+            control.receive_message()
         }),
     ]
 }

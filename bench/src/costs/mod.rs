@@ -104,7 +104,7 @@ impl TimedOperation {
         })
     }
 
-    fn only(self, setups: &'static [CostSetup]) -> TimedOperation {
+    fn only_in(self, setups: &'static [CostSetup]) -> TimedOperation {
         TimedOperation { setups, ..self }
     }
 
@@ -119,13 +119,13 @@ pub fn operations() -> Vec<TimedOperation> {
     let lists = [
         keys::reads,
         watches::operations,
-        admin::status,
+        admin::status_operations,
         commands::operations,
         keys::writes,
         leases::operations,
-        admin::maintenance,
-        admin::auth,
-        admin::members,
+        admin::maintenance_operations,
+        admin::auth_operations,
+        admin::member_operations,
     ];
     lists.iter().flat_map(|list| list()).collect()
 }

@@ -135,7 +135,7 @@ impl CostSession {
     }
 
     /// Makes a call that is not timed.
-    pub fn prepare(&mut self, rpc: &str, request: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn call_untimed(&mut self, rpc: &str, request: &[u8]) -> Result<Vec<u8>, String> {
         self.is_quiet = false;
         self.client.call(path(rpc), request)
     }
@@ -154,19 +154,19 @@ impl CostSession {
     }
 
     /// Records that the members got untimed work, which must finish before the next measurement.
-    pub fn disturb(&mut self) {
+    pub fn note_untimed_work(&mut self) {
         self.is_quiet = false;
     }
 
     /// Records that an RPC is timed, and returns its path.
-    pub fn timed(&mut self, rpc: &'static str) -> &'static str {
+    pub fn note_timed_rpc(&mut self, rpc: &'static str) -> &'static str {
         self.timed_rpcs.insert(rpc);
         path(rpc)
     }
 
     /// Makes a unary call that is timed.
     pub fn call(&mut self, rpc: &'static str, request: &[u8]) -> Result<Vec<u8>, String> {
-        let path = self.timed(rpc);
+        let path = self.note_timed_rpc(rpc);
         let response = self.client.call(path, request)?;
         self.response_bytes += response.len() as u64;
         Ok(response)
@@ -179,7 +179,7 @@ impl CostSession {
         request: &[u8],
         look: impl FnMut(&[u8]),
     ) -> Result<(), String> {
-        let path = self.timed(rpc);
+        let path = self.note_timed_rpc(rpc);
         self.client.download(path, request, look)
     }
 

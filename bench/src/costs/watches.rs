@@ -21,10 +21,10 @@ fn receive_events(control: &mut ControlConnection, count: u64) -> Result<(), Str
 }
 
 /// Opens a stream with `watchers` identical watchers.
-fn open(session: &mut CostSession, create: &[u8], watchers: usize) -> Result<ControlConnection, String> {
+fn open_watchers(session: &mut CostSession, create: &[u8], watchers: usize) -> Result<ControlConnection, String> {
     let mut control = session.connect()?;
-    session.timed("Watch");
-    session.disturb();
+    session.note_timed_rpc("Watch");
+    session.note_untimed_work();
     control.watch(&vec![message! { 1: create }; watchers], true)?;
     Ok(control)
 }
@@ -32,7 +32,7 @@ fn open(session: &mut CostSession, create: &[u8], watchers: usize) -> Result<Con
 /// Times a put and the delivery of its event to every watcher.
 fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
     TimedOperation::new(name, "Put Watch", move |session| {
-        let mut control = open(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
+        let mut control = open_watchers(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
         session.time(count, |session, _| {
             session.call("Put", &put(WATCHED, 0, bytes))?;
             receive_events(&mut control, watchers as u64)
@@ -46,7 +46,7 @@ fn history(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64)
         session.time(2, |session, _| {
             let mut control = session.connect()?;
             control
-                .begin(session.timed("Watch"), &message! { 1: [create.clone(), message! { 3: 1 }].concat() });
+                .begin(session.note_timed_rpc("Watch"), &message! { 1: [create.clone(), message! { 3: 1 }].concat() });
             receive_events(&mut control, events(session))
         })
     })
@@ -64,7 +64,7 @@ pub fn operations() -> Vec<TimedOperation> {
         ),
         TimedOperation::new("watch-history-staggered", "Watch", |session| {
             // Clients reconnect one after another, as after a restart.
-            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            let mut control = open_watchers(session, &message! { 1: WATCHED }, 1)?;
             session.time(SETTING_KEYS / 2, |_, number| {
                 std::thread::sleep(Duration::from_millis(10));
                 control.send_more(&[message! { 1: message! { 1: key(SETTINGS, number), 3: 1 } }])?;
@@ -75,25 +75,25 @@ pub fn operations() -> Vec<TimedOperation> {
                 }
             })
         })
-        .only(CostSetup::GRPC),
+        .only_in(CostSetup::GRPC),
         TimedOperation::new("watch-create-cancel", "Watch", |session| {
-            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            let mut control = open_watchers(session, &message! { 1: WATCHED }, 1)?;
             session.time(300, |_, number| {
                 control.send_more(&[message! { 1: message! { 1: key(WATCHED, number) } }])?;
-                let id = int_field(&control.watched()?, 2);
+                let id = int_field(&control.receive_message()?, 2);
                 control.send_more(&[message! { 2: message! { 1: id } }])?;
                 control.receive_until(|response| int_field(response, 4) == 1)
             })
         })
-        .only(CostSetup::GRPC),
+        .only_in(CostSetup::GRPC),
         TimedOperation::new("watch-progress", "Watch", |session| {
-            let mut control = open(session, &message! { 1: WATCHED }, 1)?;
+            let mut control = open_watchers(session, &message! { 1: WATCHED }, 1)?;
             session
-                .time(500, |_, _| control.send_more(&[message! { 3: "" }]).and_then(|()| control.watched()))
+                .time(500, |_, _| control.send_more(&[message! { 3: "" }]).and_then(|()| control.receive_message()))
         })
-        .only(CostSetup::GRPC),
+        .only_in(CostSetup::GRPC),
         live("watch-event", 100, 1, SMALL_BYTES, Vec::new()),
         live("watch-event-5k-prev-kv", 100, 1, LARGE_BYTES, message! { 5: 1, 6: 1 }),
-        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only(CostSetup::GRPC),
+        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only_in(CostSetup::GRPC),
     ]
 }

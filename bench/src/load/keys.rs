@@ -17,7 +17,7 @@ const FRACTION_BITS: u32 = 53;
 pub const DIGITS_MIN: usize = 8;
 
 /// The length of the key with this number.
-pub fn key_bytes(prefix: &str, number: u64) -> usize {
+pub fn key_len(prefix: &str, number: u64) -> usize {
     prefix.len() + number.checked_ilog10().map_or(1, |log| log as usize + 1).max(DIGITS_MIN)
 }
 
@@ -146,7 +146,7 @@ mod tests {
             let mut key = Vec::new();
             write_key("/a/", number, &mut key);
             assert_eq!(key, format!("/a/{number:08}").as_bytes());
-            assert_eq!((key_number("/a/", &key), key.len()), (Some(number), key_bytes("/a/", number)));
+            assert_eq!((key_number("/a/", &key), key.len()), (Some(number), key_len("/a/", number)));
         }
         assert_eq!(key_number("/a/", b"/b/00000001"), None);
         assert_eq!(range_end(b"/a/"), b"/a0");

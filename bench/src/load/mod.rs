@@ -185,7 +185,7 @@ impl LoadWorker {
 
     /// Sends the requests for all watchers.
     pub fn create_watchers(&mut self) {
-        (0..self.state.watchers.len()).for_each(|watcher| self.watch(watcher));
+        (0..self.state.watchers.len()).for_each(|watcher| self.create_watcher(watcher));
     }
 
     /// True if the server has created all watchers.
@@ -210,7 +210,7 @@ impl LoadWorker {
         self.state.now = now;
         while let Some(at) = self.state.watchers.retries.iter().position(|(due, _)| *due <= now) {
             let (_, watcher) = self.state.watchers.retries.swap_remove(at);
-            self.watch(watcher);
+            self.create_watcher(watcher);
         }
         let retry = self.state.watchers.retries.iter().map(|(due, _)| *due).min();
         for _ in 0..TURN_REQUESTS_MAX {
@@ -243,7 +243,7 @@ impl LoadWorker {
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
-        running.record.made(&self.state.window, due.max(self.state.held_at), self.state.now);
+        running.record.note_built(&self.state.window, due.max(self.state.held_at), self.state.now);
         let link = if running.source.is_fresh {
             self.free.pop().expect("nothing is due without one")
         } else if let Some(link) = link {
@@ -251,7 +251,7 @@ impl LoadWorker {
         } else {
             let next = (running.link + 1) % self.shared;
             let mut all = (next..self.shared).chain(0..next);
-            running.link = all.find(|link| !self.links[*link].connection.is_taken()).unwrap_or(next);
+            running.link = all.find(|link| !self.links[*link].connection.is_busy()).unwrap_or(next);
             running.link
         };
         self.state.in_flight += 1;
@@ -259,11 +259,11 @@ impl LoadWorker {
         let call = running.source.kind.begin(due, &mut self.message);
         let purpose =
             RequestPurpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
-        self.links[link].connection.call(call.path, &self.message, call.is_whole(), purpose);
+        self.links[link].connection.call(call.path, &self.message, call.has_single_message(), purpose);
         self.note_output(link);
     }
 
-    fn watch(&mut self, watcher: usize) {
+    fn create_watcher(&mut self, watcher: usize) {
         let link = self.state.watchers.link(watcher);
         let message = self.state.watchers.request(watcher);
         self.links[link].connection.call(path::WATCH, &message, false, RequestPurpose::Watch(watcher));
@@ -299,7 +299,7 @@ impl LoadWorker {
         for call in self.links[link].departing.drain(..) {
             // Only the first call is timed, because later ones wait for responses.
             if let RequestPurpose::Request { load, due, is_first: true, .. } = call {
-                self.state.loads[load].record.left(&self.state.window, due, now);
+                self.state.loads[load].record.note_sent(&self.state.window, due, now);
             }
         }
     }
@@ -320,7 +320,7 @@ impl LoadWorker {
         self.state.now = now;
         self.state.unread = unread;
         let result = self.links[link].connection.receive(bytes, &mut self.state);
-        self.go_on(link);
+        self.start_unblocked_calls(link);
         let one = &self.links[link];
         if one.role == ConnectionUse::Fresh && one.connection.calls() == 0 {
             return result.and(Err(REQUEST_OVER));
@@ -344,14 +344,14 @@ impl LoadWorker {
         }
         // The next requests should not wait for this connection.
         self.state.loads.iter_mut().for_each(|load| load.ended = 0);
-        self.go_on(link);
+        self.start_unblocked_calls(link);
     }
 
     /// Sends what responses have unblocked: follow-up calls, and the next requests of closed loops and of loads
     /// that wait for a connection.
-    fn go_on(&mut self, link: usize) {
+    fn start_unblocked_calls(&mut self, link: usize) {
         for (purpose, call, message) in std::mem::take(&mut self.state.again) {
-            self.links[link].connection.call(call.path, &message, call.is_whole(), purpose);
+            self.links[link].connection.call(call.path, &message, call.has_single_message(), purpose);
         }
         for load in 0..self.state.loads.len() {
             let source = &self.state.loads[load].source;
@@ -376,7 +376,7 @@ impl LoadWorker {
     }
 
     /// The statistics of an interval.
-    pub fn tick(&self, interval: usize) -> IntervalStats {
+    pub fn interval_stats(&self, interval: usize) -> IntervalStats {
         let latencies = self.state.loads.iter().map(|load| {
             let times = load.record.series.get(interval).cloned();
             times.unwrap_or_else(|| Histogram::new(2).expect("two digits are valid"))
@@ -474,7 +474,7 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
                     running.record.unread.saturating_record(unread);
                 }
             }
-            Err(rejection) => running.record.failed(&self.window, due, rejection.text),
+            Err(rejection) => running.record.note_failure(&self.window, due, rejection.text),
         }
         self.in_flight -= 1;
         running.ended += 1;

@@ -80,7 +80,7 @@ impl EventOrderChecker {
 
     /// Advances to an event, and counts the gap, duplicate or reordering that it reveals. The version of a deleted
     /// key is 0.
-    pub fn event(&mut self, key: u64, version: i64, revision: i64) {
+    pub fn check_event(&mut self, key: u64, version: i64, revision: i64) {
         let last = self.version(key);
         let (is_late, is_new) = (revision < self.revision, revision > self.revision);
         self.revision = self.revision.max(revision);
@@ -116,7 +116,7 @@ impl EventOrderChecker {
     }
 
     /// Counts the events between the last version seen of a key and its final `version` as missing.
-    pub fn finish(&mut self, key: u64, version: i64) {
+    pub fn check_final_version(&mut self, key: u64, version: i64) {
         self.faults.missing += (version - self.version(key)).max(0) as u64;
     }
 }
@@ -129,8 +129,8 @@ mod tests {
     fn faults(versions: &[i64]) -> WatchViolations {
         let baseline = WatchBaseline { revision: 12, versions: [(0, 2)].into_iter().collect() };
         let mut order = EventOrderChecker::new(Arc::new(baseline));
-        versions.iter().for_each(|version| order.event(0, *version, version + 10));
-        order.finish(0, 6);
+        versions.iter().for_each(|version| order.check_event(0, *version, version + 10));
+        order.check_final_version(0, 6);
         order.faults
     }
 
@@ -150,7 +150,7 @@ mod tests {
     fn deletes_begin_anew() {
         let mut order = EventOrderChecker::new(Arc::default());
         for (version, revision) in [(1, 2), (2, 3), (0, 4), (1, 5), (2, 6), (1, 8)] {
-            order.event(0, version, revision);
+            order.check_event(0, version, revision);
         }
         assert_eq!(
             order.faults,

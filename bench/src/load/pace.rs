@@ -28,7 +28,7 @@ struct RateLimit {
 }
 
 impl RateLimit {
-    fn allowed(&self) -> Nanos {
+    fn earliest_start(&self) -> Nanos {
         self.next.saturating_sub(self.burst)
     }
 }
@@ -89,7 +89,7 @@ impl RequestSchedule {
     /// The earliest time at which the rate limit allows another request; `None` without a limit or remaining
     /// requests.
     pub fn allowed(&self) -> Option<Nanos> {
-        if self.left > 0 { self.limit.as_ref().map(RateLimit::allowed) } else { None }
+        if self.left > 0 { self.limit.as_ref().map(RateLimit::earliest_start) } else { None }
     }
 
     /// Sets the start and end times.
@@ -114,7 +114,7 @@ impl RequestSchedule {
             }
             ScheduleKind::Random { due, .. } => *due,
             ScheduleKind::Closed { free, .. } => {
-                (*free.front()?).max(self.limit.as_ref().map_or(0, RateLimit::allowed))
+                (*free.front()?).max(self.limit.as_ref().map_or(0, RateLimit::earliest_start))
             }
         };
         (due < self.end && self.left > 0).then_some(due)

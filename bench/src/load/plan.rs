@@ -86,7 +86,7 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
         add(
             "put",
             &put.common(),
-            Box::new(move |share, picker, log| Box::new(puts(&keys, picker, share, log))),
+            Box::new(move |share, picker, log| Box::new(put_load(&keys, picker, share, log))),
         );
     }
     for get in &scenario.get {
@@ -94,7 +94,7 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
         add(
             "get",
             &get.common(),
-            Box::new(move |share, picker, log| gets(picker, share, log, is_serializable)),
+            Box::new(move |share, picker, log| get_load(picker, share, log, is_serializable)),
         );
     }
     for range in &scenario.range {
@@ -111,14 +111,14 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
     for txn in &scenario.txn {
         let (keys, gets, puts) = (scenario.keys[&txn.keys].clone(), txn.gets, txn.puts);
         let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
-            Box::new(TxnLoad::new(self::puts(&keys, picker, share, log), gets, puts))
+            Box::new(TxnLoad::new(self::put_load(&keys, picker, share, log), gets, puts))
         });
         add("txn", &txn.common(), make);
     }
     for update in &scenario.update {
         let keys = scenario.keys[&update.keys].clone();
         let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
-            Box::new(UpdateLoad::new(puts(&keys, picker, share, log), share.run))
+            Box::new(UpdateLoad::new(put_load(&keys, picker, share, log), share.run))
         });
         add("update", &update.common(), make);
     }
@@ -126,27 +126,27 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
         let (keys, ttl) = (scenario.keys[&lease.keys].clone(), lease.ttl.0.as_secs());
         let (is_kept, keys_per_lease) = (lease.keep_alive, lease.keys_per_lease);
         let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
-            Box::new(LeaseLoad::new(puts(&keys, picker, share, log), ttl, is_kept, keys_per_lease))
+            Box::new(LeaseLoad::new(put_load(&keys, picker, share, log), ttl, is_kept, keys_per_lease))
         });
         add("lease", &lease.common(), make);
     }
     for lock in &scenario.lock {
         let (keys, ttl) = (scenario.keys[&lock.keys].clone(), lock.ttl.0.as_secs());
         let make: GeneratorFactory<'static> =
-            Box::new(move |share, picker, log| Box::new(LockLoad::new(puts(&keys, picker, share, log), ttl)));
+            Box::new(move |share, picker, log| Box::new(LockLoad::new(put_load(&keys, picker, share, log), ttl)));
         add("lock", &lock.common(), make);
     }
     for connect in &scenario.connect {
         add(
             "connect",
             &connect.common(),
-            Box::new(move |share, picker, log| gets(picker, share, log, false)),
+            Box::new(move |share, picker, log| get_load(picker, share, log, false)),
         );
     }
     for churn in &scenario.churn {
         let keys = scenario.keys[&churn.keys].clone();
         let make: GeneratorFactory<'static> =
-            Box::new(move |share, picker, log| Box::new(ChurnLoad(puts(&keys, picker, share, log))));
+            Box::new(move |share, picker, log| Box::new(ChurnLoad(put_load(&keys, picker, share, log))));
         add("churn", &churn.common(), make);
     }
     for compact in &scenario.compact {
@@ -156,12 +156,12 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
     loads
 }
 
-fn puts(keys: &KeySet, picker: KeyPicker, share: ThreadShare, log: ObservationLog) -> PutLoad {
+fn put_load(keys: &KeySet, picker: KeyPicker, share: ThreadShare, log: ObservationLog) -> PutLoad {
     let value_bytes = keys.value_size.0;
     PutLoad { picker, values: ValueGenerator::new(share.run, value_bytes), value_bytes, log }
 }
 
-fn gets(
+fn get_load(
     picker: KeyPicker,
     share: ThreadShare,
     log: ObservationLog,
@@ -253,7 +253,7 @@ pub fn filler(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, Conn
             picker.pick();
         }
         let fill =
-            FillLoad { put: self::puts(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
+            FillLoad { put: self::put_load(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
         let concurrency = FILL_CONCURRENCY;
         let pace = RequestSchedule::closed(concurrency).at_most(transactions);
         RequestSource { kind: Box::new(fill), pace, is_fresh: false }

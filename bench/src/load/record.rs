@@ -91,14 +91,14 @@ impl LoadStats {
 
     /// Records that the tool built a request, if it is within the window. `possible` is the earliest time it could
     /// have.
-    pub fn made(&mut self, window: &MeasuredWindow, possible: Nanos, now: Nanos) {
+    pub fn note_built(&mut self, window: &MeasuredWindow, possible: Nanos, now: Nanos) {
         if possible >= window.begin {
             self.own_delay.saturating_record(now.saturating_sub(possible));
         }
     }
 
     /// Records that a request was sent, if it was due within the window.
-    pub fn left(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
+    pub fn note_sent(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
         if due >= window.begin {
             self.departure.saturating_record(now.saturating_sub(due));
         }
@@ -106,7 +106,7 @@ impl LoadStats {
 
     /// Records a failed request, if it was due within the window. New texts beyond `ERROR_TEXTS_MAX` count as
     /// "other errors".
-    pub fn failed(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
+    pub fn note_failure(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         add_at(&mut self.failures, (since / window.interval) as usize, 1);
         let is_known = self.errors.len() < ERROR_TEXTS_MAX || self.errors.contains_key(&text);

@@ -91,9 +91,9 @@ fn simulate_in_steps(
                     log.evaluate(&mut verdict);
                     let values = ValueGenerator::new(share.run, 256);
                     stub.for_each_key(&log.prefix.clone(), |found| {
-                        log.find(found, &KeyVersions::default(), &values, &mut verdict);
+                        log.verify_final_key(found, &KeyVersions::default(), &values, &mut verdict);
                     });
-                    log.finish(&mut verdict);
+                    log.count_missing_keys(&mut verdict);
                 }
                 let after = Arc::new(WatchBaseline { revision: 0, versions });
                 return (worker.finish(last, &BTreeMap::from([(prefix, after)])), verdict);

@@ -116,7 +116,7 @@ impl ThreadWatchers {
                 }
                 let event = WatchEventFields::read(event);
                 if let Some(key) = key_number(prefix, event.key) {
-                    order.event(key, event.version, event.revision);
+                    order.check_event(key, event.version, event.revision);
                 }
                 if let Some(due) = due_of(self.run, event.value) {
                     record.note_response(window, due, now);
@@ -125,7 +125,7 @@ impl ThreadWatchers {
             _ => {}
         });
         if is_canceled {
-            record.failed(window, now, format!("the watch was canceled: {reason}"));
+            record.note_failure(window, now, format!("the watch was canceled: {reason}"));
         }
     }
 
@@ -143,7 +143,7 @@ impl ThreadWatchers {
         if rejection.code == UNAVAILABLE {
             self.retries.push((now + RETRY, watcher));
         }
-        self.records[self.watchers[watcher].group].failed(window, now, rejection.text);
+        self.records[self.watchers[watcher].group].note_failure(window, now, rejection.text);
     }
 
     /// Counts the events that slow watchers have not read, with their delay until `now`. Otherwise the result
@@ -182,7 +182,7 @@ impl ThreadWatchers {
             }
             let versions = ends.get(&watcher.prefix).into_iter().flat_map(|end| &end.versions);
             for (key, version) in versions.filter(|(key, _)| watcher.key.is_none_or(|own| own == **key)) {
-                watcher.order.finish(*key, *version);
+                watcher.order.check_final_version(*key, *version);
             }
             faults[watcher.group].add(watcher.order.faults);
         }

@@ -153,7 +153,7 @@ pub fn draw(
             }
             is_drawing = true;
         }
-        add(format_args!("<path class=\"line {}\" d=\"{path}\"/>", color(number)));
+        add(format_args!("<path class=\"line {}\" d=\"{path}\"/>", color_classes(number)));
     }
     for (from, to, text) in hints {
         let (from, to) = (across(*from), across(*to));
@@ -168,16 +168,16 @@ pub fn draw(
 }
 
 /// The CSS classes of a line and of its legend entry.
-pub fn color(number: usize) -> String {
+pub fn color_classes(number: usize) -> String {
     let dashes = if number / COLORS % 2 == 1 { " dashed" } else { "" };
     format!("c{}{dashes}", number % COLORS)
 }
 
 /// The legend: the names of the lines in their colours.
-pub fn key(names: &[&str]) -> String {
+pub fn legend(names: &[&str]) -> String {
     let mut html = "<p class=\"key\">".to_owned();
     for (number, name) in names.iter().enumerate() {
-        write!(html, "<span class=\"{}\">{}</span> ", color(number), escape(name))
+        write!(html, "<span class=\"{}\">{}</span> ", color_classes(number), escape(name))
             .expect("a string takes all");
     }
     html + "</p>"

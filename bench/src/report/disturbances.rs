@@ -111,7 +111,7 @@ mod tests {
         let mut record = LoadStats::default();
         for second in 5..15 {
             record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
-            record.failed(&window, second * SECOND, "no".into());
+            record.note_failure(&window, second * SECOND, "no".into());
         }
         let fault = |lasts| FaultCommand {
             at: TimeSpan::default(),

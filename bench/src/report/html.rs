@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use etchd_stdx::time::timestamp;
 
-use super::chart::{ChartAxis, ChartLine, draw, key};
+use super::chart::{ChartAxis, ChartLine, draw, legend};
 use super::escape::escape;
 use super::table::{number, time};
 use super::{
@@ -48,7 +48,7 @@ impl<'a> From<&'a WatchReport> for ReportSection<'a> {
     }
 }
 
-fn parts(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
+fn report_sections(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
     report
         .requests
         .iter()
@@ -60,10 +60,10 @@ fn parts(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
 /// Renders the report as an HTML page.
 pub fn html(report: &ScenarioReport) -> String {
     let title = if report.name.is_empty() { "Benchmark result" } else { &report.name };
-    let parts = parts(report);
+    let parts = report_sections(report);
     let sections = [
         warnings(&report.warnings),
-        summary(&parts),
+        latency_table(&parts),
         format!(
             "<section class=\"large\"><h2>Latency by percentile</h2>{}<p class=\"note\">Each line ends with its \
              slowest request.</p></section>",
@@ -73,8 +73,8 @@ pub fn html(report: &ScenarioReport) -> String {
         disturbances(report),
         faults(report),
         checks(report),
-        lateness(report),
-        what_was_run("Setup", report),
+        generator_overhead(report),
+        setup_section("Setup", report),
     ];
     let servers = report.servers.iter().map(|server| format!("{} ({})", server.endpoint, server.title()));
     let (seconds, date) = (number(report.seconds), date(report.environment.began));
@@ -104,9 +104,9 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
         ));
     }
     let report = &measured[0].reports[0];
-    let charts = parts(report).into_iter().enumerate().map(|(at, part)| {
+    let charts = report_sections(report).into_iter().enumerate().map(|(at, part)| {
         let of_all_rounds = |runs: &ServerReports| {
-            let rounds = runs.reports.iter().map(|report| parts(report)[at].times.histogram().clone());
+            let rounds = runs.reports.iter().map(|report| report_sections(report)[at].times.histogram().clone());
             LatencyDistribution::sum(&rounds.collect::<Vec<_>>())
         };
         let times: Vec<LatencyDistribution> = measured.iter().map(of_all_rounds).collect();
@@ -122,7 +122,7 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
          all rounds, and exclude failed requests.</p></section>",
         charts.collect::<String>()
     ));
-    let setup = |runs: &ServerReports| what_was_run(&format!("{}, first round", runs.name), &runs.reports[0]);
+    let setup = |runs: &ServerReports| setup_section(&format!("{}, first round", runs.name), &runs.reports[0]);
     sections.extend(measured.iter().map(setup));
     let (rounds, seconds) = (measured[0].reports.len(), number(report.seconds));
     let about = format!("{rounds} rounds of {seconds} s per server, on {}", date(report.environment.began));
@@ -178,14 +178,14 @@ fn table(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
 }
 
 /// Formats the time at each of `QUANTILES`, or dashes if there are no samples.
-fn times(times: &LatencyDistribution) -> impl Iterator<Item = String> {
+fn quantile_cells(times: &LatencyDistribution) -> impl Iterator<Item = String> {
     QUANTILES.map(|(_, at)| if times.count() == 0 { "–".to_owned() } else { time(times.at(at)) }).into_iter()
 }
 
-fn summary(parts: &[ReportSection<'_>]) -> String {
+fn latency_table(parts: &[ReportSection<'_>]) -> String {
     let rows = parts.iter().map(|part| {
         let name = format!("{} <small>{}</small>", escape(part.name), part.how);
-        [name, number(part.per_second)].into_iter().chain(times(part.times)).collect()
+        [name, number(part.per_second)].into_iter().chain(quantile_cells(part.times)).collect()
     });
     let names = ["", "a second", "p50", "p90", "p99", "p99.9", "max"];
     format!(
@@ -211,7 +211,7 @@ fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistributi
         line.push(Some((last, times.at(1.0))));
         line
     });
-    key(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
+    legend(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
 /// Charts of each part's latency and rate by interval, and of the servers' memory if it was sampled.
@@ -260,7 +260,7 @@ fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
             "<figure><figcaption>{name} <small>{}</small></figcaption>{}{}<p class=\"key\">responses \
              per second</p>{}</figure>",
             part.how,
-            key(&["p50", "p99", "max"]),
+            legend(&["p50", "p99", "max"]),
             draw(&format!("{}: latency over time", part.name), &x, &y, &lines, &hints, &marks),
             draw(&format!("{}: rate over time", part.name), &x, &rate_axis, &[rates], &hints, &marks),
         )
@@ -286,7 +286,7 @@ fn disturbances(report: &ScenarioReport) -> String {
             let row = |when: &str, phase: &PhaseLatencies| {
                 let name = format!("{} <small>{when}</small>", escape(&felt.name));
                 let counts = [phase.latency.count(), phase.failures].map(|count| number(count as f64));
-                [name].into_iter().chain(counts).chain(times(&phase.latency)).collect()
+                [name].into_iter().chain(counts).chain(quantile_cells(&phase.latency)).collect()
             };
             [row("before", &felt.before), row("during", &felt.during), row("after", &felt.after)]
         });
@@ -361,10 +361,10 @@ fn faults(report: &ScenarioReport) -> String {
     format!("<section><h2>Errors</h2>{found}</section>")
 }
 
-fn lateness(report: &ScenarioReport) -> String {
+fn generator_overhead(report: &ScenarioReport) -> String {
     let rows = report.requests.iter().flat_map(|load| {
         let row = |what: &str, of: &LatencyDistribution| {
-            [format!("{} <small>{what}</small>", escape(&load.name))].into_iter().chain(times(of)).collect()
+            [format!("{} <small>{what}</small>", escape(&load.name))].into_iter().chain(quantile_cells(of)).collect()
         };
         [
             row("made late by", &load.own_delay),
@@ -384,7 +384,7 @@ fn lateness(report: &ScenarioReport) -> String {
 }
 
 /// Describes the tool, its machine, the servers, their resource usage, the disk and the scenario.
-fn what_was_run(heading: &str, report: &ScenarioReport) -> String {
+fn setup_section(heading: &str, report: &ScenarioReport) -> String {
     let environment = &report.environment;
     let mut rows = vec![
         ("Tool", escape(&environment.tool)),

@@ -19,18 +19,18 @@ pub fn table(report: &ScenarioReport) -> String {
             LoadPacing::Open(rate) => format!("open loop, {} /s", number(rate)),
             LoadPacing::Closed(concurrency) => format!("closed loop, {concurrency} at once"),
         };
-        lines.push(row(&format!("{} ({how})", load.name), &number(load.per_second), times(&load.latency)));
-        lines.push(row("  made late by", "", times(&load.own_delay)));
-        lines.push(row("  left late by", "", times(&load.departure)));
-        lines.push(row("  answers lay unread for", "", times(&load.unread)));
+        lines.push(row(&format!("{} ({how})", load.name), &number(load.per_second), quantile_cells(&load.latency)));
+        lines.push(row("  made late by", "", quantile_cells(&load.own_delay)));
+        lines.push(row("  left late by", "", quantile_cells(&load.departure)));
+        lines.push(row("  answers lay unread for", "", quantile_cells(&load.unread)));
         if load.unanswered > 0 {
             lines.push(format!("  {} requests were never answered", load.unanswered));
         }
-        errors(&load.errors, &mut lines);
+        push_error_lines(&load.errors, &mut lines);
     }
     for watch in &report.watches {
         let name = format!("{} (delay at {} watchers)", watch.name, watch.watchers);
-        lines.push(row(&name, &number(watch.per_second), times(&watch.delay)));
+        lines.push(row(&name, &number(watch.per_second), quantile_cells(&watch.delay)));
         if watch.unread > 0 {
             let unread = number(watch.unread as f64);
             lines.push(format!("  {unread} events were not read by the end, and are timed up to then"));
@@ -41,16 +41,16 @@ pub fn table(report: &ScenarioReport) -> String {
                 "  events: {missing} missing, {repeated} repeated, {disordered} in the wrong order"
             ));
         }
-        errors(&watch.errors, &mut lines);
+        push_error_lines(&watch.errors, &mut lines);
     }
     if let Some(disk) = &report.disk {
-        lines.push(row("a durable write of the disk", "", times(&disk.syncs)));
+        lines.push(row("a durable write of the disk", "", quantile_cells(&disk.syncs)));
     }
     if let Some(cost) = &report.cost {
-        lines.push(self::cost(cost));
+        lines.push(self::resource_usage_text(cost));
     }
     for one in &report.disturbances {
-        disturbance(one, &mut lines);
+        push_disturbance_lines(one, &mut lines);
     }
     let verdict = &report.verdict;
     lines.push(format!(
@@ -75,7 +75,7 @@ pub fn table(report: &ScenarioReport) -> String {
     lines.join("\n") + "\n"
 }
 
-fn cost(cost: &ResourceUsage) -> String {
+fn resource_usage_text(cost: &ResourceUsage) -> String {
     let mut text = format!(
         "servers ({} processes): {} CPU a request, {} MiB of memory",
         cost.processes,
@@ -91,7 +91,7 @@ fn cost(cost: &ResourceUsage) -> String {
     text
 }
 
-fn disturbance(one: &Disturbance, lines: &mut Vec<String>) {
+fn push_disturbance_lines(one: &Disturbance, lines: &mut Vec<String>) {
     lines.push(format!(
         "at {:.1} s: {}   ({}, took {})",
         one.began,
@@ -107,12 +107,12 @@ fn disturbance(one: &Disturbance, lines: &mut Vec<String>) {
             };
             let count = number(phase.latency.count() as f64);
             let name = format!("  {} {name}: {count} requests{failures}", felt.name);
-            lines.push(row(&name, "", times(&phase.latency)));
+            lines.push(row(&name, "", quantile_cells(&phase.latency)));
         }
     }
 }
 
-fn errors(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
+fn push_error_lines(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
     // Error texts come from the server, and may contain terminal control sequences.
     lines.extend(errors.iter().map(|(text, count)| format!("  {count} x {}", printable(text))));
 }
@@ -129,7 +129,7 @@ fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
 }
 
 /// Formats the time at each of `QUANTILES`, or dashes if there are no samples.
-fn times(times: &LatencyDistribution) -> [String; 5] {
+fn quantile_cells(times: &LatencyDistribution) -> [String; 5] {
     QUANTILES.map(|(_, quantile)| if times.count() == 0 { "-".to_owned() } else { time(times.at(quantile)) })
 }
 

@@ -33,7 +33,7 @@ const SIZES: [(&str, f64); 12] = [
 ];
 
 /// Parses a number followed by one of these units, and multiplies it by the unit's factor.
-fn read(text: &str, units: &[(&str, f64)]) -> Option<f64> {
+fn parse_with_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     let at = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(at);
     let (_, factor) = units.iter().find(|(known, _)| *known == unit.trim())?;
@@ -43,11 +43,11 @@ fn read(text: &str, units: &[(&str, f64)]) -> Option<f64> {
 /// Parses one duration, or a sum such as `1m30s`, into seconds.
 fn read_seconds(text: &str) -> Option<f64> {
     let unit = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else { return read(text, &TIMES) };
+    let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else { return parse_with_unit(text, &TIMES) };
     let (first, rest) = text.split_at(unit + next);
     // The trailing number in `1m30` is ambiguous.
     let rest = Some(rest).filter(|rest| rest.ends_with(|c: char| c.is_ascii_alphabetic()))?;
-    Some(read(first, &TIMES)? + read_seconds(rest)?)
+    Some(parse_with_unit(first, &TIMES)? + read_seconds(rest)?)
 }
 
 impl std::str::FromStr for TimeSpan {
@@ -67,7 +67,7 @@ impl std::str::FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
-        match read(text, &SIZES) {
+        match parse_with_unit(text, &SIZES) {
             Some(bytes @ ..=SIZE_MAX) => Ok(ByteSize(bytes as usize)),
             Some(_) => Err(format!("`{text}` is too large: the maximum size is 1GiB")),
             None => Err(format!("invalid size `{text}`: expected a value such as `256` or `4KiB`")),

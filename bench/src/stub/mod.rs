@@ -220,7 +220,7 @@ impl StubServer {
             PUT => {
                 self.revision += 1;
                 self.put(&message);
-                self.header()
+                self.response_with_header()
             }
             RANGE => self.range(&message),
             TXN => self.transact(&message),
@@ -230,13 +230,13 @@ impl StubServer {
                 return self.send_only(link, stream, &response);
             }
             GRANT => {
-                let mut granted = self.header();
+                let mut granted = self.response_with_header();
                 self.leases += 1;
                 put_int_field(&mut granted, 2, self.leases);
                 granted
             }
             KEEP_ALIVE => {
-                let mut kept = self.header();
+                let mut kept = self.response_with_header();
                 put_int_field(&mut kept, 2, int_field(&message, 1));
                 put_int_field(&mut kept, 3, 60);
                 return self.send_only(link, stream, &kept);
@@ -246,7 +246,7 @@ impl StubServer {
                 let waiting = self.locks.entry(name.clone()).or_default();
                 waiting.push_back((link, stream));
                 if waiting.len() == 1 || self.wrong == Some(StubBug::Shared) {
-                    self.give_lock(&name, link, stream);
+                    self.grant_lock(&name, link, stream);
                 }
                 return;
             }
@@ -257,12 +257,12 @@ impl StubServer {
                 if let Some((link, stream)) = waiting.front().copied()
                     && self.wrong.is_none()
                 {
-                    self.give_lock(&name, link, stream);
+                    self.grant_lock(&name, link, stream);
                 }
-                self.header()
+                self.response_with_header()
             }
             AUTHENTICATE => {
-                let mut response = self.header();
+                let mut response = self.response_with_header();
                 put_bytes_field(&mut response, 2, b"token");
                 response
             }
@@ -270,12 +270,12 @@ impl StubServer {
                 let create = bytes_field(&message, 1);
                 let (first, end) = (bytes_field(&create, 1), bytes_field(&create, 2));
                 self.watchers.push(StubWatcher { link, stream, first, end });
-                let mut created = self.header();
+                let mut created = self.response_with_header();
                 put_uint_field(&mut created, 3, 1);
                 return self.sessions[link].send_message(stream, &created);
             }
             _ => {
-                let mut status = self.header();
+                let mut status = self.response_with_header();
                 put_bytes_field(&mut status, 2, b"0.0.0-stub");
                 status
             }
@@ -289,8 +289,8 @@ impl StubServer {
         self.sessions[link].send_status(stream, Code::Ok, "");
     }
 
-    fn give_lock(&mut self, name: &[u8], link: usize, stream: StreamId) {
-        let mut response = self.header();
+    fn grant_lock(&mut self, name: &[u8], link: usize, stream: StreamId) {
+        let mut response = self.response_with_header();
         put_bytes_field(&mut response, 2, name);
         self.sessions[link].send_unary(stream, &response);
     }
@@ -310,19 +310,19 @@ impl StubServer {
         // All of them have the same revision.
         self.revision += i64::from(!operations.is_empty());
         operations.iter().for_each(|put| self.put(put));
-        let mut response = self.header();
+        let mut response = self.response_with_header();
         put_uint_field(&mut response, 2, u64::from(holds));
         response
     }
 
-    fn header(&self) -> Vec<u8> {
+    fn response_with_header(&self) -> Vec<u8> {
         let (mut header, mut message) = (Vec::new(), Vec::new());
         put_int_field(&mut header, 3, self.revision);
         put_bytes_field(&mut message, 1, &header);
         message
     }
 
-    fn kv(&self, key: &[u8]) -> Vec<u8> {
+    fn encode_key_value(&self, key: &[u8]) -> Vec<u8> {
         let (entry, mut kv) = (&self.keys[key], Vec::new());
         put_bytes_field(&mut kv, 1, key);
         put_int_field(&mut kv, 2, entry.created);
@@ -358,8 +358,8 @@ impl StubServer {
             return;
         }
         let mut event = Vec::new();
-        put_bytes_field(&mut event, 2, &self.kv(&key));
-        let mut response = self.header();
+        put_bytes_field(&mut event, 2, &self.encode_key_value(&key));
+        let mut response = self.response_with_header();
         put_bytes_field(&mut response, 11, &event);
         for watcher in &self.watchers {
             if key != watcher.first && !(&watcher.first..&watcher.end).contains(&&key) {
@@ -386,7 +386,7 @@ impl StubServer {
     /// Builds a range response from the latest state. With [`StubBug::Stale`], a single key has its previous value.
     fn range(&self, message: &[u8]) -> Vec<u8> {
         let (first, end, limit) = (bytes_field(message, 1), bytes_field(message, 2), int_field(message, 3));
-        let mut response = self.header();
+        let mut response = self.response_with_header();
         if let (true, Some(StubBug::Stale(since)), Some(entry)) =
             (end.is_empty(), self.wrong, self.keys.get(&first))
             && self.puts >= since
@@ -403,7 +403,7 @@ impl StubServer {
             false => self.keys.range(first..).map(|(key, _)| key).take_while(|key| **key < end).collect(),
         };
         let shown = if limit == 0 { keys.len() } else { keys.len().min(limit as usize) };
-        keys[..shown].iter().for_each(|key| put_bytes_field(&mut response, 2, &self.kv(key)));
+        keys[..shown].iter().for_each(|key| put_bytes_field(&mut response, 2, &self.encode_key_value(key)));
         put_uint_field(&mut response, 3, u64::from(shown < keys.len()));
         put_int_field(&mut response, 4, keys.len() as i64);
         response

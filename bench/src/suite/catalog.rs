@@ -134,7 +134,7 @@ const ONE_KEY: MeasurementGroup = MeasurementGroup {
 };
 const THREE: ClusterLayout = ClusterLayout { members: 3, ..ClusterLayout::ALONE };
 
-const fn secure(security: TransportSecurity) -> ClusterLayout {
+const fn single_member_with(security: TransportSecurity) -> ClusterLayout {
     ClusterLayout { security, ..ClusterLayout::ALONE }
 }
 
@@ -416,7 +416,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     },
     MeasurementGroup {
         title: "TLS",
-        layout: secure(TransportSecurity::Tls),
+        layout: single_member_with(TransportSecurity::Tls),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "tls-put-cpu", Microseconds, "CPU per put, TLS";
@@ -427,7 +427,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     },
     MeasurementGroup {
         title: "TLS",
-        layout: secure(TransportSecurity::Token),
+        layout: single_member_with(TransportSecurity::Token),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "token-put-cpu", Microseconds, "CPU per put, TLS and auth token";
@@ -438,7 +438,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     },
     MeasurementGroup {
         title: "TLS",
-        layout: secure(TransportSecurity::Mutual(KeyAlgorithm::P256)),
+        layout: single_member_with(TransportSecurity::Mutual(KeyAlgorithm::P256)),
         measurements: measurements! {
             clients::crowd, EachRound {
                 "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with P-256";
@@ -450,7 +450,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     },
     MeasurementGroup {
         title: "TLS",
-        layout: secure(TransportSecurity::Mutual(KeyAlgorithm::Rsa)),
+        layout: single_member_with(TransportSecurity::Mutual(KeyAlgorithm::Rsa)),
         measurements: measurements! {
             clients::crowd, Requested {
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with RSA 2048";

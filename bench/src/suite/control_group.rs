@@ -34,14 +34,14 @@ impl ControlGroup {
         fs::create_dir(&directory)
             .map_err(|error| format!("cannot create a cgroup in {}: {error}", parent.display()))?;
         let mut group = ControlGroup { directory, bytes };
-        group.limit(bytes).map(|()| group)
+        group.set_limit(bytes).map(|()| group)
     }
 
     /// Sets the limit.
     ///
     /// # Errors
     /// The cgroup has no memory controller.
-    pub fn limit(&mut self, bytes: u64) -> Result<(), String> {
+    pub fn set_limit(&mut self, bytes: u64) -> Result<(), String> {
         let is_v2 = self.directory.join("memory.max").exists();
         let file = self.directory.join(if is_v2 { "memory.max" } else { "memory.limit_in_bytes" });
         self.bytes = bytes;

@@ -114,7 +114,7 @@ impl RequestKind for NumberedRequests {
 
 /// Waits until the processes have finished deferred work, such as checkpoints and garbage collection, and samples
 /// them. Gives up waiting after `REST_WAIT_MAX`.
-pub fn at_rest(pids: &[u32]) -> UsageSample {
+pub fn sample_when_idle(pids: &[u32]) -> UsageSample {
     let (began, mut last) = (Instant::now(), UsageSample::of(pids));
     loop {
         std::thread::sleep(REST);
@@ -143,7 +143,7 @@ pub fn send(
         || ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
     let first = revision()?;
     let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
-    let used = at_rest(pids).since(&before).ok_or("the server is no longer running")?;
+    let used = sample_when_idle(pids).since(&before).ok_or("the server is no longer running")?;
     let made = revision()? - first;
     if requests.are_writes && made != responded.cast_signed() {
         return Err(format!("{responded} writes created {made} revisions"));

@@ -30,13 +30,13 @@ impl Machine {
     ///
     /// # Errors
     /// The directory is not writable.
-    pub fn look(directory: &Path) -> Result<Machine, String> {
+    pub fn inspect(directory: &Path) -> Result<Machine, String> {
         let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
         crate::disk::measure(directory, &mut syncs)
             .map_err(|error| format!("{}: {error}", directory.display()))?;
-        let before = ticks();
+        let before = idle_and_total_ticks();
         std::thread::sleep(std::time::Duration::from_millis(500));
-        let after = ticks();
+        let after = idle_and_total_ticks();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let memory_kib = setting("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
         let kernel = read("/proc/sys/kernel/osrelease");
@@ -64,7 +64,7 @@ fn setting(file: &str, name: &str) -> String {
 }
 
 /// The idle plus iowait ticks of all CPUs, and their total ticks.
-fn ticks() -> (f64, f64) {
+fn idle_and_total_ticks() -> (f64, f64) {
     let text = read("/proc/stat");
     let ticks: Vec<f64> =
         text.split_whitespace().skip(1).take(8).filter_map(|word| word.parse().ok()).collect();

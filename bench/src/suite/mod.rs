@@ -145,7 +145,7 @@ fn in_turns(
             taken.servers[at].push(values.map_err(|why| format!("{}: {why}", programs[at].name))?);
             if measurement.floor.is_some() {
                 // A server's deferred work would disturb the next one's latencies.
-                drive::at_rest(&subject.cluster.pids());
+                drive::sample_when_idle(&subject.cluster.pids());
             }
         }
         if let Some(load) = measurement.floor {

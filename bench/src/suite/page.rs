@@ -45,7 +45,7 @@ fn escape(text: &str) -> String {
     plain
 }
 
-fn line(cells: impl IntoIterator<Item = String>) -> String {
+fn table_row(cells: impl IntoIterator<Item = String>) -> String {
     format!("| {} |\n", cells.into_iter().collect::<Vec<_>>().join(" | "))
 }
 
@@ -57,7 +57,7 @@ fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> Strin
     let has_floor = figures.iter().any(|figure| !figure.floor.is_empty());
     heads.extend(names.clone().chain(has_floor.then(|| "floor".to_owned())));
     heads.extend(names.skip(1).map(|name| format!("{name} gain")));
-    let mut text = line(heads.clone()) + &"|---".repeat(heads.len()) + "|\n";
+    let mut text = table_row(heads.clone()) + &"|---".repeat(heads.len()) + "|\n";
     for figure in figures {
         let mut cells: Vec<String> = is_full.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
         cells.push(match &figure.error {
@@ -69,7 +69,7 @@ fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> Strin
         cells.extend(rounds.map(|rounds| value(figure.row.unit, rounds)));
         let gains = (1..count).map(|server| Gain::of(figure, server));
         cells.extend(gains.map(|gain| gain.map_or("-".to_owned(), |gain| gain.text(is_full))));
-        text += &line(cells);
+        text += &table_row(cells);
     }
     text
 }
@@ -108,7 +108,7 @@ pub fn page(results: &SuiteResults, picture: Option<&str>) -> String {
     }
     text += "\n## Servers and machine\n\n| server | command | version |\n|---|---|---|\n";
     for server in servers {
-        text += &line([&server.name, &server.command, &server.version].map(|cell| escape(cell)));
+        text += &table_row([&server.name, &server.command, &server.version].map(|cell| escape(cell)));
     }
     text + &format!(
         "\n{} CPUs ({}), {:.0} GiB of memory, Linux {}. Other processes used {:.0} % of the CPUs just before the run.\n\

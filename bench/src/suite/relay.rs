@@ -31,8 +31,8 @@ impl DelayRelay {
                 // The member dials again if the other one does not listen yet.
                 if let (Ok(near), Ok(far)) = (near, TcpStream::connect((Ipv4Addr::LOCALHOST, target))) {
                     let (near, far) = (Arc::new(near), Arc::new(far));
-                    pass_on(Arc::clone(&near), Arc::clone(&far));
-                    pass_on(far, near);
+                    forward_with_delay(Arc::clone(&near), Arc::clone(&far));
+                    forward_with_delay(far, near);
                 }
             }
         });
@@ -49,7 +49,7 @@ impl Drop for DelayRelay {
 }
 
 /// Delays one direction. One thread reads while the other waits, so that the delays do not add up.
-fn pass_on(from: Arc<TcpStream>, to: Arc<TcpStream>) {
+fn forward_with_delay(from: Arc<TcpStream>, to: Arc<TcpStream>) {
     let (sender, receiver) = channel::<(Instant, Vec<u8>)>();
     std::thread::spawn(move || {
         let mut buffer = vec![0; 64 << 10];

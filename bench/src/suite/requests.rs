@@ -114,7 +114,7 @@ fn write_put(number: u64, values: &ValueGenerator, value_bytes: usize, message: 
     values.write(number, value_bytes, message);
 }
 
-fn writes(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries {
+fn write_series(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries {
     RequestSeries {
         path,
         write,
@@ -124,14 +124,14 @@ fn writes(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries {
     }
 }
 
-fn reads(write: Arc<RequestWriter>, is_right: Arc<ResponseCheck>) -> RequestSeries {
+fn read_series(write: Arc<RequestWriter>, is_right: Arc<ResponseCheck>) -> RequestSeries {
     RequestSeries { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
 }
 
 /// Puts of one key each.
 pub fn puts(which: KeyOrder, value_bytes: usize) -> RequestSeries {
     let values = ValueGenerator::new(1, value_bytes);
-    writes(
+    write_series(
         path::PUT,
         Arc::new(move |request, out| write_put(which.number(request), &values, value_bytes, out)),
     )
@@ -148,7 +148,7 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64
             write_operation(2, &put, message);
         }
     };
-    (writes(path::TXN, Arc::new(write)), count)
+    (write_series(path::TXN, Arc::new(write)), count)
 }
 
 /// Linearizable reads of one key each. The key must exist and have its own value.
@@ -157,7 +157,7 @@ pub fn gets(which: KeyOrder) -> RequestSeries {
     let is_right = move |request, response: &[u8]| {
         crate::load::stamp::due_of(1, bytes_field(bytes_field(response, 2), 5)) == Some(which.number(request))
     };
-    reads(Arc::new(write), Arc::new(is_right))
+    read_series(Arc::new(write), Arc::new(is_right))
 }
 
 /// Grants a lease, and returns keepalive requests for it.
@@ -170,7 +170,7 @@ pub fn keepalives(control: &mut ControlConnection) -> Result<RequestSeries, Stri
     let lease = int_field(&control.call(path::GRANT, &grant)?, 2);
     let write = move |_, message: &mut Vec<u8>| put_int_field(message, 1, lease);
     let is_right = |_, response: &[u8]| int_field(response, 3) == LEASE_SECONDS;
-    Ok(RequestSeries { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
+    Ok(RequestSeries { path: path::KEEP_ALIVE, ..read_series(Arc::new(write), Arc::new(is_right)) })
 }
 
 /// The kind of range read.
@@ -225,7 +225,7 @@ pub fn lists(list: ListKind, keys: u64, at: i64) -> RequestSeries {
         };
         (found, int_field(response, 4)) == (expected, count.cast_signed())
     };
-    reads(Arc::new(write), Arc::new(is_right))
+    read_series(Arc::new(write), Arc::new(is_right))
 }
 
 /// The message that creates a watcher of the key with this number.

@@ -286,7 +286,7 @@ impl LocalCluster {
         (0..count).try_for_each(|member| cluster.spawn(member))?;
         (0..count).try_for_each(|member| cluster.wait_for(member))?;
         if security == TransportSecurity::Token {
-            cluster.protect()?;
+            cluster.enable_auth()?;
         }
         Ok(cluster)
     }
@@ -295,7 +295,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if it does not start or serve.
-    pub fn another(&self, parent: &Path) -> Result<LocalCluster, String> {
+    pub fn start_another(&self, parent: &Path) -> Result<LocalCluster, String> {
         LocalCluster::start(&self.program, ClusterLayout::ALONE, parent, None)
     }
 
@@ -336,7 +336,7 @@ impl LocalCluster {
     }
 
     /// Turns authentication on. Clients are the user `root` from now on.
-    fn protect(&mut self) -> Result<(), String> {
+    fn enable_auth(&mut self) -> Result<(), String> {
         let mut control = self.control(0)?;
         let login = LoginCredentials { user: "root".into(), password: "root".into() };
         // One message serves both calls: `UserAdd` (name, password) and `UserGrantRole` (user, role) use the same
@@ -455,7 +455,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// It does not serve even with much more memory.
-    pub fn revive(&mut self) -> Result<bool, String> {
+    pub fn restart_after_oom_kill(&mut self) -> Result<bool, String> {
         // Clients notice a process's exit before its parent does.
         std::thread::sleep(Duration::from_secs(1));
         let is_killed = |member: &mut MemberProcess| {
@@ -473,9 +473,9 @@ impl LocalCluster {
         }
         self.members.truncate(1);
         self.kill(0);
-        self.members[0].group.iter_mut().try_for_each(|group| group.limit(bytes))?;
+        self.members[0].group.iter_mut().try_for_each(|group| group.set_limit(bytes))?;
         match self.restart(0) {
-            Err(why) if !self.revive()? => Err(why),
+            Err(why) if !self.restart_after_oom_kill()? => Err(why),
             _ => Ok(true),
         }
     }
@@ -484,7 +484,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the learner does not start or serve.
-    pub fn try_learner<T>(
+    pub fn with_learner<T>(
         &mut self,
         serves: impl Fn(&mut ControlConnection) -> Result<(), String>,
         look: impl FnOnce(Duration, &[u32]) -> T,

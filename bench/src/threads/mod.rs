@@ -115,7 +115,7 @@ pub fn run(
             .map(|(number, worker)| {
                 let (gate, ticks) = (&gate, ticks.clone());
                 scope.spawn(move || {
-                    let done = drive(worker, number, clock, orders, gate, ticks);
+                    let done = run_thread(worker, number, clock, orders, gate, ticks);
                     if done.is_err() {
                         gate.fail();
                     }
@@ -230,12 +230,12 @@ impl ThreadState {
         if self.due.get().is_some_and(|due| due <= now) {
             self.due.set(None);
             self.worker(|worker| worker.turn(now));
-            self.flush();
+            self.wake_senders();
         }
     }
 
     /// Wakes the senders that have something to send.
-    fn flush(&self) {
+    fn wake_senders(&self) {
         let signals = self.signals.borrow();
         self.worker(|worker| {
             while let Some(link) = worker.poll_ready() {
@@ -294,7 +294,7 @@ fn runtime() -> Result<FusionRuntime<IoUringDriver, LegacyDriver>, String> {
 
 /// The body of load thread `number`: connects, creates the watchers, waits for the other threads, runs the loads
 /// and closes the connections.
-fn drive(
+fn run_thread(
     worker: LoadWorker,
     number: usize,
     clock: RunClock,
@@ -333,7 +333,7 @@ fn drive(
         }
         let alarm = AsyncTimer::new().map_err(|error| format!("timer error: {error}"))?;
         shared.worker(LoadWorker::create_watchers);
-        shared.flush();
+        shared.wake_senders();
         let late = clock.now() + orders.grace.as_nanos() as Nanos;
         while !shared.worker(|worker| worker.is_ready()) {
             if clock.now() > late {
@@ -377,10 +377,10 @@ async fn pace(
         }
         let due = shared.worker(|worker| worker.turn(now));
         shared.due.set(due);
-        shared.flush();
+        shared.wake_senders();
         while window.begin + (shown as Nanos + 1) * interval <= now.min(window.end) {
             // The receiver may be gone.
-            drop(ticks.send(shared.worker(|worker| worker.tick(shown))));
+            drop(ticks.send(shared.worker(|worker| worker.interval_stats(shown))));
             shown += 1;
         }
         let late = window.end.saturating_add(nanos(orders.grace));
@@ -429,7 +429,7 @@ async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) 
         endpoint += 1;
         shared.signals.borrow_mut()[link] = Rc::default();
         shared.worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
-        shared.flush();
+        shared.wake_senders();
     }
 }
 
@@ -459,7 +459,7 @@ async fn serve(shared: Rc<ThreadState>, link: usize, mut endpoint: usize, mut so
         }
         shared.signals.borrow_mut()[link] = Rc::default();
         shared.worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
-        shared.flush();
+        shared.wake_senders();
         shared.has_lost.set(true);
         socket = loop {
             endpoint += 1;
@@ -493,7 +493,7 @@ async fn receive(shared: &ThreadState, link: usize, mut reader: SocketReader) ->
         };
         let now = shared.clock.now();
         let result = shared.worker(|worker| worker.handle_bytes(link, bytes, unread, now));
-        shared.flush();
+        shared.wake_senders();
         if let Err(why) = result {
             return why.to_owned();
         }

@@ -69,7 +69,7 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<SplitSocket> {
     }
     polled?;
     socket.set_nodelay(true)?;
-    system::note_arrivals(&socket)?;
+    system::enable_receive_timestamps(&socket)?;
     // io_uring waits for readiness itself, but only on blocking sockets.
     socket.set_nonblocking(!is_uring)?;
     let (buffer, sample) = (Vec::with_capacity(read_bytes), vec![0; read_bytes]);

@@ -55,7 +55,7 @@ impl AsyncTimer {
 }
 
 /// Enables kernel receive timestamps on a socket.
-pub fn note_arrivals(socket: &impl AsRawFd) -> io::Result<()> {
+pub fn enable_receive_timestamps(socket: &impl AsRawFd) -> io::Result<()> {
     let on: libc::c_int = 1;
     // SAFETY: the option's value is an int, which is valid for the call.
     let result = unsafe {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use etchd_protocol::wire::client::{GrpcError, plain};
+use etchd_protocol::wire::client::{GrpcError, decode_status_text};
 use etchd_protocol::wire::grpc::message::{PREFIX_BYTES, prefix};
 use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, WINDOW_MAX, flag, kind, setting,
@@ -152,12 +152,12 @@ impl<T: Copy> GrpcConnection<T> {
             received: 0,
             is_leaving: false,
         };
-        connection.greet();
+        connection.write_preface();
         connection
     }
 
     /// Replaces the pending output with the preface, and with settings that open the receive windows fully.
-    fn greet(&mut self) {
+    fn write_preface(&mut self) {
         let window = u32::try_from(WINDOW_MAX).expect("31 bits");
         self.output.clear();
         self.begun.clear();
@@ -258,7 +258,7 @@ impl<T: Copy> GrpcConnection<T> {
         self.stream_window = i64::from(INITIAL_WINDOW);
         self.blocked.clear();
         self.is_leaving = false;
-        self.greet();
+        self.write_preface();
         self.start_waiting();
     }
 
@@ -312,7 +312,7 @@ impl<T: Copy> GrpcConnection<T> {
             if missing == 0 {
                 let mut partial = std::mem::take(&mut self.partial);
                 let (head, payload) = partial.split_first_chunk::<HEAD_BYTES>().expect("it is whole");
-                self.handle(FrameHead::parse(head), payload, receiver)?;
+                self.handle_frame(FrameHead::parse(head), payload, receiver)?;
                 partial.clear();
                 self.partial = partial;
                 break;
@@ -332,7 +332,7 @@ impl<T: Copy> GrpcConnection<T> {
             }
             let (whole, rest) = bytes.split_at(length);
             let (head, payload) = whole.split_first_chunk::<HEAD_BYTES>().expect("a frame has a head");
-            self.handle(FrameHead::parse(head), payload, receiver)?;
+            self.handle_frame(FrameHead::parse(head), payload, receiver)?;
             bytes = rest;
         }
         if (self.is_leaving || self.next_stream > STREAM_LAST) && self.streams.is_empty() {
@@ -341,7 +341,7 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
-    fn handle(
+    fn handle_frame(
         &mut self,
         head: FrameHead,
         payload: &[u8],
@@ -436,13 +436,13 @@ impl<T: Copy> GrpcConnection<T> {
         let data = frame::without_padding(plain, payload).map_err(|_| "the server sent malformed data")?;
         let mut partial = std::mem::take(&mut stream.partial);
         if partial.is_empty() {
-            let rest = messages(data, &mut stream.call, receiver)?;
+            let rest = deliver_messages(data, &mut stream.call, receiver)?;
             partial.extend_from_slice(rest);
         } else {
             partial.extend_from_slice(data);
             // Long messages span many frames, so parse them only once they are complete.
             if message_bytes(&partial).is_some_and(|length| partial.len() >= length) {
-                let left = messages(&partial, &mut stream.call, receiver)?.len();
+                let left = deliver_messages(&partial, &mut stream.call, receiver)?.len();
                 partial.drain(..partial.len() - left);
             }
         }
@@ -507,7 +507,7 @@ impl<T: Copy> GrpcConnection<T> {
         if ends {
             let result = match trailers.code {
                 Some(0) => Ok(()),
-                Some(code) => Err((code, plain(&trailers.text))),
+                Some(code) => Err((code, decode_status_text(&trailers.text))),
                 None if trailers.is_http_ok => {
                     Err((2, "the server's response ended without a status".to_owned()))
                 }
@@ -553,7 +553,7 @@ fn message_bytes(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Passes all complete messages to `receiver`, and returns the remaining bytes.
-fn messages<'a, T>(
+fn deliver_messages<'a, T>(
     mut bytes: &'a [u8],
     call: &mut T,
     receiver: &mut impl ResponseHandler<T>,

@@ -51,7 +51,7 @@ impl HeaderEncoder {
     pub fn restart(&mut self) {
         self.table_bytes_max = TABLE_BYTES;
         self.must_clear = false;
-        self.forget();
+        self.clear_table();
     }
 
     /// Handles the server's table size limit. If it is below the default, the dynamic table is not used at all.
@@ -59,11 +59,11 @@ impl HeaderEncoder {
         if (bytes as usize) < TABLE_BYTES && self.table_bytes_max > 0 {
             self.table_bytes_max = 0;
             self.must_clear = true;
-            self.forget();
+            self.clear_table();
         }
     }
 
-    fn forget(&mut self) {
+    fn clear_table(&mut self) {
         self.table_bytes = 0;
         self.table.clear();
         self.known.clear();
@@ -78,14 +78,14 @@ impl HeaderEncoder {
         let mut block = Vec::new();
         let clears = std::mem::take(&mut self.must_clear);
         if clears {
-            integer(&mut block, 0x20, 5, 0);
+            write_integer(&mut block, 0x20, 5, 0);
         }
         // `:method: POST`, and `:scheme` with its value.
         block.extend([0x83, if self.is_secure { 0x87 } else { 0x86 }]);
-        self.field(&mut block, 4, ":path", path);
+        self.write_field(&mut block, 4, ":path", path);
         let common = std::mem::take(&mut self.common);
         for (index, name, value) in &common {
-            self.field(&mut block, *index, name, value);
+            self.write_field(&mut block, *index, name, value);
         }
         self.common = common;
         if clears || self.table.len() > entries {
@@ -100,22 +100,22 @@ impl HeaderEncoder {
 
     /// Appends a field: as an index if it is in the table, and otherwise as a literal, which enters the table if it
     /// fits. `name_index` is the name's static index, or 0 if it has none.
-    fn field(&mut self, block: &mut Vec<u8>, name_index: usize, name: &'static str, value: &str) {
+    fn write_field(&mut self, block: &mut Vec<u8>, name_index: usize, name: &'static str, value: &str) {
         if let Some(at) = self.table.iter().position(|entry| entry.0 == name && entry.1 == value) {
-            return integer(block, 0x80, 7, STATIC_ENTRIES + self.table.len() - at);
+            return write_integer(block, 0x80, 7, STATIC_ENTRIES + self.table.len() - at);
         }
         let bytes = name.len() + value.len() + ENTRY_OVERHEAD_BYTES;
         if self.table_bytes + bytes <= self.table_bytes_max {
-            integer(block, 0x40, 6, name_index);
+            write_integer(block, 0x40, 6, name_index);
             self.table_bytes += bytes;
             self.table.push((name, value.to_owned()));
         } else {
-            integer(block, 0, 4, name_index);
+            write_integer(block, 0, 4, name_index);
         }
         if name_index == 0 {
-            string(block, name);
+            write_string(block, name);
         }
-        string(block, value);
+        write_string(block, value);
     }
 }
 
@@ -124,19 +124,19 @@ pub fn get_block(authority: &str, path: &str) -> Vec<u8> {
     // `:method: GET` and `:scheme: https`.
     let mut block = vec![0x82, 0x87];
     for (name_index, value) in [(1, authority), (4, path)] {
-        integer(&mut block, 0, 4, name_index);
-        string(&mut block, value);
+        write_integer(&mut block, 0, 4, name_index);
+        write_string(&mut block, value);
     }
     block
 }
 
-fn string(block: &mut Vec<u8>, text: &str) {
-    integer(block, 0, 7, text.len());
+fn write_string(block: &mut Vec<u8>, text: &str) {
+    write_integer(block, 0, 7, text.len());
     block.extend_from_slice(text.as_bytes());
 }
 
 /// Appends an HPACK integer with a `prefix_bits` prefix, whose first byte also carries `pattern`.
-fn integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
+fn write_integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
     let prefix_max = (1_usize << prefix_bits) - 1;
     if value < prefix_max {
         return block.push(pattern | value as u8);

@@ -47,7 +47,7 @@ impl<T: Copy> AnyConnection<T> {
     }
 
     /// True if another call would have to wait for the earlier ones.
-    pub fn is_taken(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         matches!(self, AnyConnection::Gateway(one) if one.calls() > 0)
     }
 

@@ -16,13 +16,13 @@ use flate2::write::GzEncoder;
 use etchd_backup_core::names::BackupObject;
 use etchd_platform::tls::plain_text;
 use etchd_stdx::text::visible;
-use etchd_tool::command_line::{CommandLine, is_key_itself};
+use etchd_tool::command_line::{CommandLine, looks_like_private_key};
 
 /// The magic word that starts an object, and the format version.
 const MAGIC: &str = "etchd-backup";
 const VERSION: &str = "1";
 
-fn head(object: &BackupObject) -> String {
+fn header_line(object: &BackupObject) -> String {
     format!("{MAGIC} {VERSION} {object}\n")
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct AgeRecipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 
 /// Reads a post-quantum key, or a classic one.
 #[allow(deprecated, reason = "the age-keygen of most distributions makes only classic keys")]
-fn recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
+fn parse_recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
     let classic = key.parse::<age::x25519::Recipient>().ok().map(|key| Box::new(key) as _);
     classic.or_else(|| key.parse::<age::pq::Recipient>().ok().map(|key| Box::new(key) as _))
 }
@@ -62,12 +62,12 @@ impl AgeRecipients {
     /// Parses all `--recipient` values. The error omits the value, which may be a secret key.
     pub(crate) fn of(line: &CommandLine) -> Result<AgeRecipients, String> {
         let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
-        let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
+        let keys = values.map(|(_, key)| parse_recipient(key.to_str()?.trim())).collect::<Option<_>>();
         let recipients = keys
             .map(AgeRecipients)
             .ok_or("--recipient takes a public key from age-keygen, which begins with age1")?;
         // An encryptor generates a random key, for which a static binary needs /dev/urandom.
-        if !recipients.encrypt() {
+        if !recipients.is_encrypting() {
             return Ok(recipients);
         }
         match recipients.encryptor() {
@@ -83,20 +83,20 @@ impl AgeRecipients {
         Encryptor::with_recipients(self.0.iter().map(|key| &**key as _))
     }
 
-    pub(crate) fn encrypt(&self) -> bool {
+    pub(crate) fn is_encrypting(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Begins an object by writing its header line to `output`, compressed and, if there are keys, encrypted.
     pub(crate) fn seal<W: Write>(&self, object: &BackupObject, output: W) -> io::Result<ObjectWriter<W>> {
-        let output = if self.encrypt() {
+        let output = if self.is_encrypting() {
             ObjectOutput::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
         } else {
             ObjectOutput::Plain(output)
         };
         let mut sealer =
             ObjectWriter { output: GzEncoder::new(output, Compression::fast()), sum: Context::new(&SHA256) };
-        sealer.write(head(object).as_bytes())?;
+        sealer.write(header_line(object).as_bytes())?;
         Ok(sealer)
     }
 }
@@ -168,7 +168,7 @@ impl AgeIdentities {
 
     /// Reads one identity file. Rejects a secret key that was given in place of the path.
     fn read(path: &OsStr) -> Result<AgeIdentities, String> {
-        if is_key_itself(path) {
+        if looks_like_private_key(path) {
             return Err("--identity takes the name of a file, not the secret key itself".to_owned());
         }
         let contents =
@@ -218,7 +218,7 @@ fn corrupt(why: impl ToString) -> ObjectReadError {
 /// Returns their length. The checksum is verified only after they are written.
 fn unpack(object: &BackupObject, input: impl Read, output: &mut impl Write) -> Result<u64, ObjectReadError> {
     let (mut input, expected, mut first) =
-        (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());
+        (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), header_line(object), Vec::new());
     input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(corrupt)?;
     if first != expected.as_bytes() {
         // Read to the end, so that gzip's checksum distinguishes corruption from a later format.
@@ -260,11 +260,11 @@ mod tests {
     #[test]
     fn an_object_is_read_whole_or_not_at_all() {
         let key = age::pq::Identity::generate();
-        let public = recipient(&key.to_public().to_string()).unwrap();
+        let public = parse_recipient(&key.to_public().to_string()).unwrap();
         let identities = AgeIdentities(vec![Box::new(key)]);
         for recipients in [AgeRecipients(Vec::new()), AgeRecipients(vec![public])] {
             let object =
-                BackupObject { is_encrypted: recipients.encrypt(), ..BackupObject::parse(NAME).unwrap() };
+                BackupObject { is_encrypted: recipients.is_encrypting(), ..BackupObject::parse(NAME).unwrap() };
             let mut sealer = recipients.seal(&object, Vec::new()).unwrap();
             sealer.write(b"contents").unwrap();
             let sealed = sealer.finish().unwrap();

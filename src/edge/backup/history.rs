@@ -9,8 +9,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
 use crate::commands::CommandFailure;
-use crate::list::end;
-use crate::reading::{OpenBackup, name};
+use crate::list::position_json;
+use crate::reading::{OpenBackup, chain_name};
 use crate::selection::KeySelection;
 use crate::times::{exact, rfc_3339, time_of};
 use etchd_backup_core::catalogue::{BackupChain, BackupPosition, RestorableSpan};
@@ -61,9 +61,9 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         if log.steps.is_some() {
             let text = format!(
                 "the clock was changed during chain {}; its timestamps follow the latest clock setting",
-                name(chain.id)
+                chain_name(chain.id)
             );
-            log.remark(&text, Some(json!({"type": "CLOCK", "chain": name(chain.id)})))?;
+            log.remark(&text, Some(json!({"type": "CLOCK", "chain": chain_name(chain.id)})))?;
         }
         // Retention may have removed the start of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(BackupTime::MAX, |it| it.time));
@@ -74,17 +74,17 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         match ended.filter(|_| {
             !earlier.clone().any(|it| it.last.time >= first.time && it.last.revision >= first.revision)
         }) {
-            Some(before) => log.gap(chain, *before, RestorableSpan { first, ..*extent })?,
+            Some(before) => log.show_gap(chain, *before, RestorableSpan { first, ..*extent })?,
             None if earlier.count() == 0 && (1..first.time).contains(&since) => {
-                log.limit("BEGIN", "before", first)?
+                log.show_limit("BEGIN", "before", first)?
             }
             None => {}
         }
-        log.chain(chain, extent)?;
+        log.show_chain(chain, extent)?;
     }
     if let Some(last) = extents.iter().map(|it| it.last).max_by_key(|it| it.time).filter(|it| it.time < until)
     {
-        log.limit("END", "after", last)?;
+        log.show_limit("END", "after", last)?;
     }
     log.progress.end();
     if stdout().is_terminal() {
@@ -108,7 +108,7 @@ impl HistoryPrinter<'_> {
 
     /// Shows the changes between two chains, from the history in the later one's first base snapshot, and any hole
     /// that remains.
-    fn gap(
+    fn show_gap(
         &mut self,
         chain: BackupChain<'_>,
         before: RestorableSpan,
@@ -123,10 +123,10 @@ impl HistoryPrinter<'_> {
         {
             let what = format!(
                 "chain {} continues from revision {} of another history",
-                name(chain.id),
+                chain_name(chain.id),
                 first.revision
             );
-            return self.hole_of(&what, last, first);
+            return self.show_hole(&what, last, first);
         }
         // A compaction may have removed the deletes of its own revision.
         let known_after = chain
@@ -136,7 +136,7 @@ impl HistoryPrinter<'_> {
             .max(last.revision)
             .min(first.revision);
         if known_after != last.revision {
-            self.hole(last, BackupPosition { revision: known_after, ..first })?;
+            self.show_missing_revisions(last, BackupPosition { revision: known_after, ..first })?;
         }
         if known_after >= first.revision {
             return Ok(());
@@ -155,16 +155,16 @@ impl HistoryPrinter<'_> {
             ChangeBatch::in_base(&database, known_after + 1..=first.revision, times)
                 .map_err(ReadError::corrupt(base))
         });
-        self.events(chain, base, changes).map(drop)
+        self.show_events(chain, base, changes).map(drop)
     }
 
     /// Shows a chain's changes in the requested period, and the holes between its objects. Stops if an object shows
     /// that the whole chain is unreadable.
-    fn chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
+    fn show_chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
         let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
             let first = BackupPosition { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
-            self.loss(reached, first)?;
+            self.show_lost_changes(reached, first)?;
             let is_requested = |object: &&BackupObject| {
                 let from = reached.time;
                 reached = BackupPosition { revision: object.last, time: steps.shown(object.time) };
@@ -174,33 +174,33 @@ impl HistoryPrinter<'_> {
             for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
                 if !std::mem::replace(&mut is_named, true) {
                     self.remark(
-                        &format!("chain {}, from revision {} on", name(chain.id), object.after + 1),
+                        &format!("chain {}, from revision {} on", chain_name(chain.id), object.after + 1),
                         None,
                     )?;
                 }
-                self.progress.note("reading changes", done, objects.len() as u64);
-                if !self.events(chain, object, changes)? {
+                self.progress.update("reading changes", done, objects.len() as u64);
+                if !self.show_events(chain, object, changes)? {
                     return Ok(());
                 }
             }
         }
         // A base snapshot can be stored before the changes that lead up to it.
         match reached.revision < extent.last.revision && self.is_requested(reached.time, extent.last.time) {
-            true => self.hole(reached, extent.last),
+            true => self.show_missing_revisions(reached, extent.last),
             false => Ok(()),
         }
     }
 
     /// Shows the events of an object, or reports that it is unreadable, which sets `has_failed`. Returns false if
     /// no object of its chain can be read.
-    fn events(
+    fn show_events(
         &mut self,
         chain: BackupChain<'_>,
         object: &BackupObject,
         changes: Result<ChangeBatch, ReadError>,
     ) -> Result<bool, CommandFailure> {
         let is_unsure = chain.bases.first() == Some(object);
-        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(ReadError::corrupt(object))) {
+        match changes.and_then(|it| self.format_events(chain, &it, is_unsure).map_err(ReadError::corrupt(object))) {
             Ok(lines) => self.show(&lines).map(|()| true),
             Err(ReadError::Other(why)) => Err(CommandFailure::Work(why)),
             Err(problem @ ReadError::Object(_, _, is_of_chain)) => {
@@ -213,7 +213,7 @@ impl HistoryPrinter<'_> {
 
     /// Formats the selected events in the requested period. With `is_unsure`, their times are only upper bounds, so
     /// the period is ignored.
-    fn lines(
+    fn format_events(
         &self,
         chain: BackupChain<'_>,
         changes: &ChangeBatch,
@@ -229,7 +229,7 @@ impl HistoryPrinter<'_> {
                 }
                 text += &if self.is_json {
                     let event = json!({
-                        "type": kind, "chain": name(chain.id), "revision": revision, "time": rfc_3339(time),
+                        "type": kind, "chain": chain_name(chain.id), "revision": revision, "time": rfc_3339(time),
                         "unsure": is_unsure, "key": visible(&key), "key_base64": BASE64_STANDARD.encode(&key),
                     });
                     format!("{event}\n")
@@ -243,36 +243,36 @@ impl HistoryPrinter<'_> {
 
     /// Shows the hole between two objects of a chain and sets `has_failed`, if there is one in the requested
     /// period.
-    fn loss(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
+    fn show_lost_changes(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
         if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
             return Ok(());
         }
         self.has_failed = true;
-        self.hole(last, next)
+        self.show_missing_revisions(last, next)
     }
 
     /// Reports that the changes after `last`, up to `next`, are missing.
-    fn hole(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
-        self.hole_of(
+    fn show_missing_revisions(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
+        self.show_hole(
             &format!("the revisions {} to {} are missing", last.revision + 1, next.revision),
             last,
             next,
         )
     }
 
-    fn hole_of(
+    fn show_hole(
         &mut self,
         what: &str,
         last: BackupPosition,
         BackupPosition { revision, time }: BackupPosition,
     ) -> Result<(), CommandFailure> {
         let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.time), exact(time));
-        let before = end(BackupPosition { revision: revision + 1, time });
-        self.remark(&text, Some(json!({"type": "HOLE", "after": end(last), "before": before})))
+        let before = position_json(BackupPosition { revision: revision + 1, time });
+        self.remark(&text, Some(json!({"type": "HOLE", "after": position_json(last), "before": before})))
     }
 
     /// Reports where the backup begins or ends. `kind` is the JSON type, and `side` is `before` or `after`.
-    fn limit(
+    fn show_limit(
         &mut self,
         kind: &str,
         side: &str,

@@ -52,7 +52,7 @@ impl KubernetesResource<'_> {
 }
 
 /// True for the bytes allowed in a namespace name.
-pub(crate) fn is_of_name(byte: u8) -> bool {
+pub(crate) fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-'
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, defects, name};
+use crate::reading::{OpenBackup, defects, chain_name};
 use crate::times::{exact, rfc_3339};
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupPosition, CoverageGap, RestorableSpan};
 use etchd_backup_core::lineage::{ComparisonDepth, DivergenceEvidence, Lineage};
@@ -26,7 +26,7 @@ fn with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, Restorabl
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: RestorableSpan| {
         let gap = gaps.next_if(|gap| gap.after == span);
-        let revision = gap.map_or(span.first.revision, |gap| gap.resumes_at());
+        let revision = gap.map_or(span.first.revision, |gap| gap.resume_revision());
         (gap, RestorableSpan { first: BackupPosition { revision, ..span.first }, ..span })
     };
     catalogue.spans().into_iter().map(with_gap).collect()
@@ -94,7 +94,7 @@ fn table(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableS
             }
             let [from, until] = ends(span.first.time, span.last.time);
             text += &row(
-                &name(span.chain),
+                &chain_name(span.chain),
                 &format!("{} to {}", span.first.revision, span.last.revision),
                 &from,
                 &until,
@@ -106,18 +106,18 @@ fn table(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableS
 }
 
 /// A revision and its time, in the form that all JSON output uses.
-pub(crate) fn end(BackupPosition { revision, time }: BackupPosition) -> Value {
+pub(crate) fn position_json(BackupPosition { revision, time }: BackupPosition) -> Value {
     json!({"revision": revision, "time": rfc_3339(time)})
 }
 
 fn json(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableSpan)]) -> Value {
     let span = |(_, RestorableSpan { chain, first, last, .. }): &(_, RestorableSpan)| {
         let cluster = format!("{:x}", chain.cluster);
-        json!({"cluster": cluster, "chain": name(*chain), "first": end(*first), "last": end(*last)})
+        json!({"cluster": cluster, "chain": chain_name(*chain), "first": position_json(*first), "last": position_json(*last)})
     };
     let hole = |(gap, span): &(Option<CoverageGap>, RestorableSpan)| {
         let hole = gap.filter(|gap| is_hole(catalogue, gap))?;
-        Some(json!({"after": end(hole.before.last), "before": end(span.first)}))
+        Some(json!({"after": position_json(hole.before.last), "before": position_json(span.first)}))
     };
     let (holes, spans): (Value, Value) =
         (spans.iter().filter_map(hole).collect(), spans.iter().map(span).collect());

@@ -9,7 +9,7 @@ use crate::times::{exact, time_of};
 use etchd_backup_core::catalogue::{
     BackupCatalogue, BackupChain, BackupPosition, RestorableSpan, RestorePoint,
 };
-use etchd_backup_core::choice::{LineageProblem, NoStateError, RestoreWarning, StateSearch};
+use etchd_backup_core::choice::{LineageProblem, RestorePointError, RestoreWarning, RestorePointSearch};
 use etchd_backup_core::names::{BackupObject, BackupTime, ChainId};
 use etchd_backup_core::replay::ReplayedState;
 use etchd_platform::os::clock::Clock;
@@ -27,7 +27,7 @@ pub(crate) struct OpenBackup {
 }
 
 /// A chain's short name, as shown to users.
-pub(crate) fn name(chain: ChainId) -> String {
+pub(crate) fn chain_name(chain: ChainId) -> String {
     format!("{:08x}", chain.random)
 }
 
@@ -74,9 +74,9 @@ impl OpenBackup {
     /// Opens and lists the storage that `--from` names, keeping only the chain of `--chain`, if given. Fails if
     /// there is no backup or no such chain.
     pub(crate) fn of(line: &CommandLine) -> Result<OpenBackup, CommandFailure> {
-        let (identities, storage) = (AgeIdentities::of(line)?, BackupStorage::of(line, "from")?);
+        let (identities, storage) = (AgeIdentities::of(line)?, BackupStorage::from_flag(line, "from")?);
         let mut objects = Vec::new();
-        let listed = storage.each(None, |object, _| objects.push(object));
+        let listed = storage.for_each_object(None, |object, _| objects.push(object));
         listed.map_err(|why| CommandFailure::Work(format!("the backup storage can't be listed: {why}")))?;
         let mut catalogue = BackupCatalogue::new(objects);
         let Some(highest) = catalogue.chains().filter_map(|chain| Some(chain.extent()?.last)).max() else {
@@ -85,7 +85,7 @@ impl OpenBackup {
             ));
         };
         if let Some(wanted) = line.text("chain")? {
-            catalogue.retain(|object| name(object.chain) == wanted);
+            catalogue.retain(|object| chain_name(object.chain) == wanted);
             if catalogue.objects().is_empty() {
                 return Err(CommandFailure::Work(format!(
                     "there is no chain {wanted:?}; etchd-backup list shows all chains"
@@ -105,26 +105,26 @@ impl OpenBackup {
     /// Fails if the point can't be restored. The error says why, and what can be restored instead.
     pub(crate) fn state_at(&mut self, point: RestorePoint) -> Result<ReplayedState, String> {
         let (catalogue, now) = (&mut self.catalogue, Clock.unix_millis());
-        let mut choice = StateSearch { catalogue, source: &self.reader, now, warnings: Vec::new() };
+        let mut choice = RestorePointSearch { catalogue, source: &self.reader, now, warnings: Vec::new() };
         let found = choice.state_at(point);
-        choice.warnings.iter().for_each(|it| complain(&format!("warning: {}", warning(it))));
+        choice.warnings.iter().for_each(|it| complain(&format!("warning: {}", warning_text(it))));
         found.map_err(|rejection| match rejection {
-            NoStateError::Absent(point, cause) => self.absence(point, cause.map(|cause| cause.text())),
-            NoStateError::Ambiguous(doubt, spans) => ambiguity(&doubt, &spans),
-            NoStateError::ClockSet(chain, revisions) => {
-                let line = |revision| format!("\n  --chain {} --revision {revision}", name(chain));
+            RestorePointError::Absent(point, cause) => self.explain_absence(point, cause.map(|cause| cause.text())),
+            RestorePointError::Ambiguous(doubt, spans) => explain_ambiguity(&doubt, &spans),
+            RestorePointError::ClockSet(chain, revisions) => {
+                let line = |revision| format!("\n  --chain {} --revision {revision}", chain_name(chain));
                 format!(
                     "this time is ambiguous because the backup process's clock was changed. Find the \
                      revision with etchd-backup log. It may be near:{}",
                     revisions.into_iter().map(line).collect::<String>()
                 )
             }
-            NoStateError::Failed(why) => why,
+            RestorePointError::Failed(why) => why,
         })
     }
 
     /// Formats a time on a chain's steady clock, using the latest wall clock setting.
-    pub(crate) fn shown(&self, chain: ChainId, time: BackupTime) -> String {
+    pub(crate) fn format_time(&self, chain: ChainId, time: BackupTime) -> String {
         format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
     }
 
@@ -137,17 +137,17 @@ impl OpenBackup {
         };
         text += &format!(
             "revision   {revision}, made by {}, from the chain {}\n",
-            self.shown(state.chain, time),
-            name(state.chain)
+            self.format_time(state.chain, time),
+            chain_name(state.chain)
         );
-        text + &self.unsure(state)
+        text + &self.uncertainty_line(state)
     }
 
     /// A line about the next revision, if it may have been written before the requested time.
-    pub(crate) fn unsure(&self, state: &ReplayedState) -> String {
+    pub(crate) fn uncertainty_line(&self, state: &ReplayedState) -> String {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
-            [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));
+            [earliest.max(state.chain.began), latest].map(|it| self.format_time(state.chain, it));
         let next = state.table.reached().revision + 1;
         format!(
             "unsure     revision {next} is left out; it may have been written between {earliest} and \
@@ -167,7 +167,7 @@ impl OpenBackup {
 
     /// Explains why a point can't be restored, and what can be instead. `cause` is the read error, if there was
     /// one. Otherwise missing objects or the point's position in the backup explain it.
-    fn absence(&self, point: RestorePoint, cause: Option<String>) -> String {
+    fn explain_absence(&self, point: RestorePoint, cause: Option<String>) -> String {
         let what = match point {
             RestorePoint::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
             RestorePoint::Revision(revision) => format!("revision {revision} can't be restored"),
@@ -202,14 +202,14 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String
             format!(
                 "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
                 exact(time),
-                name(chain)
+                chain_name(chain)
             )
         },
     )
 }
 
 /// Explains why no chain was chosen, and lists the `--chain` option for each candidate.
-fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
+fn explain_ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
     let why = match doubt {
         LineageProblem::Clusters => "the backup storage contains chains from several clusters",
         LineageProblem::Keys => {
@@ -231,7 +231,7 @@ fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
     let line = |RestorableSpan { chain, first, last, .. }: &RestorableSpan| {
         format!(
             "\n  --chain {} belongs to cluster {:x}, starts at {} UTC, and has revisions {} to {}",
-            name(*chain),
+            chain_name(*chain),
             chain.cluster,
             exact(first.time),
             first.revision,
@@ -241,7 +241,7 @@ fn ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String {
     format!("{why}. Choose one:{}", spans.iter().map(line).collect::<String>())
 }
 
-fn warning(warning: &RestoreWarning) -> String {
+fn warning_text(warning: &RestoreWarning) -> String {
     let (span, what) = match warning {
         RestoreWarning::Bypassed(problem) => {
             return format!("{}; other objects provide the same state", problem.text());
@@ -258,7 +258,7 @@ fn warning(warning: &RestoreWarning) -> String {
     };
     format!(
         "chain {} extends to revision {} at {} UTC, {what}",
-        name(span.chain),
+        chain_name(span.chain),
         span.last.revision,
         exact(span.last.time)
     )

@@ -6,7 +6,7 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, name, point};
+use crate::reading::{OpenBackup, chain_name, point};
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::table::{ReplayTable, UNKNOWN_TTL};
 use etchd_backup_core::users::StaleUsers;
@@ -77,7 +77,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     }
     text += &format!(
         "users      as of {}, with authentication {}{}\n",
-        backup.shown(state.chain, state.base.time),
+        backup.format_time(state.chain, state.base.time),
         if state.table.users().enabled { "on" } else { "off" },
         if stale.is_some() { "; later changes to them are missing" } else { "" }
     );
@@ -101,7 +101,7 @@ fn default_bump(backup: &OpenBackup, revision: Revision) -> u64 {
 }
 
 fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUsers) -> String {
-    let choice = |revision, what| format!("\n  --chain {} --revision {revision}   {what}", name(chain));
+    let choice = |revision, what| format!("\n  --chain {} --revision {revision}   {what}", chain_name(chain));
     format!(
         "users or roles changed after the base snapshot of this state, so a deleted user, revoked permission or \
          old password could work again. Nothing was written. Add --allow-stale-auth to restore it anyway, or \
@@ -120,7 +120,7 @@ fn write(table: &ReplayTable, revision: Revision, path: &Path) -> io::Result<u64
     let (mut sum, mut done, mut progress) =
         (Context::new(&SHA256), 0, ProgressDisplay::on_terminal(ProgressUnit::Bytes));
     let written = table.write(revision, |part, total| {
-        progress.note("saving the snapshot", done, total);
+        progress.update("saving the snapshot", done, total);
         done += part.len() as u64;
         sum.update(part);
         file.write_all(part)

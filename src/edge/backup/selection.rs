@@ -2,7 +2,7 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use crate::kubernetes::{KubernetesResource, is_of_name};
+use crate::kubernetes::{KubernetesResource, is_name_byte};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::CommandLine;
 
@@ -24,7 +24,7 @@ impl KeySelection {
     pub(crate) fn of(line: &CommandLine) -> Result<KeySelection, String> {
         let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
         let namespaces = line.values("namespace").map(|name| {
-            let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_of_name));
+            let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_name_byte));
             valid
                 .map(str::to_owned)
                 .ok_or_else(|| format!("--namespace: {name:?} is not a valid namespace name"))

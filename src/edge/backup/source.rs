@@ -22,7 +22,7 @@ pub(crate) struct ObjectReader {
     pub bytes_max: usize,
 }
 
-fn problem(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
+fn read_error(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
     match unreadable {
         ObjectReadError::Corrupt(why) => ReadError::Object(*object, why, false),
         ObjectReadError::Locked(why) => ReadError::Object(*object, why, true),
@@ -30,25 +30,25 @@ fn problem(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
     }
 }
 
-fn unfetched(object: &BackupObject) -> impl Fn(String) -> ReadError {
+fn fetch_error(object: &BackupObject) -> impl Fn(String) -> ReadError {
     move |why| ReadError::Other(format!("{object} can't be fetched: {why}"))
 }
 
 impl ObjectReader {
     /// Writes the snapshot of a base to `output`, and returns its length.
     pub(crate) fn read_base(&self, object: &BackupObject, output: &mut impl Write) -> Result<u64, ReadError> {
-        let (mut download, total) = self.storage.open(object).map_err(unfetched(object))?;
+        let (mut download, total) = self.storage.start_download(object).map_err(fetch_error(object))?;
         let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
         let counted = CountingReader {
             input: &mut download,
             done: 0,
-            note: |done| progress.note("reading a base snapshot", done, total),
+            note: |done| progress.update("reading a base snapshot", done, total),
         };
         let read = self.identities.open(object, counted, output);
         progress.end();
         // A failed download looks like a truncated object, so its error takes precedence.
         read.map_err(|unreadable| {
-            download.failure.map_or_else(|| problem(object, unreadable), unfetched(object))
+            download.failure.map_or_else(|| read_error(object, unreadable), fetch_error(object))
         })
     }
 
@@ -61,9 +61,9 @@ impl ObjectReader {
             let open = |sealed: Bytes| {
                 let mut contents = Vec::new();
                 let opened = self.identities.open(object, &sealed[..], &mut contents);
-                opened.map(|_| contents.into()).map_err(|unreadable| problem(object, unreadable))
+                opened.map(|_| contents.into()).map_err(|unreadable| read_error(object, unreadable))
             };
-            (object, sealed.map_err(unfetched(object)).and_then(open))
+            (object, sealed.map_err(fetch_error(object)).and_then(open))
         })
     }
 }
@@ -78,7 +78,7 @@ impl ObjectSource for ObjectReader {
         let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
         let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Objects);
         for ((_, contents), done) in self.contents(changes).zip(0..) {
-            progress.note("reading changes", done, changes.len() as u64);
+            progress.update("reading changes", done, changes.len() as u64);
             let contents = contents?;
             file.write_all(&contents).map_err(no_space)?;
             lengths.push(contents.len());
@@ -94,7 +94,7 @@ impl ObjectSource for ObjectReader {
 
     fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
         self.contents(objects)
-            .map(|(object, contents)| ChangeBatch::of(object, contents?).map_err(ReadError::corrupt(object)))
+            .map(|(object, contents)| ChangeBatch::decode_object(object, contents?).map_err(ReadError::corrupt(object)))
     }
 }
 

@@ -115,18 +115,18 @@ fn parse(text: &str, local: Option<&TimeZone>, now: BackupTime) -> Result<Backup
     // An offset's sign follows the time of day, whereas the date's hyphens precede it.
     let sign = text.find([':', 'm']).and_then(|clock| text[clock..].find(['+', '-']).map(|at| clock + at));
     match (["utc", "gmt", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
-        (Some(rest), _) => in_zone(rest, &TimeZone::UTC, now),
+        (Some(rest), _) => parse_in_zone(rest, &TimeZone::UTC, now),
         (None, Some(at)) => {
             let offset =
                 strtime::parse("%z", text[at..].replacen(':', "", 1)).ok().and_then(|parsed| parsed.offset());
-            in_zone(&text[..at], &offset.ok_or(NO_TIME)?.to_time_zone(), now)
+            parse_in_zone(&text[..at], &offset.ok_or(NO_TIME)?.to_time_zone(), now)
         }
-        (None, None) => in_zone(&text, local.ok_or(UNKNOWN_ZONE)?, now),
+        (None, None) => parse_in_zone(&text, local.ok_or(UNKNOWN_ZONE)?, now),
     }
 }
 
 /// Parses a lowercase date, time of day, or both. A date alone means its midnight.
-fn in_zone(text: &str, zone: &TimeZone, now: BackupTime) -> Result<BackupTime, &'static str> {
+fn parse_in_zone(text: &str, zone: &TimeZone, now: BackupTime) -> Result<BackupTime, &'static str> {
     let present = zone.to_datetime(instant(now));
     let (today, text) = (present.date(), text.trim());
     let text = match ["am", "pm"].iter().find_map(|half| Some((text.strip_suffix(half)?.trim_end(), half))) {

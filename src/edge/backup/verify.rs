@@ -3,7 +3,7 @@
 use std::io::sink;
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, defects, name, nearest_text};
+use crate::reading::{OpenBackup, defects, chain_name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{BackupChain, RestorableSpan, RestorePoint};
 use etchd_backup_core::changes::ChangeBatch;
@@ -32,7 +32,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
                 {
                     return Err(failure);
                 }
-                say("note", "objects were removed during verification, for example by --keep; starting over");
+                print_row("note", "objects were removed during verification, for example by --keep; starting over");
             }
             done => return done,
         }
@@ -50,12 +50,12 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
         // A run that stopped before its first base snapshot is harmless if a later one took over.
         let is_harmless = chain.bases.is_empty() && start(chain) < began;
         for defect in defects(chain) {
-            say(if is_harmless { "note" } else { "BAD" }, &defect);
+            print_row(if is_harmless { "note" } else { "BAD" }, &defect);
             is_good &= is_harmless;
         }
     }
     for problem in read_all(backup).map_err(CommandFailure::Work)? {
-        say("BAD", &problem.text());
+        print_row("BAD", &problem.text());
         problem.remove_from(&mut backup.catalogue);
         is_good = false;
     }
@@ -63,20 +63,20 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
     for span in &spans {
         let what = format!(
             "chain {}, revisions {} to {}, until {} UTC",
-            name(span.chain),
+            chain_name(span.chain),
             span.first.revision,
             span.last.revision,
             exact(span.last.time)
         );
-        match restore(backup, span) {
-            Ok(Ok(how)) => say("good", &format!("{what}: {how}")),
+        match verify_span(backup, span) {
+            Ok(Ok(how)) => print_row("good", &format!("{what}: {how}")),
             Ok(Err(difference)) => {
-                say("BAD", &format!("{what}: {difference}"));
+                print_row("BAD", &format!("{what}: {difference}"));
                 is_good = false;
             }
             Err(ReadError::Other(why)) => return Err(CommandFailure::Work(why)),
             Err(problem) => {
-                say("BAD", &format!("{what}: {}", problem.text()));
+                print_row("BAD", &format!("{what}: {}", problem.text()));
                 problem.remove_from(&mut backup.catalogue);
                 is_good = false;
             }
@@ -85,8 +85,8 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
     for gap in backup.catalogue.gaps().iter().filter(|gap| gap.before.chain != gap.after.chain) {
         let both = [gap.before, gap.after];
         if Lineage::of(&backup.catalogue, both, ComparisonDepth::Keys(&backup.reader)).is_different() {
-            let [before, after] = both.map(|it| name(it.chain));
-            say(
+            let [before, after] = both.map(|it| chain_name(it.chain));
+            print_row(
                 "note",
                 &format!(
                     "chain {after} has a different history from chain {before} and does not continue it"
@@ -95,15 +95,15 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
         }
     }
     if is_good && !spans.is_empty() {
-        say("verdict", "all that list shows can be restored");
+        print_row("verdict", "all that list shows can be restored");
         return Ok(0);
     }
-    say("verdict", "the backup is not whole");
+    print_row("verdict", "the backup is not whole");
     print(&format!("{}\n", nearest_text(backup.catalogue.nearest(RestorePoint::Newest))));
     Ok(1)
 }
 
-fn say(label: &str, text: &str) {
+fn print_row(label: &str, text: &str) {
     print(&wrapped(&format!("{label:<9}{text}\n"), 9));
 }
 
@@ -125,7 +125,7 @@ fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
         let changes = read.map(|(object, changes)| check(changes?).map_err(ReadError::corrupt(object)));
         for result in bases.chain(changes) {
             done += 1;
-            progress.note("checking objects", done, backup.catalogue.objects().len() as u64);
+            progress.update("checking objects", done, backup.catalogue.objects().len() as u64);
             match result {
                 Ok(()) => {}
                 Err(ReadError::Other(why)) => return Err(why),
@@ -143,7 +143,7 @@ fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
 
 /// Builds a span's last state from its newest base snapshot. An earlier base, if there is one, must yield the same
 /// keys, which also proves that the watch missed nothing in between. The inner error describes a difference.
-fn restore(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, String>, ReadError> {
+fn verify_span(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, String>, ReadError> {
     let point = RestorePoint::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);
     let Some(plan) = chain.plan(point) else { return Ok(Err("it depends on a bad object".to_owned())) };

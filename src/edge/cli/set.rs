@@ -22,7 +22,7 @@ const CHANGE: &str = "/etchdpb.Settings/Change";
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let (change, servers) = (change(&line.texts()?)?, RemoteServers::of(line, Duration::from_secs(5))?);
+    let (change, servers) = (parse_change(&line.texts()?)?, RemoteServers::of(line, Duration::from_secs(5))?);
     let each = |endpoint: &String| match send(&servers, endpoint, &change) {
         Ok(settings) => print(&show(endpoint, &settings)),
         Err(error) => {
@@ -45,7 +45,7 @@ fn send(
 
 /// Parses settings such as `log-level=debug` as server flags, so that values and errors are the same. Settings that
 /// were not given are zero or empty, which leaves them unchanged.
-fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
+fn parse_change(settings: &[&str]) -> Result<SettingsMessage, String> {
     let mut names = Vec::new();
     for setting in settings {
         let name = setting.split_once('=').map_or(*setting, |(name, _)| name);
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<SettingsMessage, String> {
-        change(&line.split_whitespace().collect::<Vec<_>>())
+        parse_change(&line.split_whitespace().collect::<Vec<_>>())
     }
 
     fn request(line: &str) -> SettingsMessage {
@@ -172,6 +172,6 @@ mod tests {
         let shown = show("a:1", &all);
         let values: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("a:1 ")).collect();
         assert_eq!(values.len(), SETTINGS.len());
-        assert_eq!(change(&values), Ok(all));
+        assert_eq!(parse_change(&values), Ok(all));
     }
 }

@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use crate::import::{self, StartFlags};
-use crate::recovery::{self, DataStore, RecoverError, raft_error, recover_error};
+use crate::recovery::{self, RecoveryDirectory, RecoverError, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::disk::{
@@ -56,7 +56,7 @@ pub fn examine(
     }
     if own_directory(directory).exists() {
         if has_former_layout(directory) {
-            line(
+            push_line(
                 report,
                 "layout",
                 "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
@@ -91,11 +91,11 @@ fn inspect(
     let mut names = data.names().map_err(reported)?;
     names.sort_unstable();
     match CheckpointReader::newest(&names) {
-        None => line(report, "checkpoint", "none: all data is in the WAL"),
+        None => push_line(report, "checkpoint", "none: all data is in the WAL"),
         // A corrupt manifest is reported below, when the data is read.
         Some(newest) => {
             if let Some(manifest) = data.read(newest).ok().and_then(|bytes| Manifest::decode(&bytes).ok()) {
-                describe(&manifest, newest, &names, report);
+                describe_checkpoint(&manifest, newest, &names, report);
             }
         }
     }
@@ -103,7 +103,7 @@ fn inspect(
     if let Some(former) = data.former_log().map_err(reported)?
         && segments.is_empty()
     {
-        line(report, "what to do", &recovery::missing_log_advice());
+        push_line(report, "what to do", &recovery::missing_log_advice());
         let problem = format!(
             "the WAL was in {}, and {} contains no WAL",
             former.display(),
@@ -114,11 +114,11 @@ fn inspect(
     }
     let sizes: Vec<String> =
         segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
-    line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
+    push_line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
 
     recovery::check_memory(data).map_err(|error| error.to_string())?;
     let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
-    let mut on_progress = |what, done, total| progress.note(what, done, total);
+    let mut on_progress = |what, done, total| progress.update(what, done, total);
     let found = recovery::read_if_memory_allows(data, &mut on_progress);
     progress.end();
     let (restored, outcome) = match found {
@@ -127,7 +127,7 @@ fn inspect(
         Err(error) => {
             let is_repairable = recovery::is_repairable(data, &error);
             let error = recover_error(error, data);
-            line(report, "what to do", &error.advice());
+            push_line(report, "what to do", &error.advice());
             return rejection(is_repairable, error.to_string());
         }
     };
@@ -139,10 +139,10 @@ fn inspect(
         return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;
-    line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
+    push_line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
     let entries = log.last.1.0.saturating_sub(applied.0);
     if let Some(warning) = log.verdict.warning() {
-        line(report, "warning", &warning);
+        push_line(report, "warning", &warning);
     }
     let start = recovery::take_start(&restored, &mut log);
     let is_doubtful = recovery::may_have_wrong_members(&restored, start.as_ref())
@@ -165,7 +165,7 @@ fn inspect(
         }
     };
     if let Err(error) = check() {
-        line(report, "what to do", &error.advice());
+        push_line(report, "what to do", &error.advice());
         return Err(error.to_string());
     }
     let condition = if is_doubtful {
@@ -182,7 +182,7 @@ fn inspect(
 /// Describes the state in the checkpoint, without the changes in the WAL.
 fn describe_state(restored: &RestoredState, report: &mut String) {
     let bytes = restored.store.bytes();
-    line(
+    push_line(
         report,
         "state",
         &format!(
@@ -199,11 +199,11 @@ fn describe_state(restored: &RestoredState, report: &mut String) {
 }
 
 /// Appends the checkpoint's position, its size, and the number of files that it does not reference.
-fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &mut String) {
+fn describe_checkpoint(manifest: &Manifest, newest: FileName, names: &[FileName], report: &mut String) {
     let (term, index) = manifest.applied;
     let bytes: u64 = manifest.segments.iter().map(|segment| segment.bytes).sum();
-    line(report, "checkpoint", &format!("{newest}: everything up to entry {} of term {}", index.0, term.0));
-    line(report, "records", &format!("{} files, {} MiB", manifest.segments.len(), bytes >> 20));
+    push_line(report, "checkpoint", &format!("{newest}: everything up to entry {} of term {}", index.0, term.0));
+    push_line(report, "records", &format!("{} files, {} MiB", manifest.segments.len(), bytes >> 20));
     let is_named = |name: &&FileName| match name {
         FileName::Records(file) => manifest.segments.iter().any(|segment| segment.file == *file),
         FileName::State(number) | FileName::Manifest(number) => *number == newest.number(),
@@ -211,7 +211,7 @@ fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &
     };
     let left = names.iter().filter(|name| !is_named(name)).count();
     if left > 0 {
-        line(
+        push_line(
             report,
             "leftovers",
             &format!("{left} files that the checkpoint does not reference; the server removes them"),
@@ -219,6 +219,6 @@ fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &
     }
 }
 
-fn line(report: &mut String, what: &str, text: &str) {
+fn push_line(report: &mut String, what: &str, text: &str) {
     writeln!(report, "{what:<12} {text}").expect("a string takes everything");
 }

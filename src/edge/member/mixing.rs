@@ -10,7 +10,7 @@ use crate::config::ServerConfig;
 use crate::peer_client::{SHORT_TIMEOUT, get, request};
 use crate::start::StartError;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::cluster::releases::other_rules;
+use etchd_consensus::cluster::releases::divergence_warning;
 use etchd_platform::grpc_client::{AuthenticatedConnection, ClientOptions};
 use etchd_platform::tls::{self, PeerTls};
 use etchd_sequencer::etcd::schema::EtcdTables;
@@ -51,7 +51,7 @@ impl<'a> EtcdPeers<'a> {
 
     /// Describes any requests that one of these peers would apply but etchd rejects.
     fn other_rules(&self, has_users: bool) -> Option<String> {
-        other_rules(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
+        divergence_warning(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
     /// Fails if authentication or a NOSPACE alarm is on, and a peer's release then applies requests that etchd

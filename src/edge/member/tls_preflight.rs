@@ -92,7 +92,7 @@ pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
 /// The first obstacle that prevents this start.
 pub(crate) fn check_start(config: &ServerConfig) -> Result<(), StartError> {
     let is_takeover = || import::is_takeover_due(&config.storage.layout.data_dir);
-    for warning in warnings(config) {
+    for warning in unusable_ca_warnings(config) {
         tracing::warn!("{warning}");
     }
     let (fatal, others): (Vec<_>, Vec<_>) =
@@ -115,7 +115,7 @@ pub(crate) fn is_alone(config: &ServerConfig) -> bool {
 }
 
 /// Returns a warning for each unusable trusted CA. This is not fatal: the other CAs in the file may suffice.
-pub(crate) fn warnings(config: &ServerConfig) -> Vec<String> {
+pub(crate) fn unusable_ca_warnings(config: &ServerConfig) -> Vec<String> {
     let mut found = Vec::new();
     for (flag, settings) in
         [("trusted-ca-file", client_settings(config)), ("peer-trusted-ca-file", peer_settings(config))]

@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use crate::net::{
-    Deadline, DeadlineStream, NO_RESPONSE, addresses, dial, dial_address, finish_call, is_over, reason,
+    Deadline, DeadlineStream, NO_RESPONSE, addresses, dial, dial_address, finish_call, is_timeout, reason,
 };
 use crate::tls::{self, TlsMismatch};
 use etchd_consensus::cluster::urls;
@@ -114,11 +114,11 @@ impl TransportStream {
     /// Explains an error that occurred before the server's first bytes arrived.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
-            TransportStream::Plain(_) => ((!is_over(error)).then_some(TlsMismatch::ServerIsEncrypted), None),
+            TransportStream::Plain(_) => ((!is_timeout(error)).then_some(TlsMismatch::ServerIsEncrypted), None),
             TransportStream::Tls(stream) => TlsMismatch::find(stream, error),
         };
         let text = text.unwrap_or_else(|| match error.kind() {
-            _ if is_over(error) => NO_RESPONSE.to_owned(),
+            _ if is_timeout(error) => NO_RESPONSE.to_owned(),
             io::ErrorKind::UnexpectedEof => "the server closed the connection".to_owned(),
             _ => reason(error),
         });
@@ -129,7 +129,7 @@ impl TransportStream {
     }
 }
 
-fn not_dialled(reason: DialFailed) -> OpenError {
+fn dial_failure(reason: DialFailed) -> OpenError {
     OpenError::Failed(match reason {
         DialFailed::ConnectionRefused => CONNECTION_REFUSED.to_owned(),
         DialFailed::Other => NOT_CONNECTED.to_owned(),
@@ -186,7 +186,7 @@ impl AuthenticatedConnection {
             connection.greet().map(|()| connection)
         };
         let mut connection = if url.scheme.is_unix() {
-            greet(dial(url.as_str(), access.dial_timeout).map_err(not_dialled)?)?
+            greet(dial(url.as_str(), access.dial_timeout).map_err(dial_failure)?)?
         } else {
             AuthenticatedConnection::first_to_respond(authority, access.dial_timeout, greet)?
         };
@@ -207,7 +207,7 @@ impl AuthenticatedConnection {
         greet: impl Fn(OwnedFd) -> Result<AuthenticatedConnection, OpenError>,
     ) -> Result<AuthenticatedConnection, OpenError> {
         let (mut of_dial, mut of_greeting) = (DialFailed::Other, None);
-        for address in addresses::of(authority) {
+        for address in addresses::resolve(authority) {
             match dial_address(address, None, dial_timeout).map(&greet) {
                 Ok(Ok(connection)) => {
                     return Ok(AuthenticatedConnection { address: Some(address), ..connection });
@@ -218,7 +218,7 @@ impl AuthenticatedConnection {
             addresses::note_failure(address);
         }
         // The error from an address that accepted the connection is more informative.
-        Err(of_greeting.unwrap_or_else(|| not_dialled(of_dial)))
+        Err(of_greeting.unwrap_or_else(|| dial_failure(of_dial)))
     }
 
     /// Adds metadata to all later calls.
@@ -266,7 +266,7 @@ impl AuthenticatedConnection {
 
     /// Authenticates, and adds the token to all later calls. Succeeds without one if authentication is off.
     fn log_in(&mut self, user: &LoginCredentials) -> Result<(), OpenError> {
-        let request = login::request_token(&user.user, &user.password);
+        let request = login::encode_login_request(&user.user, &user.password);
         let login_failed = |why: String| match &*why {
             NO_RESPONSE => OpenError::Failed(format!("{why} to the login request, which needs a quorum")),
             _ => OpenError::Failed(why),
@@ -291,7 +291,7 @@ impl AuthenticatedConnection {
     /// Returns the reason why the connection can't be used any more.
     pub fn call(&mut self, path: &str, request: &[u8]) -> Result<CallResult, String> {
         self.client.call(path, &pairs(&self.metadata), request)?;
-        self.wait(self.timeout).inspect_err(|_| self.note_failure())
+        self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
     }
 
     /// Sets the maximum size of a response. The default is 1 MiB.
@@ -308,7 +308,7 @@ impl AuthenticatedConnection {
         let mut metadata = pairs(&self.metadata);
         metadata.push(("hasleader", "true"));
         self.client.open_stream(path, &metadata, request, false)?;
-        self.wait(self.timeout).inspect_err(|_| self.note_failure())
+        self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
     }
 
     /// Starts a server-streaming call with an empty request, and waits for the first response as
@@ -342,11 +342,11 @@ impl AuthenticatedConnection {
             return Ok(response);
         }
         loop {
-            match self.wait(quiet) {
+            match self.wait_for_response(quiet) {
                 Err(why) if why == NO_RESPONSE => self.client.ping(),
                 other => return other,
             }
-            match self.wait(self.timeout) {
+            match self.wait_for_response(self.timeout) {
                 Err(why) if why == NO_RESPONSE && !self.client.is_silent() => {}
                 Err(why) if why == NO_RESPONSE => {
                     self.note_failure();
@@ -363,7 +363,7 @@ impl AuthenticatedConnection {
     }
 
     /// Sends the pending output, and waits up to `time` for a response.
-    fn wait(&mut self, time: Duration) -> Result<CallResult, String> {
+    fn wait_for_response(&mut self, time: Duration) -> Result<CallResult, String> {
         finish_call(&mut self.client, self.stream.until(Deadline::after(time)))
     }
 }

@@ -1,6 +1,6 @@
 //! The interface between a shard's loop and the outside: sockets, the WAL, files, time and wakeups.
 //!
-//! Owns: the traits [`SocketIo`], [`LogIo`], [`FileIo`], [`CredentialIo`] and [`Io`], and the values that
+//! Owns: the traits [`SocketIo`], [`WalIo`], [`FileIo`], [`CredentialIo`] and [`Io`], and the values that
 //! they exchange.
 //! Takes: commands of the loop, which are queued and submitted by the next [`Io::wait`].
 //! Gives: [`Completion`]s, in order for each connection and for the WAL.
@@ -69,14 +69,14 @@ pub enum Completion<S> {
     },
     /// A WAL write is complete and durable (unless syncs are off).
     LogWritten {
-        /// The token that was passed to [`LogIo::log_write`].
+        /// The token that was passed to [`WalIo::log_write`].
         token: u64,
         /// The buffer of the write, which can be reused.
         buffer: AlignedBuffer,
     },
     /// A WAL write failed or was short. This is final: nothing more may be acknowledged.
     LogFailed {
-        /// The token that was passed to [`LogIo::log_write`].
+        /// The token that was passed to [`WalIo::log_write`].
         token: u64,
         /// The disk error.
         error: io::Error,
@@ -322,8 +322,8 @@ pub trait SocketIo {
 }
 
 /// WAL writes. Only the loop that owns the WAL uses them.
-pub trait LogIo {
-    /// Returns an empty buffer of at least `capacity` bytes for [`LogIo::log_write`]. It is a pooled one
+pub trait WalIo {
+    /// Returns an empty buffer of at least `capacity` bytes for [`WalIo::log_write`]. It is a pooled one
     /// if such a buffer is free.
     fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer;
 
@@ -337,7 +337,7 @@ pub trait LogIo {
         Duration::ZERO
     }
 
-    /// Injected bug M1: the next [`LogIo::log_write`] completes without having been synced.
+    /// Injected bug M1: the next [`WalIo::log_write`] completes without having been synced.
     #[cfg(any(test, feature = "testing"))]
     fn log_skip_sync(&mut self) {}
 }
@@ -362,7 +362,7 @@ pub trait CredentialIo {
 
 /// Everything that one shard's loop needs from outside. Each loop has one thread and one `Io`, which is created on
 /// that thread.
-pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
+pub trait Io: SocketIo + WalIo + FileIo + CredentialIo {
     /// Returns the time at which the last [`Io::wait`] returned.
     fn now(&self) -> Monotonic;
 

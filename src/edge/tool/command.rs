@@ -85,7 +85,7 @@ pub const SEE_ETCDCTL: HelpRow = Text(
 );
 
 /// The separator between a flag or keyword and its value.
-pub fn sign(word: &str, value: &str) -> &'static str {
+pub fn value_separator(word: &str, value: &str) -> &'static str {
     match () {
         () if value.is_empty() => "",
         () if word.starts_with('-') => " ",
@@ -107,15 +107,15 @@ impl Command {
     /// Like [`Command::help`], but `meaning` maps each word and its description in the table to the text to show.
     pub fn help_with(&self, program: &str, meaning: fn(&str, &str) -> String) -> String {
         let call = format!("{program} {} {}", self.name, self.arguments);
-        let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));
+        let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), wrap_indented(self.summary, 4));
         let mut is_list = false;
         for row in self.rows {
             match row {
-                Text(text) => page.push_str(&format!("\n{}", filled(text, 2))),
+                Text(text) => page.push_str(&format!("\n{}", wrap_indented(text, 2))),
                 Word(word, value, help) | Repeatable(word, value, help) => {
                     let space = if is_list { "" } else { "\n" };
-                    let sign = sign(word, value);
-                    let help = filled(&(meaning(word, help) + row.help_suffix()), 4);
+                    let sign = value_separator(word, value);
+                    let help = wrap_indented(&(meaning(word, help) + row.help_suffix()), 4);
                     page.push_str(&format!("{space}  {word}{sign}{value}\n{help}"));
                 }
             }
@@ -143,6 +143,6 @@ pub fn examples_section(prefix: &str, examples: &[&str]) -> String {
 }
 
 /// Wraps the text to terminal width, indenting each line by `indent` spaces.
-pub fn filled(text: &str, indent: usize) -> String {
+pub fn wrap_indented(text: &str, indent: usize) -> String {
     wrapped(&format!("{:indent$}{text}\n", ""), indent)
 }

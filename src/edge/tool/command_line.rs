@@ -40,7 +40,7 @@ impl CommandLine {
             let name = name.as_str();
             let (name, value) = match find_flag(command, name) {
                 None if name == "help" => return Ok(None),
-                None => return Err(unknown(command, argument, name)),
+                None => return Err(unknown_flag_error(command, argument, name)),
                 Some((name, "")) => (name, value.unwrap_or("true".as_ref())),
                 Some((name, _)) => (
                     name,
@@ -86,7 +86,7 @@ impl CommandLine {
     pub fn limit_words(&self, count: usize) -> Result<(), String> {
         match self.words().get(count) {
             None => Ok(()),
-            Some(word) if self.value("user").or(self.value("password")).is_some() || is_key_itself(word) => {
+            Some(word) if self.value("user").or(self.value("password")).is_some() || looks_like_private_key(word) => {
                 Err("unexpected argument, which is not shown because it may be a secret".to_owned())
             }
             Some(word) => Err(format!("unexpected argument {word:?}")),
@@ -116,7 +116,7 @@ impl CommandLine {
     /// # Errors
     /// Its value is not a boolean.
     pub fn is_set(&self, flag: &str) -> Result<bool, String> {
-        is_true(flag, self.text(flag)?.unwrap_or_default())
+        parse_bool_flag(flag, self.text(flag)?.unwrap_or_default())
     }
 
     /// Maps a flag's value to one of `choices`. The first choice is the default.
@@ -165,7 +165,7 @@ fn find_flag(command: &Command, name: &str) -> Option<(&'static str, &'static st
 }
 
 /// True if a value that should be a path looks like a private key instead. No message may echo it.
-pub fn is_key_itself(value: &OsStr) -> bool {
+pub fn looks_like_private_key(value: &OsStr) -> bool {
     /// The base64 length of the shortest private key (Ed25519).
     const KEY_LETTERS_MIN: usize = 64;
     let text = value.to_string_lossy().to_uppercase();
@@ -196,7 +196,7 @@ pub fn warn_of_repetition(name: &str) {
 }
 
 /// The error for an unknown flag. It omits the value, which may be a password.
-fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
+fn unknown_flag_error(command: &Command, argument: &OsStr, name: &str) -> String {
     let argument = argument.to_string_lossy();
     let flag = argument.split('=').next().unwrap_or_default();
     let known = command.rows.iter().filter_map(HelpRow::flag).map(|(flag, _)| flag);
@@ -219,7 +219,7 @@ fn text(argument: &OsStr) -> Result<&str, String> {
 ///
 /// # Errors
 /// It is neither empty, nor one of Go's spellings of true and false.
-pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
+pub fn parse_bool_flag(flag: &str, value: &str) -> Result<bool, String> {
     match value {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "" | "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use prost::Message;
 use termion::input::TermRead;
 
-use crate::command_line::{CommandLine, is_key_itself, is_true};
+use crate::command_line::{CommandLine, looks_like_private_key, parse_bool_flag};
 use crate::messages::LeaseTimeToLiveResponse;
 use crate::spans;
 use etchd_platform::grpc_client::{
@@ -40,7 +40,7 @@ pub fn variable_of(flag: &str) -> String {
 
 /// Reads an environment variable, converting it lossily. A value that is not UTF-8 must not count as missing,
 /// because the default may be another server.
-fn of_environment(name: &str) -> Option<String> {
+fn env_var_lossy(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }
 
@@ -49,7 +49,7 @@ fn of_environment(name: &str) -> Option<String> {
 /// # Errors
 /// The flag is not UTF-8.
 pub fn setting(line: &CommandLine, flag: &str) -> Result<String, String> {
-    setting_in(line, flag, &of_environment)
+    setting_in(line, flag, &env_var_lossy)
 }
 
 /// Like [`setting`], with `variable` to look up environment variables.
@@ -62,7 +62,7 @@ fn setting_in(
 }
 
 /// The error for the environment variable of a flag that only etcdctl supports.
-pub fn not_followed(flag: &str) -> String {
+pub fn unsupported_variable_error(flag: &str) -> String {
     format!("{} is set, but this command does not support it: unset it, or use etcdctl", variable_of(flag))
 }
 
@@ -71,8 +71,8 @@ pub fn not_followed(flag: &str) -> String {
 /// # Errors
 /// A message that names the first one that is set.
 pub fn reject_variables(flags: &[&str]) -> Result<(), String> {
-    let is_set = |flag: &&&str| of_environment(&variable_of(flag)).is_some_and(|value| !value.is_empty());
-    flags.iter().find(is_set).map_or(Ok(()), |flag| Err(not_followed(flag)))
+    let is_set = |flag: &&&str| env_var_lossy(&variable_of(flag)).is_some_and(|value| !value.is_empty());
+    flags.iter().find(is_set).map_or(Ok(()), |flag| Err(unsupported_variable_error(flag)))
 }
 
 /// Splits a comma-separated endpoint list. Environment files often leave quotes around it.
@@ -98,7 +98,7 @@ fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
 
 /// Reads the endpoints and connection settings from the flags, or else from etcdctl's environment variables.
 /// `usual_timeout` is the default of `--command-timeout`.
-fn read(
+fn read_connection_settings(
     line: &CommandLine,
     usual_timeout: Duration,
     variable: &dyn Fn(&str) -> Option<String>,
@@ -106,7 +106,7 @@ fn read(
     let flag = |name: &str| setting_in(line, name, variable);
     let endpoints = endpoints_of(&flag("endpoints")?)?;
     let path = |name| match flag(name)? {
-        value if is_key_itself(value.as_ref()) => {
+        value if looks_like_private_key(value.as_ref()) => {
             Err(format!("--{name} and {} take the name of a file, not its contents", variable_of(name)))
         }
         value => Ok(PathBuf::from(value)),
@@ -114,7 +114,7 @@ fn read(
     let security = tls::ClientSettings {
         identity: [path("cert")?, path("key")?],
         authorities: Some(path("cacert")?).filter(|path| !path.as_os_str().is_empty()),
-        trusts_all: is_true(SKIP_VERIFY, &flag(SKIP_VERIFY)?)?,
+        trusts_all: parse_bool_flag(SKIP_VERIFY, &flag(SKIP_VERIFY)?)?,
     };
     match security.identity.each_ref().map(|path| path.as_os_str().is_empty()) {
         [false, true] => return Err("--cert needs --key, the file with its private key".to_owned()),
@@ -141,7 +141,7 @@ fn read(
     };
     let wants_tls = match flag("insecure-transport")?.as_str() {
         "" => false,
-        text => !is_true("insecure-transport", text)?,
+        text => !parse_bool_flag("insecure-transport", text)?,
     };
     let access = ClientOptions {
         dial_timeout,
@@ -177,7 +177,7 @@ impl RemoteServers {
     /// An argument, or a file that one names, is invalid.
     pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<RemoteServers, String> {
         reject_variables(&["discovery-srv", "auth-jwt-token"])?;
-        let (endpoints, mut access) = read(line, usual_timeout, &of_environment)?;
+        let (endpoints, mut access) = read_connection_settings(line, usual_timeout, &env_var_lossy)?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = prompt_for_password()?;
         }
@@ -214,7 +214,7 @@ impl RemoteServers {
     }
 
     /// If any endpoint uses TLS, credentials may be sent in plaintext only to addresses that the user specified.
-    fn check_way_of_credentials(&self, endpoint: &str) -> Result<(), String> {
+    fn check_credentials_allowed(&self, endpoint: &str) -> Result<(), String> {
         let uses_tls = self.endpoints.iter().any(|given| self.access.encrypts(given));
         let is_given = self.endpoints.iter().any(|given| given == endpoint);
         if uses_tls && !is_given && !self.access.encrypts(endpoint) {
@@ -234,7 +234,7 @@ impl RemoteServers {
         token: Option<String>,
     ) -> Result<AuthenticatedConnection, String> {
         if token.is_some() {
-            self.check_way_of_credentials(endpoint)?;
+            self.check_credentials_allowed(endpoint)?;
         }
         let mut connection = self.open(&ClientOptions { login: None, ..self.access.clone() }, endpoint)?;
         connection.add_metadata(token.map(|token| (TOKEN.to_owned(), token)));
@@ -264,7 +264,7 @@ impl RemoteServers {
     /// fixes it.
     fn open(&self, access: &ClientOptions, endpoint: &str) -> Result<AuthenticatedConnection, String> {
         if access.login.is_some() {
-            self.check_way_of_credentials(endpoint)?;
+            self.check_credentials_allowed(endpoint)?;
         }
         AuthenticatedConnection::open(access, &self.tls, endpoint).map_err(|error| match error {
             OpenError::LoginRejected(why) | OpenError::Failed(why) => visible(why),
@@ -434,7 +434,7 @@ mod tests {
         let rows = &[HelpRow::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
         let command = Command { name: "", arguments: "", summary: "", examples: &[], rows };
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
-        read(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
+        read_connection_settings(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl CoverageGap {
     }
 
     /// The first restorable revision after the start of the gap.
-    pub fn resumes_at(&self) -> Revision {
+    pub fn resume_revision(&self) -> Revision {
         (self.before.last.revision + 1).max(self.after.oldest).min(self.after.first.revision)
     }
 }
@@ -367,7 +367,7 @@ pub(crate) mod tests {
             ("b60:5-5@61 h60:1-5@61", (false, 5)),
         ] {
             let [gap] = catalogue(&format!("{CHAIN} {later}")).gaps()[..] else { panic!("{later}") };
-            assert_eq!((gap.is_filled(), gap.resumes_at()), expected, "{later}");
+            assert_eq!((gap.is_filled(), gap.resume_revision()), expected, "{later}");
         }
     }
 }

@@ -142,7 +142,7 @@ impl ChangeBatch {
     ///
     /// # Errors
     /// They are corrupt, or the revisions do not match the object's name.
-    pub fn of(object: &BackupObject, contents: Bytes) -> Result<ChangeBatch, String> {
+    pub fn decode_object(object: &BackupObject, contents: Bytes) -> Result<ChangeBatch, String> {
         let changes =
             ChangeBatch::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
         let is_whole =

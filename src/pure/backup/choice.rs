@@ -23,7 +23,7 @@ const LAST_OBJECTS: usize = 4;
 
 /// Why no state can be returned.
 #[derive(Debug)]
-pub enum NoStateError {
+pub enum RestorePointError {
     /// No chain covers this point, possibly because of this problem with an object.
     Absent(RestorePoint, Option<ReadError>),
     /// The user has to choose among these spans.
@@ -63,7 +63,7 @@ pub enum RestoreWarning {
 }
 
 /// The search for one state.
-pub struct StateSearch<'a, S> {
+pub struct RestorePointSearch<'a, S> {
     /// The objects. Those found to be corrupt are removed.
     pub catalogue: &'a mut BackupCatalogue,
     /// Their contents.
@@ -74,17 +74,17 @@ pub struct StateSearch<'a, S> {
     pub warnings: Vec<RestoreWarning>,
 }
 
-impl<S: ObjectSource> StateSearch<'_, S> {
+impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// The state at a point. [`ReplayedState::next`] is set only if the next revision may have been committed
     /// before the point.
     ///
     /// # Errors
     /// There is no such state, or more than one.
-    pub fn state_at(&mut self, point: RestorePoint) -> Result<ReplayedState, NoStateError> {
+    pub fn state_at(&mut self, point: RestorePoint) -> Result<ReplayedState, RestorePointError> {
         let mut spans = self.catalogue.spans();
         spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
-            RestorePoint::Newest => self.newest(&spans)?,
+            RestorePoint::Newest => self.newest_state(&spans)?,
             RestorePoint::Revision(revision) => self.at_revision(&spans, revision)?,
             RestorePoint::Time(time) => self.at_time(&spans, time)?,
         };
@@ -97,9 +97,9 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     /// Restores the end of the latest span, or of the same cluster's span with the highest revision if that
     /// overlaps or continues it. Fails on concurrent clusters, times in the future, missing objects or a rewind.
     /// `spans` are sorted by their ends, latest first.
-    fn newest(&mut self, spans: &[RestorableSpan]) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
-        let latest = *spans.first().ok_or(NoStateError::Absent(RestorePoint::Newest, None))?;
-        require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
+    fn newest_state(&mut self, spans: &[RestorableSpan]) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
+        let latest = *spans.first().ok_or(RestorePointError::Absent(RestorePoint::Newest, None))?;
+        require_one_cluster(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
         let highest = *of_cluster.max_by_key(|it| it.last.revision).expect("the latest is one");
         let mut span = latest;
@@ -107,23 +107,23 @@ impl<S: ObjectSource> StateSearch<'_, S> {
             span = highest;
         } else if highest.first.revision >= latest.last.revision
             && latest.last.revision > latest.first.revision
-            && self.compare(&latest, None, &highest).is_ok()
+            && self.require_same_keys(&latest, None, &highest).is_ok()
         {
             // Only a wrong clock explains this. A restored cluster would not have repeated the same changes.
             self.warnings.push(RestoreWarning::Overtaken(latest));
             span = highest;
         } else if latest.last.time > self.now.saturating_add(AHEAD_MAX) {
-            return Err(NoStateError::Ambiguous(LineageProblem::Times, vec![latest, highest]));
+            return Err(RestorePointError::Ambiguous(LineageProblem::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
         if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
         {
             let last = chain.changes.last().unwrap_or(later).last;
-            return Err(NoStateError::Absent(RestorePoint::Revision(last), None));
+            return Err(RestorePointError::Absent(RestorePoint::Revision(last), None));
         }
         // The latest state may be from a cluster that lost its data and restarted empty.
         if let Some(higher) = spans.iter().find(|it| it.last.revision > span.last.revision) {
-            return Err(NoStateError::Ambiguous(LineageProblem::Rewound, vec![span, *higher]));
+            return Err(RestorePointError::Ambiguous(LineageProblem::Rewound, vec![span, *higher]));
         }
         let is_other = |it: &&RestorableSpan| it.chain.cluster != span.chain.cluster;
         self.warnings.extend(spans.iter().find(is_other).copied().map(RestoreWarning::Other));
@@ -136,13 +136,13 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         &mut self,
         spans: &[RestorableSpan],
         revision: Revision,
-    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let point = RestorePoint::Revision(revision);
-        let having = require_one_id(spans.iter().filter(|span| span.distance(point) == 0))?;
+        let having = require_one_cluster(spans.iter().filter(|span| span.distance(point) == 0))?;
         let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
         let state = self.read(span.chain, point)?;
         for other in others {
-            self.compare_at(revision, span, Some(&state), other)?;
+            self.require_same_keys_at(revision, span, Some(&state), other)?;
         }
         Ok((*span, state))
     }
@@ -152,21 +152,21 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         &mut self,
         spans: &[RestorableSpan],
         revision: Revision,
-    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let having =
-            require_one_id(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
+            require_one_cluster(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
         let point = RestorePoint::Revision(revision);
-        let span = *having.iter().min_by_key(|it| it.first).ok_or(NoStateError::Absent(point, None))?;
+        let span = *having.iter().min_by_key(|it| it.first).ok_or(RestorePointError::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
             it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
         });
         if let Some(before) = earlier.max_by_key(|it| it.last) {
-            self.compare(&span, None, before)?;
+            self.require_same_keys(&span, None, before)?;
         }
         // If the cluster has been restored since, the newest base has a different history.
         if having[0] != span {
-            self.compare_at(revision, &span, Some(&state), &having[0])?;
+            self.require_same_keys_at(revision, &span, Some(&state), &having[0])?;
         }
         Ok((span, state))
     }
@@ -177,14 +177,14 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         &mut self,
         spans: &[RestorableSpan],
         time: BackupTime,
-    ) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
-        let having = require_one_id(spans.iter().filter(|span| {
+    ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
+        let having = require_one_cluster(spans.iter().filter(|span| {
             let steps = self.catalogue.chain(span.chain).steps();
             steps.moments(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.shown(at))) == 0)
         }))?;
         let mut found = Vec::new();
         for span in &having {
-            found.push((*span, self.read_time(span, time).map_err(|why| among(why, &having))?));
+            found.push((*span, self.read_time(span, time).map_err(|why| ambiguous_if_unreadable(why, &having))?));
         }
         found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
         let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
@@ -194,14 +194,14 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         {
             // Another run had already seen the next revision by then.
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
-                return Err(NoStateError::Ambiguous(LineageProblem::Times, having));
+                return Err(RestorePointError::Ambiguous(LineageProblem::Times, having));
             }
             state.next = state.next.or(Some((latest, latest)));
             // This keeps `next` below, so that the state is marked as uncertain.
             latest = BackupTime::MAX;
         }
         for (other, _) in found {
-            self.compare_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
+            self.require_same_keys_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
         }
         state.next.take_if(|(earliest, _)| *earliest > latest);
         Ok((span, state))
@@ -213,7 +213,7 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         &mut self,
         span: &RestorableSpan,
         time: BackupTime,
-    ) -> Result<(ReplayedState, BackupTime), NoStateError> {
+    ) -> Result<(ReplayedState, BackupTime), RestorePointError> {
         let chain = self.catalogue.chain(span.chain);
         let moments = chain.steps().moments(time);
         let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
@@ -226,7 +226,7 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         revisions.dedup();
         let is_far = latest - earliest > SKEW_MAX;
         if is_unknown || is_far && revisions.len() > 1 {
-            return Err(NoStateError::ClockSet(span.chain, revisions));
+            return Err(RestorePointError::ClockSet(span.chain, revisions));
         }
         let mut state = self.read(span.chain, RestorePoint::Time(earliest))?;
         let shows_no_change =
@@ -259,19 +259,19 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     /// Restores a time in a gap between two spans, if the later span fills the gap and has the same history. The
     /// commit times of revisions in a gap are unknown, so any time in the gap yields the state before them, marked
     /// as uncertain.
-    fn in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), NoStateError> {
+    fn in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.has(time));
-        require_one_id(gaps.iter().map(|gap| &gap.before))?;
+        require_one_cluster(gaps.iter().map(|gap| &gap.before))?;
         let gap = gaps
             .pop()
             .filter(|gap| gap.is_filled())
-            .ok_or(NoStateError::Absent(RestorePoint::Time(time), None))?;
+            .ok_or(RestorePointError::Absent(RestorePoint::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
-            return Err(NoStateError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
+            return Err(RestorePointError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
         let mut state = self.read(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
-        self.compare(&gap.before, Some(&state), &gap.after)?;
+        self.require_same_keys(&gap.before, Some(&state), &gap.after)?;
         let steps = self.catalogue.chain(gap.before.chain).steps();
         state.next = Some((steps.steady(gap.before.last.time), steps.steady(gap.after.first.time)));
         Ok((gap.before, state))
@@ -284,7 +284,7 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         spans: &[RestorableSpan],
         span: &RestorableSpan,
         state: &ReplayedState,
-    ) -> Result<(), NoStateError> {
+    ) -> Result<(), RestorePointError> {
         let spans: Vec<&RestorableSpan> =
             spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
         let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
@@ -298,12 +298,12 @@ impl<S: ObjectSource> StateSearch<'_, S> {
             let is_beside = one == span && one.overlaps(other);
             match lineage(ComparisonDepth::Events(self.source)) {
                 Lineage::Different(_) if one == span => {
-                    return Err(NoStateError::Ambiguous(LineageProblem::Keys, vec![*one, *other]));
+                    return Err(RestorePointError::Ambiguous(LineageProblem::Keys, vec![*one, *other]));
                 }
                 // Twin clusters may receive the same writes for a while. Comparing all keys costs a restore, so
                 // when the events match it is done only once.
                 Lineage::Same if !is_beside || is_compared => {}
-                _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
+                _ if is_beside => is_compared = self.require_same_keys(span, Some(state), other).map(|()| true)?,
                 Lineage::Unknown if lineage(ComparisonDepth::Keys(self.source)) == Lineage::Same => {}
                 _ => self.warn_of_other(other),
             }
@@ -370,35 +370,35 @@ impl<S: ObjectSource> StateSearch<'_, S> {
     }
 
     /// Requires the same keys at the last revision that two spans have in common.
-    fn compare(
+    fn require_same_keys(
         &mut self,
         span: &RestorableSpan,
         known: Option<&ReplayedState>,
         other: &RestorableSpan,
-    ) -> Result<(), NoStateError> {
-        self.compare_at(span.last.revision.min(other.last.revision), span, known, other)
+    ) -> Result<(), RestorePointError> {
+        self.require_same_keys_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
     /// Requires the same keys at a revision. Unlike [`Lineage`], this compares one state, which diverged histories
     /// may share. `known` is an already loaded state of `span`, which may save a read. If a span lacks the
     /// revision, that is an error, or only a warning if one run lagged behind the other.
-    fn compare_at(
+    fn require_same_keys_at(
         &mut self,
         revision: Revision,
         span: &RestorableSpan,
         known: Option<&ReplayedState>,
         other: &RestorableSpan,
-    ) -> Result<(), NoStateError> {
+    ) -> Result<(), RestorePointError> {
         let both = [*span, *other];
         if both.iter().any(|it| !(it.oldest..=it.last.revision).contains(&revision)) {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
-                return Err(NoStateError::Ambiguous(LineageProblem::Times, both.to_vec()));
+                return Err(RestorePointError::Ambiguous(LineageProblem::Times, both.to_vec()));
             }
             self.warn_of_other(other);
             return Ok(());
         }
         let mut read = |it: &RestorableSpan| {
-            self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| among(why, &both))
+            self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| ambiguous_if_unreadable(why, &both))
         };
         let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
@@ -406,43 +406,43 @@ impl<S: ObjectSource> StateSearch<'_, S> {
         };
         match read(other)?.table.difference(&own.table) {
             None => Ok(()),
-            Some(_) => Err(NoStateError::Ambiguous(LineageProblem::Keys, both.to_vec())),
+            Some(_) => Err(RestorePointError::Ambiguous(LineageProblem::Keys, both.to_vec())),
         }
     }
 
     /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used. Unusable
     /// objects are removed from the catalogue.
-    fn read(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, NoStateError> {
+    fn read(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, RestorePointError> {
         let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
             self.warnings.extend(cause.take().map(RestoreWarning::Bypassed));
             match replay(self.source, plan, point) {
                 Ok(state) => return Ok(state),
-                Err(ReadError::Other(why)) => return Err(NoStateError::Failed(why)),
+                Err(ReadError::Other(why)) => return Err(RestorePointError::Failed(why)),
                 Err(problem) => cause.insert(problem).remove_from(self.catalogue),
             }
         }
         let point =
             if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.shown(time)) } else { point };
-        Err(NoStateError::Absent(point, cause))
+        Err(RestorePointError::Absent(point, cause))
     }
 }
 
 /// Collects the spans, and fails unless they all have the same cluster id.
-fn require_one_id<'a>(
+fn require_one_cluster<'a>(
     spans: impl Iterator<Item = &'a RestorableSpan>,
-) -> Result<Vec<RestorableSpan>, NoStateError> {
+) -> Result<Vec<RestorableSpan>, RestorePointError> {
     let spans: Vec<RestorableSpan> = spans.copied().collect();
     let is_one = spans.iter().all(|span| span.chain.cluster == spans[0].chain.cluster);
-    if is_one { Ok(spans) } else { Err(NoStateError::Ambiguous(LineageProblem::Clusters, spans)) }
+    if is_one { Ok(spans) } else { Err(RestorePointError::Ambiguous(LineageProblem::Clusters, spans)) }
 }
 
 /// Turns the error for an unreadable object into an ambiguity if there are several spans, because the user may
 /// still choose another one.
-fn among(rejection: NoStateError, spans: &[RestorableSpan]) -> NoStateError {
+fn ambiguous_if_unreadable(rejection: RestorePointError, spans: &[RestorableSpan]) -> RestorePointError {
     match rejection {
-        NoStateError::Absent(_, Some(problem)) if spans.len() > 1 => {
-            NoStateError::Ambiguous(LineageProblem::Unreadable(problem), spans.to_vec())
+        RestorePointError::Absent(_, Some(problem)) if spans.len() > 1 => {
+            RestorePointError::Ambiguous(LineageProblem::Unreadable(problem), spans.to_vec())
         }
         other => other,
     }
@@ -451,18 +451,18 @@ fn among(rejection: NoStateError, spans: &[RestorableSpan]) -> NoStateError {
 #[cfg(test)]
 mod tests {
     use super::RestorePoint::{Newest, Revision, Time};
-    use super::{NoStateError, RestorePoint, RestoreWarning, StateSearch};
+    use super::{RestorePointError, RestorePoint, RestoreWarning, RestorePointSearch};
     use crate::catalogue::tests::catalogue;
     use crate::replay::tests::Storage;
 
     /// Describes the result as `chain:revision` with its warnings, for chain 1 and some more objects.
     fn choose(more: &str, source: &Storage, point: RestorePoint) -> String {
         let catalogue = &mut catalogue(&format!("b1:2-2@10 c1:2-5@20 c1:5-9@40 {more}"));
-        let mut choice = StateSearch { catalogue, source, now: 1_000, warnings: Vec::new() };
+        let mut choice = RestorePointSearch { catalogue, source, now: 1_000, warnings: Vec::new() };
         let state = match choice.state_at(point) {
             Ok(state) => state,
-            Err(NoStateError::Absent(..)) => return "absent".to_owned(),
-            Err(NoStateError::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
+            Err(RestorePointError::Absent(..)) => return "absent".to_owned(),
+            Err(RestorePointError::Ambiguous(doubt, _)) => return format!("ambiguous {doubt:?}"),
             Err(other) => panic!("{other:?}"),
         };
         let mut text = format!("{}:{}", state.chain.began, state.table.reached().revision);

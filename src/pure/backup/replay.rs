@@ -82,7 +82,7 @@ pub fn replay(
     let mut table = ReplayTable::new(&plan.base, &database, point).map_err(ReadError::corrupt(&plan.base))?;
     let (mut next, mut complete_until) = (None, None);
     for (object, contents) in plan.changes.iter().zip(contents) {
-        let changes = ChangeBatch::of(object, contents).map_err(ReadError::corrupt(object))?;
+        let changes = ChangeBatch::decode_object(object, contents).map_err(ReadError::corrupt(object))?;
         next = next.or(table.apply_until(&changes, point).map_err(ReadError::corrupt(object))?);
         complete_until = changes.complete_until;
     }

@@ -102,13 +102,13 @@ impl Retention {
     ) -> RetentionResult {
         // `cuts` maps a chain to the first base that it keeps, or to `None` if the whole chain is deleted.
         let (entries, mut expired, mut cuts) =
-            (self.entries(catalogue, own, now), RetentionResult::default(), BTreeMap::new());
+            (self.summarize_chains(catalogue, own, now), RetentionResult::default(), BTreeMap::new());
         for entry in &entries {
             let ChainSummary { chain, .. } = entry;
             let outcome = if chain.id == own {
                 RetentionAction::Trimmed
             } else {
-                self.outcome(entry, &entries, catalogue, source)
+                self.choose_action(entry, &entries, catalogue, source)
             };
             match outcome {
                 RetentionAction::Keep => {}
@@ -137,7 +137,7 @@ impl Retention {
 
     /// The chains with their ages, sorted by end time, latest first. It records when each chain's last objects were
     /// first seen.
-    fn entries<'a>(
+    fn summarize_chains<'a>(
         &mut self,
         catalogue: &'a BackupCatalogue,
         own: ChainId,
@@ -171,7 +171,7 @@ impl Retention {
 
     /// Decides what happens to a chain other than the run's own. It is deleted only once it has expired and another
     /// chain replaces it. If a following or concurrent chain may have a different history, it gets a `kept` note.
-    fn outcome(
+    fn choose_action(
         &self,
         entry: &ChainSummary<'_>,
         all: &[ChainSummary<'_>],

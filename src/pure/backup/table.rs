@@ -77,7 +77,7 @@ impl ReplayTable {
             let record = KeyRecord::decode(place, encoded).map_err(|error| error.to_string())?;
             table.snapshot_revision = table.snapshot_revision.max(record.main);
             if record.main <= until {
-                table.insert(&record, &database.slice_ref(encoded));
+                table.apply_record(&record, &database.slice_ref(encoded));
             }
         }
         leases.into_iter().for_each(|lease| table.ttls.learn(lease.into()));
@@ -105,7 +105,7 @@ impl ReplayTable {
 
     /// Applies a put or a delete to the keys and their leases. `record` is the encoded form, whose buffer is
     /// shared.
-    fn insert(&mut self, &KeyRecord { main, sub, key, change }: &KeyRecord<'_>, record: &Bytes) {
+    fn apply_record(&mut self, &KeyRecord { main, sub, key, change }: &KeyRecord<'_>, record: &Bytes) {
         match change {
             // etcdutl bumps the revision with a record that has no key.
             _ if key.is_empty() => {}
@@ -158,7 +158,7 @@ impl ReplayTable {
                     KeyRecord::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
                 if commit.revision > self.snapshot_revision {
                     self.check(&record)?;
-                    self.insert(&record, &event.kv);
+                    self.apply_record(&record, &event.kv);
                 } else if event.is_delete {
                     self.tombstone = (commit.revision, event.kv.slice_ref(record.key));
                 }

@@ -221,7 +221,7 @@ mod tests {
         );
         assert_eq!(confirm(None, &[("2", three), ("3", four), ("4", four)]), Ok(members(four)));
         assert_eq!(confirm(KNOWN, &[("2", &[1, 2])]), Ok(members(&[1, 2])));
-        for floor in [None, Some(VoteFloor::above(Term(4)))] {
+        for floor in [None, Some(VoteFloor::above_term(Term(4)))] {
             assert_eq!(confirm(floor, &[("2", &[1, 2])]), Err(RepairBlocker::TooFewVoters));
         }
     }

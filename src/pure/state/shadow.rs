@@ -78,7 +78,7 @@ impl ShadowVerdict {
     }
 
     /// The content of the file.
-    pub fn text(self) -> String {
+    pub fn to_file_text(self) -> String {
         let mut object = self.json();
         object.insert("version".to_owned(), VERSION.into());
         format!("{:#}\n", Value::Object(object))
@@ -128,7 +128,7 @@ mod tests {
     fn the_file_is_read_whole_or_not_at_all() {
         let mut verdict = ShadowVerdict::parse(WRITTEN).expect("it is of version 1");
         assert!(verdict.fields().into_iter().map(|(_, number)| *number).eq(1..=11));
-        let text = verdict.text();
+        let text = verdict.to_file_text();
         assert_eq!(ShadowVerdict::parse(&text), Some(verdict));
         assert!((0..text.trim_end().len()).all(|end| ShadowVerdict::parse(&text[..end]).is_none()));
         for (good, bad) in [("\"version\": 1", "\"version\": 2"), ("\"different\"", "\"other\""), ("3", "-3")]

@@ -17,7 +17,7 @@ use super::{BEGIN, BackupWorld, KEEP, SLOW, STEP};
 use crate::history::Violation;
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
-use etchd_backup_core::choice::{RestoreWarning, StateSearch};
+use etchd_backup_core::choice::{RestoreWarning, RestorePointSearch};
 use etchd_backup_core::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_stdx::types::Revision;
@@ -28,7 +28,7 @@ const QUERIES: usize = 6;
 /// A revision with its keys.
 type ExpectedKeys = (Revision, Vec<KeyValue>);
 
-fn keys(state: &ReplayedState) -> ExpectedKeys {
+fn revision_and_keys(state: &ReplayedState) -> ExpectedKeys {
     (state.table.reached().revision, state.table.with_prefix(b""))
 }
 
@@ -60,13 +60,13 @@ impl BackupWorld {
     }
 
     /// When the cluster of a chain first had a state.
-    fn made(&self, chain: ChainId, (revision, keys): &ExpectedKeys) -> Option<BackupTime> {
-        self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.made(*revision, keys))
+    fn first_committed_at(&self, chain: ChainId, (revision, keys): &ExpectedKeys) -> Option<BackupTime> {
+        self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.committed_at(*revision, keys))
     }
 
     /// Replays a chain up to `point`. `None` if the chain does not cover the point, or the replay fails.
     fn restore(&self, chain: BackupChain<'_>, point: RestorePoint) -> Option<ExpectedKeys> {
-        replay(&self.storage, chain.plan(point)?, point).ok().as_ref().map(keys)
+        replay(&self.storage, chain.plan(point)?, point).ok().as_ref().map(revision_and_keys)
     }
 
     /// Checks that every revision of every chain restores to the keys that its cluster had.
@@ -75,7 +75,7 @@ impl BackupWorld {
         for span in catalogue.spans() {
             for revision in span.oldest..=span.last.revision {
                 let found = self.restore(catalogue.chain(span.chain), RestorePoint::Revision(revision));
-                if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
+                if found.as_ref().is_none_or(|it| it.0 != revision || self.first_committed_at(span.chain, it).is_none()) {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
                 }
             }
@@ -121,7 +121,7 @@ impl BackupWorld {
         let whole = self.storage.catalogue();
         for point in points {
             let mut catalogue = BackupCatalogue::new(self.storage.objects.keys().copied().collect());
-            let mut choice = StateSearch {
+            let mut choice = RestorePointSearch {
                 catalogue: &mut catalogue,
                 source: &self.storage,
                 now: self.now,
@@ -160,9 +160,9 @@ impl BackupWorld {
         point: RestorePoint,
         is_warned: bool,
     ) -> Option<String> {
-        let (found, truth, chain) = (keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
+        let (found, truth, chain) = (revision_and_keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
         let wrong = |why: &str| Some(format!("revision {} of {} {why}", found.0, state.chain));
-        let Some(made) = self.made(state.chain, &found) else { return wrong("never had these keys") };
+        let Some(made) = self.first_committed_at(state.chain, &found) else { return wrong("never had these keys") };
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
             let revisions = other.first.revision..=other.last.revision;
@@ -198,13 +198,13 @@ impl BackupWorld {
                 }
                 // A revision that a restore rolled back before a watch delivered it can't be known to the backup.
                 let (history, revision) = cluster.at(time - STEP);
-                let is_outdated = history.made(found.0, &found.1).is_some() && revision > found.0;
+                let is_outdated = history.committed_at(found.0, &found.1).is_some() && revision > found.0;
                 let is_taken_back = || {
                     let next = |it: &[_]| it.get(found.0 as usize).map(std::rc::Rc::as_ptr);
                     next(&history.revisions) != next(cluster.revisions())
                 };
                 let is_gone =
-                    restores.next().is_none() && cluster.at(time).0.made(found.0, &found.1).is_none();
+                    restores.next().is_none() && cluster.at(time).0.committed_at(found.0, &found.1).is_none();
                 let is_wrong = state.next.is_none() && (is_gone || is_outdated && !is_taken_back());
                 if is_wrong { wrong("was outdated") } else { None }
             }
@@ -222,7 +222,7 @@ impl BackupWorld {
 
     /// If the metric of run `nth` reports at most two seconds of data at risk, updates `current_at`. At regular
     /// intervals it then checks that storage has the revision that the run claims.
-    pub(super) fn check_alert(&mut self, nth: usize) {
+    pub(super) fn check_safety_metric(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();
         let age = machine.clocks(self.now).unix.cast_signed() - status.safe_until.cast_signed();
@@ -261,7 +261,7 @@ impl BackupWorld {
             };
             let oldest = match left.bases.first() {
                 Some(base) => self.taken[base],
-                None => self.made(chain.id, &last).unwrap_or(0),
+                None => self.first_committed_at(chain.id, &last).unwrap_or(0),
             };
             // Only within one history do the revisions show that a clock was wrong.
             let may_err = self.plan.sets_clocks && (self.plan.restores || self.clusters.len() > 1);
@@ -287,7 +287,7 @@ impl BackupWorld {
                 later.0 >= last.0
                     && histories
                         .iter()
-                        .any(|it| it.made(last.0, &last.1).and(it.made(later.0, &later.1)).is_some())
+                        .any(|it| it.committed_at(last.0, &last.1).and(it.committed_at(later.0, &later.1)).is_some())
             });
         let stored = || self.chains.iter().filter(|(id, it)| id.cluster == chain.cluster && it.reached > 0);
         let next = stored().map(|(_, it)| it.began).filter(|it| it.1 > truth.reached).min_by_key(|it| it.1);
@@ -342,7 +342,7 @@ impl BackupWorld {
             let newest =
                 process.chain.and_then(|chain| self.restore(catalogue.chain(chain), RestorePoint::Newest));
             let is_there = newest
-                .is_some_and(|(_, keys)| cluster.at(self.now).0.made(cluster.revision(), &keys).is_some());
+                .is_some_and(|(_, keys)| cluster.at(self.now).0.committed_at(cluster.revision(), &keys).is_some());
             let status = process.run.status();
             if !is_there || status.revision != cluster.revision() || process.current_at + 10_000 < self.now {
                 wrong.push(format!(

@@ -43,7 +43,7 @@ pub(super) struct ModelCluster {
 
 impl RevisionHistory {
     /// When a revision with these keys was committed, if it was.
-    pub(crate) fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<BackupTime> {
+    pub(crate) fn committed_at(&self, revision: Revision, keys: &[KeyValue]) -> Option<BackupTime> {
         self.revisions.get(revision as usize - 1).filter(|it| it.keys.values().eq(keys)).map(|it| it.at)
     }
 }
@@ -54,7 +54,7 @@ impl ModelCluster {
         let histories = vec![RevisionHistory { since: 0, revisions: vec![Rc::default()] }];
         let users = vec![(0, 0, AuthVersion { revision: 1, enabled: false })];
         let mut cluster = ModelCluster { id, histories, compacted: 1, away_until: 0, users };
-        cluster.change(prng, b'z'..=b'z', 0);
+        cluster.commit_revision(prng, b'z'..=b'z', 0);
         cluster
     }
 
@@ -95,11 +95,11 @@ impl ModelCluster {
     pub(crate) fn write(&mut self, prng: &mut Prng, now: BackupTime) {
         let first = b'a' + prng.below(6) as u8;
         let last = first + prng.below(3) as u8;
-        self.change(prng, first..=last, now);
+        self.commit_revision(prng, first..=last, now);
     }
 
     /// Commits a revision that puts or deletes the one-letter key of each of `letters`.
-    fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: BackupTime) {
+    fn commit_revision(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: BackupTime) {
         let (revision, mut events) = (self.revision() + 1, Vec::new());
         let before = self.newest();
         let (mut keys, mut ttls) = (before.keys.clone(), before.ttls.clone());
@@ -155,7 +155,7 @@ impl ModelCluster {
             self.current_users();
         let leases =
             self.newest().ttls.iter().map(|(&id, &ttl)| StoredLease { id, ttl, remaining_ttl: 0 }.encode());
-        database(
+        encode_bolt_file(
             &[
                 ("auth", tables.pairs("auth")),
                 ("lease", leases.collect()),
@@ -169,7 +169,7 @@ impl ModelCluster {
 
 type ModelPairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-fn database(buckets: &BTreeMap<&str, ModelPairs>) -> Bytes {
+fn encode_bolt_file(buckets: &BTreeMap<&str, ModelPairs>) -> Bytes {
     let pairs = |name| buckets.get(name).into_iter().flatten();
     let mut plan = LayoutPlan::default();
     for name in BUCKETS {

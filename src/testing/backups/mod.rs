@@ -268,12 +268,12 @@ impl BackupMachine {
 
 impl BackupWorld {
     /// True once in `one_in` calls on average, and never after `CALM`.
-    fn has_fault(&mut self, one_in: u64) -> bool {
+    fn draws_fault(&mut self, one_in: u64) -> bool {
         self.now < CALM && self.prng.chance(1, one_in)
     }
 
     /// The end of a fault that lasts for a quarter of a second up to 16 seconds.
-    fn soon(&mut self) -> BackupTime {
+    fn draw_fault_end(&mut self) -> BackupTime {
         self.now + (250 << self.prng.below(7))
     }
 
@@ -285,12 +285,12 @@ impl BackupWorld {
     fn step(&mut self) {
         self.now += STEP;
         (0..self.clusters.len()).for_each(|nth| self.step_cluster(nth));
-        self.step_place();
+        self.step_storage();
         for nth in 0..self.machines.len() {
             self.inject_machine_fault(nth);
             if self.machines[nth].process.starts_at <= self.now {
                 self.step_process(nth);
-                self.check_alert(nth);
+                self.check_safety_metric(nth);
                 self.step_stop(nth);
             }
         }
@@ -311,37 +311,37 @@ impl BackupWorld {
     /// At random, writes to cluster `nth`, changes its users, compacts it, makes it unreachable, or restores it.
     fn step_cluster(&mut self, nth: usize) {
         // Quiet times matter, too.
-        if (self.now / 20_000) % 3 != 2 && self.has_fault(6) {
+        if (self.now / 20_000) % 3 != 2 && self.draws_fault(6) {
             self.clusters[nth].write(&mut self.prng, self.now);
         }
         if self.has_users_event(self.plan.changes_users) {
             self.clusters[nth].change_users(&mut self.users_prng, self.now);
         }
-        if self.has_fault(300) {
+        if self.draws_fault(300) {
             let cluster = &mut self.clusters[nth];
             cluster.compacted = cluster.compacted.max(cluster.revision() - self.prng.below(20).cast_signed());
         }
-        if self.has_fault(500) {
-            let until = if nth > 0 && self.prng.chance(1, 4) { BackupTime::MAX } else { self.soon() };
+        if self.draws_fault(500) {
+            let until = if nth > 0 && self.prng.chance(1, 4) { BackupTime::MAX } else { self.draw_fault_end() };
             self.clusters[nth].away_until = until.max(self.clusters[nth].away_until);
         }
-        if self.plan.restores && self.has_fault(700) {
+        if self.plan.restores && self.draws_fault(700) {
             self.clusters[nth].restore(&mut self.prng, self.now);
             self.count("restores under a backup");
         }
     }
 
     /// At random, makes the storage unreachable or full, or deletes or truncates one of its objects.
-    fn step_place(&mut self) {
-        if self.has_fault(500) {
-            self.storage.away_until = self.soon();
+    fn step_storage(&mut self) {
+        if self.draws_fault(500) {
+            self.storage.away_until = self.draw_fault_end();
         }
-        if self.plan.fills_up && self.has_fault(1_000) {
+        if self.plan.fills_up && self.draws_fault(1_000) {
             self.storage.space = Some(self.storage.objects.len());
         }
         // Once the faults end, an operator adds space for the objects that retention can't remove.
         self.storage.space.take_if(|_| self.now >= CALM);
-        if self.plan.loses_objects && self.has_fault(700) {
+        if self.plan.loses_objects && self.draws_fault(700) {
             // Half of the losses hit one of the last few objects.
             let among = if self.prng.chance(1, 2) { 5 } else { self.storage.objects.len() as u64 + 1 };
             let Some(&lost) = self.storage.objects.keys().nth_back(self.prng.below(among) as usize) else {
@@ -357,14 +357,14 @@ impl BackupWorld {
 
     /// At random, kills and restarts run `nth` or steps its clock. Corrects a clock whose error has expired.
     fn inject_machine_fault(&mut self, nth: usize) {
-        if self.has_fault(1_200) {
+        if self.draws_fault(1_200) {
             let config = RunConfig { seed: self.prng.next_u64(), ..self.config };
-            self.machines[nth].process = BackupProcess::new(config, self.bug, self.soon());
+            self.machines[nth].process = BackupProcess::new(config, self.bug, self.draw_fault_end());
         }
         let is_booting = self.machines[nth].process.starts_at == self.now;
-        if self.plan.sets_clocks && self.has_fault(if is_booting { 2 } else { 1_500 }) {
+        if self.plan.sets_clocks && self.draws_fault(if is_booting { 2 } else { 1_500 }) {
             let error = (500 << self.prng.below(12)) * if self.prng.chance(1, 2) { 1 } else { -1 };
-            self.machines[nth].error = (error, self.soon());
+            self.machines[nth].error = (error, self.draw_fault_end());
             self.count("wrong clocks");
         } else if self.machines[nth].error.1 <= self.now {
             self.machines[nth].error.0 = 0;
@@ -374,7 +374,7 @@ impl BackupWorld {
     /// Delivers the watch message and the work that are due for run `nth`, gives it a turn, and starts its new
     /// effects.
     fn step_process(&mut self, nth: usize) {
-        self.deliver(nth);
+        self.deliver_watch_message(nth);
         let (now, work) = (self.now, &mut self.machines[nth].process.work);
         let due: Vec<_> = work.extract_if(.., |(at, _)| *at <= now).collect();
         due.into_iter().for_each(|(_, work)| self.carry_out(nth, work));
@@ -406,7 +406,7 @@ impl BackupWorld {
                     process.watch =
                         Some((watch, self.clusters[*cluster].histories.len() - 1, (watch.from, 0)));
                 }
-                effect => self.later(nth, PendingWork::Requested(effect)),
+                effect => self.schedule_work(nth, PendingWork::Requested(effect)),
             }
         }
         if let Some(chain) = self.machines[nth].process.chain
@@ -417,14 +417,14 @@ impl BackupWorld {
     }
 
     /// Schedules work for run `nth` after a random delay, which is occasionally up to `SLOW`.
-    fn later(&mut self, nth: usize, work: PendingWork) {
-        let most = if self.has_fault(20) { SLOW } else { 3 * STEP };
+    fn schedule_work(&mut self, nth: usize, work: PendingWork) {
+        let most = if self.draws_fault(20) { SLOW } else { 3 * STEP };
         self.machines[nth].process.work.push((self.now + self.prng.below(most), work));
     }
 
     /// Lets the watch deliver one message, or fail. A watch on a restored cluster may hang for a while.
-    fn deliver(&mut self, nth: usize) {
-        let (is_cut, is_long) = (self.has_fault(200), self.has_fault(40));
+    fn deliver_watch_message(&mut self, nth: usize) {
+        let (is_cut, is_long) = (self.draws_fault(200), self.draws_fault(40));
         let (machine, events_max) = (&mut self.machines[nth], 1 + self.prng.below(9) as usize);
         let Some((WatchSpec { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch
         else {
@@ -494,14 +494,14 @@ impl BackupWorld {
             }
             PendingWork::Requested(RunEffect::TakeBase(_, chain, requested)) => {
                 process.users = Some(cluster.current_users());
-                return self.later(nth, PendingWork::Snapshot(chain, requested, history, revision, false));
+                return self.schedule_work(nth, PendingWork::Snapshot(chain, requested, history, revision, false));
             }
             PendingWork::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
                 EffectOutcome::BaseTaken(Err("cut".to_owned()))
             }
             PendingWork::Snapshot(chain, requested, _, after, false) => {
                 process.snapshot = cluster.snapshot();
-                return self.later(nth, PendingWork::Snapshot(chain, requested, history, after, true));
+                return self.schedule_work(nth, PendingWork::Snapshot(chain, requested, history, after, true));
             }
             PendingWork::Snapshot(chain, requested, _, after, true) => {
                 let time = requested.at(monotonic);
@@ -548,15 +548,15 @@ impl BackupWorld {
                 let expired =
                     process.retention.expired((&directory.catalogue(), &empty), &directory, own, monotonic);
                 self.check_removal(&expired.objects);
-                return self.later(nth, PendingWork::Removal(expired));
+                return self.schedule_work(nth, PendingWork::Removal(expired));
             }
             PendingWork::Removal(expired) => {
-                let removed = self.remove(expired);
+                let removed = self.apply_retention(expired);
                 return self.respond(nth, removed, EffectOutcome::Pruned);
             }
             PendingWork::Requested(other) => unreachable!("{other:?} takes no time"),
         };
-        self.later(nth, PendingWork::Done(outcome));
+        self.schedule_work(nth, PendingWork::Done(outcome));
     }
 
     /// Sends a response from the storage. Some are cut off, and some never arrive.
@@ -567,12 +567,12 @@ impl BackupWorld {
         outcome: fn(Result<T, String>) -> EffectOutcome,
     ) {
         let lost = PendingWork::Done(outcome(Err("lost".to_owned())));
-        if self.has_fault(100) {
+        if self.draws_fault(100) {
             self.machines[nth].process.work.push((self.now + SILENCE, lost));
-        } else if self.has_fault(10) {
-            self.later(nth, lost);
+        } else if self.draws_fault(10) {
+            self.schedule_work(nth, lost);
         } else {
-            self.later(nth, PendingWork::Done(outcome(result)));
+            self.schedule_work(nth, PendingWork::Done(outcome(result)));
         }
     }
 
@@ -599,9 +599,9 @@ impl BackupWorld {
     }
 
     /// Removes the expired objects, and then stores the notes of the retention pass. A fault may stop it halfway.
-    fn remove(&mut self, RetentionResult { objects, notes }: RetentionResult) -> Result<(), String> {
+    fn apply_retention(&mut self, RetentionResult { objects, notes }: RetentionResult) -> Result<(), String> {
         for object in objects {
-            if self.has_fault(50) {
+            if self.draws_fault(50) {
                 return Err("halfway".to_owned());
             }
             self.storage.objects.remove(&object);

@@ -31,7 +31,7 @@ impl BackupWorld {
         if let Some(chain) = process.chain.filter(|_| stopped == StopSummary::Complete)
             && !self.plan.restores
             && self.corrupt_at == 0
-            && let Some(state) = self.newest_of(chain)
+            && let Some(state) = self.replay_newest(chain)
         {
             // The run does not wait for a cluster that is slow or unreachable.
             let mut shown = self.chains[&chain].users_shown.iter();
@@ -46,7 +46,7 @@ impl BackupWorld {
         self.machines[nth].process = BackupProcess::new(config, self.bug, self.now + STEP);
     }
 
-    fn newest_of(&self, chain: ChainId) -> Option<ReplayedState> {
+    fn replay_newest(&self, chain: ChainId) -> Option<ReplayedState> {
         replay(
             &self.storage,
             self.storage.catalogue().chain(chain).plan(RestorePoint::Newest)?,
@@ -100,7 +100,7 @@ impl BackupWorld {
     pub(super) fn check_final_users(&mut self) {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
-            let Some(state) = machine.process.chain.and_then(|chain| self.newest_of(chain)) else { continue };
+            let Some(state) = machine.process.chain.and_then(|chain| self.replay_newest(chain)) else { continue };
             let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
             let is_rejected = state.stale_users(&self.storage, &catalogue, RestorePoint::Newest).is_some();
             let may_wait = self.config.base_interval.as_secs() > 60;

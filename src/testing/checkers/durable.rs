@@ -14,7 +14,7 @@ use etchd_stdx::types::Revision;
 
 /// Checker C8 after a crash. `found` is what the recovered member has. `truth` is what was published, up to
 /// revision `least` before the member was restarted; other members may have published more since.
-pub fn recovered(
+pub fn check_recovery(
     truth: &GroundTruth,
     least: Revision,
     found: &BTreeMap<Revision, Vec<StoredChange>>,
@@ -42,12 +42,12 @@ pub fn recovered(
             break;
         }
     }
-    violations.extend(erased(truth, found, compact_revision));
+    violations.extend(key_lost_by_compaction(truth, found, compact_revision));
     violations
 }
 
 /// A compaction removes only history. Keys that existed at its revision have to remain.
-fn erased(
+fn key_lost_by_compaction(
     truth: &GroundTruth,
     found: &BTreeMap<Revision, Vec<StoredChange>>,
     compact_revision: Revision,
@@ -66,7 +66,7 @@ fn erased(
 }
 
 /// All puts that a request may make, in both branches of its transactions.
-fn puts(request: &RecordedRequest) -> Vec<&PutRequest> {
+fn possible_puts(request: &RecordedRequest) -> Vec<&PutRequest> {
     fn of_txn<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
@@ -87,14 +87,14 @@ fn puts(request: &RecordedRequest) -> Vec<&PutRequest> {
 
 /// Checker C8 at the end of a run. Every acknowledged write is in the log at the revision of its response, and
 /// every put in the log belongs to a request that was not rejected.
-pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+pub fn check_writes_against_log(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut requested: BTreeSet<(&Bytes, &Bytes)> = BTreeSet::new();
     for call in &history.calls {
         if !matches!(call.outcome, CallOutcome::Rejected(_)) {
-            requested.extend(puts(&call.request).into_iter().map(|put| (&put.key, &put.value)));
+            requested.extend(possible_puts(&call.request).into_iter().map(|put| (&put.key, &put.value)));
         }
-        violations.extend(lost(call, truth));
+        violations.extend(lost_write(call, truth));
     }
     for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !is_of_lock(published))
     {
@@ -109,7 +109,7 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// Reports an acknowledged call whose effect is not in the log at the revision of its response.
-fn lost(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
+fn lost_write(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
     let CallOutcome::Responded { revision, response } = &call.outcome else { return None };
     let changes = truth.at(*revision).map_or(&[][..], |published| &published.changes);
     let there = match (&call.request, response) {
@@ -133,7 +133,7 @@ fn lost(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
 
 /// The rules for revisions: each one changes something and carries its own number, and no view is ahead of
 /// the log or behind it.
-fn law(truth: &GroundTruth) -> Vec<Violation> {
+fn check_revision_rules(truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (at, published) in truth.revisions.iter().enumerate() {
         let main = Revision::try_from(at).expect("few revisions") + 2;
@@ -161,8 +161,8 @@ fn law(truth: &GroundTruth) -> Vec<Violation> {
 
 /// Checker C10: the revision and the compact revision never decrease, and every acknowledged compaction is in
 /// effect.
-pub fn monotone(history: &History, truth: &GroundTruth) -> Vec<Violation> {
-    let mut violations = law(truth);
+pub fn check_monotonic_revisions(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+    let mut violations = check_revision_rules(truth);
     for pair in truth.seen.windows(2) {
         if pair[1].revision < pair[0].revision || pair[1].compact_revision < pair[0].compact_revision {
             violations.push(Violation::new("C10", format!("{:?} came before {:?}", pair[0], pair[1])));

@@ -26,13 +26,13 @@ pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Vio
             // A keepalive names only the id, so it is unknown which of the leases with this id it renewed.
             continue;
         }
-        violations.extend(early(history, truth, life));
-        violations.extend(late(history, truth, life));
-        violations.extend(revived(history, life));
-        violations.extend(misreported(history, life));
+        violations.extend(early_expiry(history, truth, life));
+        violations.extend(late_expiry(history, truth, life));
+        violations.extend(renewal_after_end(history, life));
+        violations.extend(wrong_ttl_response(history, life));
         violations.extend(left_behind(truth, model, life));
     }
-    violations.extend(unknown(history, truth));
+    violations.extend(wrong_keepalive_responses(history, truth));
     violations
 }
 
@@ -42,22 +42,22 @@ fn nanos(ttl: i64) -> SimTime {
 }
 
 /// The longest true time that a member may take for this many seconds of TTL.
-fn allowed(seconds: i64, truth: &GroundTruth) -> SimTime {
+fn longest_true_time(seconds: i64, truth: &GroundTruth) -> SimTime {
     // A member adds 500 ppm to each TTL, because its clock may be wrong by that much.
-    nanos(seconds) + nanos(seconds) / 2_000 + error(nanos(seconds), truth)
+    nanos(seconds) + nanos(seconds) / 2_000 + clock_error_allowance(nanos(seconds), truth)
 }
 
 /// The extra time to allow because this run's clock error exceeds what leases tolerate.
-fn error(time: SimTime, truth: &GroundTruth) -> SimTime {
+fn clock_error_allowance(time: SimTime, truth: &GroundTruth) -> SimTime {
     // The relative error of a slow clock is slightly larger when measured in true time.
     time / 100 * (truth.clock_error / (SECOND / 100)) * 9 / 8
 }
 
 /// The time that a lease had left, according to the log, when a member began to lead. This is the full TTL if
 /// the log has no record of the remaining time.
-fn left(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: &GroundTruth) -> SimTime {
+fn remaining_at_election(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: &GroundTruth) -> SimTime {
     let noted = truth.lease_times.iter().rev().find(|(at, id, _)| *id == life.id && *at <= ready);
-    noted.filter(|(_, _, left)| *left > 0).map_or(ttl, |(_, _, left)| allowed(*left, truth).min(ttl))
+    noted.filter(|(_, _, left)| *left > 0).map_or(ttl, |(_, _, left)| longest_true_time(*left, truth).min(ttl))
 }
 
 /// True if a client had sent a request to revoke the lease by then.
@@ -70,11 +70,11 @@ pub(super) fn is_revoked(history: &History, lease: LeaseId, by: SimTime) -> bool
 
 /// The shortest true time for which a lease lives after a renewal.
 pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> SimTime {
-    nanos(ttl) - error(nanos(ttl), truth)
+    nanos(ttl) - clock_error_allowance(nanos(ttl), truth)
 }
 
 /// Reports a lease that was not revoked, and ended before the TTL of an acknowledged grant or keepalive was over.
-fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
+fn early_expiry(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter_map(|call| match &call.outcome {
         // A later grant of the same id created a different lease.
@@ -103,9 +103,9 @@ fn partition_end(truth: &GroundTruth, renewal: &RecordedRenewal) -> SimTime {
 
 /// Reports a lease that outlived its last possible renewal by more than its TTL and the allowances for elections,
 /// stalls and clock errors. A lease that was due while no member could expire it passes.
-fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
+fn late_expiry(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
     let end = life.gone.unwrap_or(truth.ended);
-    let ttl = allowed(life.ttl, truth);
+    let ttl = longest_true_time(life.ttl, truth);
     let renewals =
         history.renewals.iter().filter(|r| r.lease == life.id && r.ttl != Some(0) && r.sent <= end);
     let latest_effect = |renewal: &RecordedRenewal| match renewal.ttl {
@@ -117,7 +117,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     };
     let renewed = renewals.map(latest_effect).max().unwrap_or(0).min(truth.ended);
     let lives = truth.lives.iter().filter(|l| l.ready >= life.from && l.ready <= end);
-    let restarted = lives.map(|l| l.ready + left(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
+    let restarted = lives.map(|l| l.ready + remaining_at_election(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
     let due = (renewed.max(life.from) + ttl).max(restarted).max(truth.disturbed_until);
     // Without a leader the lease can't expire, and the next leader restarts its timer.
     let was_down =
@@ -125,7 +125,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     // Revocations are proposed a few at a time, so each lease of the run adds a millisecond.
     let many = truth.leases.len() as SimTime * SECOND / 1_000;
     let unheard = truth.stalled + truth.unheard.min(ttl) + truth.slack;
-    let latest = due + SECOND + many + SLACK + unheard + error(3 * SECOND, truth);
+    let latest = due + SECOND + many + SLACK + unheard + clock_error_allowance(3 * SECOND, truth);
     (end > latest && !was_down).then(|| {
         let text = format!("lease {} was due at {due} and is there until {end}", life.id);
         Violation::new("C7", text)
@@ -133,7 +133,7 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
 }
 
 /// Reports a keepalive that succeeded although it was sent after the lease's end.
-fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
+fn renewal_after_end(history: &History, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
     let renewal = history.renewals.iter().find(|renewal| {
         renewal.lease == life.id && renewal.sent > gone && renewal.ttl.is_some_and(|ttl| ttl > 0)
@@ -143,7 +143,7 @@ fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
 }
 
 /// Reports a LeaseTimeToLive response that contradicts the lease's lifetime.
-fn misreported(history: &History, life: &LeaseLife) -> Option<Violation> {
+fn wrong_ttl_response(history: &History, life: &LeaseLife) -> Option<Violation> {
     let query = history.ttl_queries.iter().filter(|query| query.lease == life.id).find(|query| {
         if query.exists {
             life.gone.is_some_and(|gone| gone <= query.sent)
@@ -163,7 +163,7 @@ fn left_behind(truth: &GroundTruth, model: &KvModel, life: &LeaseLife) -> Option
 }
 
 /// Reports keepalives that succeed for leases that never existed, and keepalives that fail for existing ones.
-fn unknown(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+fn wrong_keepalive_responses(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for renewal in &history.renewals {
         let alive = truth.leases.iter().any(|life| {

@@ -21,15 +21,15 @@ pub const DEPARTURE_MAX: SimTime = 5 * SECOND;
 
 /// Checks the time after the last fault.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
-    let departures = truth.departures.iter().filter_map(|departure| stays(departure, truth));
-    let late_leads = truth.late_leads.iter().filter_map(|late| leads_in_vain(late, truth));
+    let departures = truth.departures.iter().filter_map(|departure| late_departure(departure, truth));
+    let late_leads = truth.late_leads.iter().filter_map(|late| late_leadership_transfer(late, truth));
     let calls =
-        is_stuck(history, truth).into_iter().chain(waits(history, truth)).chain(starves(history, truth));
+        stuck_cluster(history, truth).into_iter().chain(late_response(history, truth)).chain(starved_client(history, truth));
     calls.chain(departures).chain(late_leads).collect()
 }
 
 /// Reports a cluster whose healthy members, after it had settled, responded to none of at least `CALLS_MIN` calls.
-fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
+fn stuck_cluster(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_checked =
         |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
     let of_core = |call: &&RecordedCall| !truth.faulty_lives.contains(&call.life);
@@ -47,7 +47,7 @@ fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
 }
 
 /// Reports a call to a healthy member that did not respond in time, while other members are faulty.
-fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
+fn late_response(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_late = |call: &&RecordedCall| {
         let waited = call.returned.min(truth.ended).saturating_sub(call.invoked);
         let is_checked = call.invoked >= truth.settled && !truth.faulty_lives.contains(&call.life);
@@ -65,7 +65,7 @@ fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
 }
 
 /// Reports a call of the modest client that has waited longer than `modest_wait_max`.
-fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
+fn starved_client(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let most = truth.modest_wait_max?;
     let waited = |call: &RecordedCall| call.returned.min(truth.ended).saturating_sub(call.invoked);
     let call = history.calls.iter().find(|call| call.client == 0 && waited(call) > most)?;
@@ -75,7 +75,7 @@ fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
 }
 
 /// Reports a removed member that did not stop in time.
-fn stays(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> {
+fn late_departure(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> {
     let MemberDeparture { removed, ended } = *departure;
     (ended > removed.max(truth.settled) + DEPARTURE_MAX + truth.slack).then(|| {
         let text = format!("a member was removed at {removed} and went on until {ended}");
@@ -84,7 +84,7 @@ fn stays(departure: &MemberDeparture, truth: &GroundTruth) -> Option<Violation> 
 }
 
 /// Reports a leader that, after the last fault, waited for its disk too long without transferring leadership.
-fn leads_in_vain(late: &LateLead, truth: &GroundTruth) -> Option<Violation> {
+fn late_leadership_transfer(late: &LateLead, truth: &GroundTruth) -> Option<Violation> {
     let LateLead { from, until } = *late;
     (from >= truth.calm && until > from + LATE_MAX + truth.slack).then(|| {
         let text = format!("a leader has waited for its disk from {from} to {until}, and others could lead");

@@ -50,7 +50,7 @@ impl<'a> LockQueues<'a> {
     }
 
     /// If a key exists at this time: when it was created, and whether it is the oldest one of its lock.
-    pub(super) fn place(&self, key: &Bytes, at: SimTime) -> Option<(SimTime, bool)> {
+    pub(super) fn creation_and_is_first(&self, key: &Bytes, at: SimTime) -> Option<(SimTime, bool)> {
         let revision = self.truth.revision_at(at);
         let existing = || self.tenures.iter().filter(|tenure| tenure.exists_at(revision));
         let own = existing().find(|tenure| tenure.key == key)?;

@@ -25,12 +25,12 @@ use super::history::{GroundTruth, History, Violation};
 /// Runs all checkers that apply to a finished run.
 pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let (replay, mut violations) = replay::replay(history, truth);
-    violations.extend(replay::serializable(history, truth, &replay.model));
+    violations.extend(replay::check_serializable_reads(history, truth, &replay.model));
     violations.extend(watches::check(history, truth, &replay.model));
     violations.extend(leases::check(history, truth, &replay.model));
     violations.extend(locks::check(history, truth));
-    violations.extend(durable::ledger(history, truth));
-    violations.extend(durable::monotone(history, truth));
+    violations.extend(durable::check_writes_against_log(history, truth));
+    violations.extend(durable::check_monotonic_revisions(history, truth));
     violations.extend(liveness::check(history, truth));
     violations.extend(majority::check(history, truth));
     violations.extend(steady::check(history, truth));

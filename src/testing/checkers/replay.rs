@@ -39,7 +39,7 @@ pub struct LogReplay {
     pub writers: Vec<RevisionOrigin>,
 }
 
-fn is_read(request: &RecordedRequest) -> Option<&RangeRequest> {
+fn as_range(request: &RecordedRequest) -> Option<&RangeRequest> {
     match request {
         RecordedRequest::Range(range) => Some(range),
         _ => None,
@@ -59,7 +59,7 @@ pub(super) fn may_be_stale(request: &RecordedRequest) -> bool {
 
 /// True for a read whose content C2 checks.
 fn is_c2(request: &RecordedRequest) -> bool {
-    is_read(request).is_some_and(|range| range.serializable || range.revision > 0)
+    as_range(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
 
 /// Replays the log and checks all linearizable calls.
@@ -103,7 +103,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
         replay.writers.push(writer);
         check_others(history, &response, &replay.model, Some(writer), &mut violations);
     }
-    for ((revision, _), call) in unheard.iter().zip(assign(&unheard)) {
+    for ((revision, _), call) in unheard.iter().zip(match_calls_to_revisions(&unheard)) {
         let at = usize::try_from(revision - 2).expect("a revision of the log");
         match call {
             Some(call) => replay.writers[at] = RevisionOrigin::Call(call),
@@ -114,19 +114,19 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
         let text = format!("{} answers tell of revision {revision}, which never was", calls.len());
         violations.push(Violation::new("C1", text));
     }
-    violations.extend(real_time(history, &replay));
+    violations.extend(check_real_time_order(history, &replay));
     violations.extend(outside_of_calls(history, truth, &replay));
-    violations.extend(rejections(history, truth));
+    violations.extend(unjustified_rejections(history, truth));
     (replay, violations)
 }
 
-fn keys_of(published: &PublishedRevision) -> Vec<String> {
+fn describe_changes(published: &PublishedRevision) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(24)]).into_owned();
     published.changes.iter().map(|c| format!("{}={}", text(&c.kv.key), text(&c.kv.value))).collect()
 }
 
 /// True if a call's response matches the model's.
-fn agrees(call: &RecordedCall, right: &ResponseBody) -> bool {
+fn response_matches(call: &RecordedCall, right: &ResponseBody) -> bool {
     let CallOutcome::Responded { response, .. } = &call.outcome else { return false };
     match (response, right) {
         // The server raises a short TTL to its minimum.
@@ -138,11 +138,11 @@ fn agrees(call: &RecordedCall, right: &ResponseBody) -> bool {
 }
 
 fn unexplained(revision: Revision, published: &PublishedRevision) -> Violation {
-    Violation::new("C8", format!("nobody can have made revision {revision}: {:?}", keys_of(published)))
+    Violation::new("C8", format!("nobody can have made revision {revision}: {:?}", describe_changes(published)))
 }
 
 /// True if a call, applied as the next revision, produces exactly these changes.
-fn makes(call: &RecordedCall, model: &KvModel, published: &PublishedRevision) -> bool {
+fn produces_changes(call: &RecordedCall, model: &KvModel, published: &PublishedRevision) -> bool {
     call.request.is_mutation() && model.evaluate(&call.request, model.revision()).1 == published.changes
 }
 
@@ -161,8 +161,8 @@ fn find_writer(
         // A later call that changed nothing reports the same revision, and may look as if it had written it.
         let in_time = call.invoked <= published.at;
         in_time
-            && makes(call, model, published)
-            && agrees(call, &model.evaluate(&call.request, revision - 1).0)
+            && produces_changes(call, model, published)
+            && response_matches(call, &model.evaluate(&call.request, revision - 1).0)
     };
     let candidates: Vec<usize> = response.iter().copied().filter(explains).collect();
     if let Some(number) = best_writer(history, model, response, published, &candidates) {
@@ -180,7 +180,7 @@ fn reported_maker(
     published: &PublishedRevision,
 ) -> RevisionOrigin {
     let response = response.get(&(model.revision() + 1)).into_iter().flatten();
-    let mut makers = response.filter(|number| makes(&history.calls[**number], model, published));
+    let mut makers = response.filter(|number| produces_changes(&history.calls[**number], model, published));
     makers.next().map_or(RevisionOrigin::Unexplained, |number| RevisionOrigin::Call(*number))
 }
 
@@ -188,14 +188,14 @@ fn reported_maker(
 fn unheard_makers(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
-        call.outcome == CallOutcome::Unknown && call.invoked <= published.at && makes(call, model, published)
+        call.outcome == CallOutcome::Unknown && call.invoked <= published.at && produces_changes(call, model, published)
     };
     (0..history.calls.len()).filter(unheard).collect()
 }
 
 /// Assigns a different call to each revision, as far as possible. A delete with an unknown result may explain
 /// several revisions, but it happened at most once. This is a maximum matching, found with augmenting paths.
-fn assign(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
+fn match_calls_to_revisions(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
     fn find(
         at: usize,
         unheard: &[(Revision, Vec<usize>)],
@@ -225,7 +225,7 @@ fn assign(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
 fn rejected_writer(history: &History, model: &KvModel, published: &PublishedRevision) -> Option<Violation> {
     let made = |call: &&RecordedCall| {
         let rejected = matches!(call.outcome, CallOutcome::Rejected(_)) && call.invoked <= published.at;
-        rejected && makes(call, model, published)
+        rejected && produces_changes(call, model, published)
     };
     let call = history.calls.iter().find(made)?;
     let revision = model.revision() + 1;
@@ -254,7 +254,7 @@ fn best_writer(
         response.iter().filter(|number| *number != writer).all(|number| {
             let call = &history.calls[*number];
             let (right, changes) = after.evaluate(&call.request, after.revision());
-            changes.is_empty() && agrees(call, &right)
+            changes.is_empty() && response_matches(call, &right)
         })
     };
     Some(candidates.iter().copied().find(fits).unwrap_or(first))
@@ -288,7 +288,7 @@ fn check_others(
         if !writes && !changes.is_empty() {
             let text = format!("told of revision {revision}, which it did not make: {:?}", call.request);
             violations.push(Violation::new("C1", text));
-        } else if !agrees(call, &right) {
+        } else if !response_matches(call, &right) {
             let text = format!(
                 "at revision {revision} {:?} was answered {:?}, not {right:?}",
                 call.request, call.outcome
@@ -317,7 +317,7 @@ fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &LogReplay) 
 }
 
 /// A call that ended before another one began must not come after it in the order.
-fn real_time(history: &History, replay: &LogReplay) -> Vec<Violation> {
+fn check_real_time_order(history: &History, replay: &LogReplay) -> Vec<Violation> {
     // Each element has the position in the order, the time of invocation, the time of return, and the number
     // of the call.
     let mut order: Vec<((Revision, bool), SimTime, SimTime, usize)> = Vec::new();
@@ -396,7 +396,7 @@ fn named_revisions(request: &RecordedRequest) -> Vec<Revision> {
 }
 
 /// Every definite error needs a reason.
-fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+fn unjustified_rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {
         let CallOutcome::Rejected(rejection) = &call.outcome else { continue };
@@ -463,10 +463,10 @@ fn rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// Checker C2: reads that are serializable or name a revision return the state of that revision.
-pub fn serializable(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Violation> {
+pub fn check_serializable_reads(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {
-        let (Some(range), Some(revision)) = (is_read(&call.request), call.revision()) else { continue };
+        let (Some(range), Some(revision)) = (as_range(&call.request), call.revision()) else { continue };
         if !is_c2(&call.request) {
             continue;
         }
@@ -475,7 +475,7 @@ pub fn serializable(history: &History, truth: &GroundTruth, model: &KvModel) -> 
             continue;
         }
         let (right, _) = model.evaluate(&call.request, revision);
-        if !agrees(call, &right) {
+        if !response_matches(call, &right) {
             let text =
                 format!("at revision {revision} {range:?} was answered {:?}, not {right:?}", call.outcome);
             violations.push(Violation::new("C2", text));
@@ -495,7 +495,7 @@ pub fn serializable(history: &History, truth: &GroundTruth, model: &KvModel) -> 
             highest_shown = end.1.max(highest_shown);
             end.1 = highest_shown;
         }
-        for call in calls.iter().filter(|call| is_read(&call.request).is_some_and(|range| range.serializable))
+        for call in calls.iter().filter(|call| as_range(&call.request).is_some_and(|range| range.serializable))
         {
             let before = ends.partition_point(|(time, _)| *time < call.invoked);
             let highest_shown = before.checked_sub(1).map_or(0, |at| ends[at].1);

@@ -85,8 +85,8 @@ fn unreported_holder(
     calls.filter(|call| steady.has(call.invoked)).find_map(|call| {
         let ended = call.returned.min(truth.ended);
         let since = ended.checked_sub(PROMPT + truth.slack).filter(|since| *since >= call.invoked)?;
-        let (created, is_first) = lines.place(&call.key, since)?;
-        (is_first && lines.place(&call.key, ended) == Some((created, true)))
+        let (created, is_first) = lines.creation_and_is_first(&call.key, since)?;
+        (is_first && lines.creation_and_is_first(&call.key, ended) == Some((created, true)))
             .then(|| format!("{call:?} was not told yes, although its key has been the first since {since}"))
     })
 }
@@ -104,7 +104,7 @@ fn unwanted_key(
         let due = call.returned + PROMPT + truth.slack;
         let is_wanted = calls()
             .any(|other| other.key == call.key && other.invoked <= due && other.returned > call.returned);
-        let (created, is_first) = lines.place(&call.key, due)?;
+        let (created, is_first) = lines.creation_and_is_first(&call.key, due)?;
         if is_wanted {
             return None;
         }

@@ -16,10 +16,10 @@ pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Vio
     let mut violations = Vec::new();
     for (number, watch) in history.watches.iter().enumerate() {
         let checker = WatchChecker { history, truth, model, watch, number };
-        checker.order(&mut violations);
-        checker.completeness(&mut violations);
-        checker.bookmarks(&mut violations);
-        checker.continuity(&mut violations);
+        checker.check_order(&mut violations);
+        checker.check_completeness(&mut violations);
+        checker.check_bookmarks(&mut violations);
+        checker.check_continuity(&mut violations);
     }
     violations
 }
@@ -33,7 +33,7 @@ struct WatchChecker<'a> {
 }
 
 impl WatchChecker<'_> {
-    fn wrong(&self, checker: &'static str, text: String) -> Violation {
+    fn watch_violation(&self, checker: &'static str, text: String) -> Violation {
         let request = &self.watch.request;
         let text = format!(
             "watch {} of {:?}..{:?} from {}: {text}",
@@ -71,13 +71,13 @@ impl WatchChecker<'_> {
     }
 
     /// Checker C3: the events are right, ordered and unique.
-    fn order(&self, violations: &mut Vec<Violation>) {
+    fn check_order(&self, violations: &mut Vec<Violation>) {
         // The revision of the last event, and whether the next response may continue with the same revision.
         let mut last = (0, false);
         let mut ended = false;
         for response in &self.watch.responses {
             if ended {
-                violations.push(self.wrong("C3", format!("after its end it told {:?}", response.what)));
+                violations.push(self.watch_violation("C3", format!("after its end it told {:?}", response.what)));
                 return;
             }
             match &response.what {
@@ -85,7 +85,7 @@ impl WatchChecker<'_> {
                 ResponseKind::Progress => {}
                 ResponseKind::Events { events, fragment } => {
                     if *fragment && !self.watch.request.fragment {
-                        violations.push(self.wrong("C3", "a fragment that nobody asked for".to_owned()));
+                        violations.push(self.watch_violation("C3", "a fragment that nobody asked for".to_owned()));
                     }
                     for (at, event) in events.iter().enumerate() {
                         let main = event.kv.mod_revision;
@@ -93,12 +93,12 @@ impl WatchChecker<'_> {
                         if main < last.0 || main == last.0 && !goes_on {
                             let text =
                                 format!("an event of revision {main} after a response with {}", last.0);
-                            violations.push(self.wrong("C3", text));
+                            violations.push(self.watch_violation("C3", text));
                             return;
                         }
                         last.0 = main;
-                        if let ControlFlow::Break(text) = self.fields(event, response.at) {
-                            violations.push(self.wrong("C3", text));
+                        if let ControlFlow::Break(text) = self.check_event(event, response.at) {
+                            violations.push(self.watch_violation("C3", text));
                             return;
                         }
                     }
@@ -106,11 +106,11 @@ impl WatchChecker<'_> {
                 }
             }
         }
-        self.repeats(violations);
+        self.check_order_within_revisions(violations);
     }
 
     /// Reports a key that appears twice in one revision, and keys of one revision that are out of order.
-    fn repeats(&self, violations: &mut Vec<Violation>) {
+    fn check_order_within_revisions(&self, violations: &mut Vec<Violation>) {
         let events = self.events();
         for group in events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision) {
             let main = group[0].kv.mod_revision;
@@ -120,7 +120,7 @@ impl WatchChecker<'_> {
             };
             if !group.iter().map(place).is_sorted_by(|a, b| a < b) {
                 violations
-                    .push(self.wrong("C3", format!("events of revision {main} twice, or out of order")));
+                    .push(self.watch_violation("C3", format!("events of revision {main} twice, or out of order")));
             }
         }
     }
@@ -134,7 +134,7 @@ impl WatchChecker<'_> {
     }
 
     /// Checks the content of one event that arrived at time `at`. Breaks with a description of what is wrong.
-    fn fields(&self, event: &RecordedEvent, at: SimTime) -> ControlFlow<String> {
+    fn check_event(&self, event: &RecordedEvent, at: SimTime) -> ControlFlow<String> {
         let main = event.kv.mod_revision;
         let key = &event.kv.key;
         if self.start().is_none_or(|start| main < start) {
@@ -173,7 +173,7 @@ impl WatchChecker<'_> {
     }
 
     /// Checker C4: no event is missing, and the watch ends only for a reason.
-    fn completeness(&self, violations: &mut Vec<Violation>) {
+    fn check_completeness(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else {
             let open = self.watch.closed.is_none() && self.truth.ended.saturating_sub(self.watch.sent) > LATE;
             if open
@@ -183,7 +183,7 @@ impl WatchChecker<'_> {
                     .iter()
                     .any(|response| matches!(response.what, ResponseKind::Canceled { .. }))
             {
-                violations.push(self.wrong("C4", "it was never created".to_owned()));
+                violations.push(self.watch_violation("C4", "it was never created".to_owned()));
             }
             return;
         };
@@ -215,7 +215,7 @@ impl WatchChecker<'_> {
             } else if next.is_none_or(|event| event.kv.mod_revision >= main) {
                 let text =
                     format!("revision {main} of {:?} is missing; it got as far as {last}", change.kv.key);
-                violations.push(self.wrong("C4", text));
+                violations.push(self.watch_violation("C4", text));
                 return;
             } else {
                 // This event does not belong to the watch, which checker C3 reports.
@@ -234,16 +234,16 @@ impl WatchChecker<'_> {
                 let text = format!(
                     "canceled with compact revision {compact_revision} for no reason, next was {next}"
                 );
-                violations.push(self.wrong("C4", text));
+                violations.push(self.watch_violation("C4", text));
             }
         }
     }
 
     /// Checker C31: a client that resumes skips no event, and one that ignores `canceled` loses its stream
     /// with its last watch.
-    fn continuity(&self, violations: &mut Vec<Violation>) {
+    fn check_continuity(&self, violations: &mut Vec<Violation>) {
         if self.watch.awaits_end && self.watch.closed.is_none() {
-            violations.push(self.wrong(
+            violations.push(self.watch_violation(
                 "C31",
                 "unlike with etcd it was interrupted, and its stream has stayed open".to_owned(),
             ));
@@ -262,13 +262,13 @@ impl WatchChecker<'_> {
         if let Some(skipped) = passed.find(|revision| Some(*revision) > last) {
             let text =
                 format!("its client has resumed at {}, and never got revision {skipped}", resumed.revision);
-            violations.push(self.wrong("C31", text));
+            violations.push(self.watch_violation("C31", text));
         }
     }
 
     /// Checker C5: a progress notification means that all events up to its revision have arrived. So
     /// does the header of a response with events, for a watch that wants such notifications.
-    fn bookmarks(&self, violations: &mut Vec<Violation>) {
+    fn check_bookmarks(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else { return };
         let mut mark = 0;
         let mut last = 0;
@@ -277,7 +277,7 @@ impl WatchChecker<'_> {
                 ResponseKind::Events { events, fragment } => {
                     if let Some(event) = events.iter().find(|event| event.kv.mod_revision <= mark) {
                         let text = format!("revision {} after a bookmark of {mark}", event.kv.mod_revision);
-                        violations.push(self.wrong("C5", text));
+                        violations.push(self.watch_violation("C5", text));
                         return;
                     }
                     last = events.last().map_or(last, |event| event.kv.mod_revision.max(last));
@@ -287,7 +287,7 @@ impl WatchChecker<'_> {
                         && self.wanted(response.revision).any(|change| change.kv.mod_revision > last)
                     {
                         let text = format!("a header of {} with events up to {last} only", response.revision);
-                        violations.push(self.wrong("C5", text));
+                        violations.push(self.watch_violation("C5", text));
                         return;
                     }
                 }
@@ -297,7 +297,7 @@ impl WatchChecker<'_> {
                     if let Some(change) = missing {
                         let (at, main) = (response.revision, change.kv.mod_revision);
                         violations
-                            .push(self.wrong("C5", format!("a bookmark of {at} before revision {main}")));
+                            .push(self.watch_violation("C5", format!("a bookmark of {at} before revision {main}")));
                         return;
                     }
                     if response.revision < mark || response.revision < start - 1 {
@@ -305,7 +305,7 @@ impl WatchChecker<'_> {
                             "a bookmark of {} after {mark}, with a start at {start}",
                             response.revision
                         );
-                        violations.push(self.wrong("C5", text));
+                        violations.push(self.watch_violation("C5", text));
                         return;
                     }
                     mark = response.revision;
@@ -316,7 +316,7 @@ impl WatchChecker<'_> {
         if self.watch.requested_at_end && self.watch.closed.is_none() && mark < self.truth.revision() {
             let text =
                 format!("idle at the end, asked, and its bookmark is {mark} of {}", self.truth.revision());
-            violations.push(self.wrong("C5", text));
+            violations.push(self.watch_violation("C5", text));
         }
     }
 }

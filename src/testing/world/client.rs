@@ -126,7 +126,7 @@ impl SimClient {
     }
 }
 
-fn path(request: &RecordedRequest) -> &'static str {
+fn rpc_path(request: &RecordedRequest) -> &'static str {
     match request {
         RecordedRequest::Range(_) => "/etcdserverpb.KV/Range",
         RecordedRequest::Put(_) => "/etcdserverpb.KV/Put",
@@ -138,7 +138,7 @@ fn path(request: &RecordedRequest) -> &'static str {
     }
 }
 
-fn message(request: &RecordedRequest) -> Vec<u8> {
+fn encode_request(request: &RecordedRequest) -> Vec<u8> {
     fn bytes(message: &impl Encode) -> Vec<u8> {
         encode(message)
     }
@@ -159,7 +159,7 @@ fn is_of_learner(text: &str) -> bool {
 }
 
 /// Maps a gRPC status to an outcome: a definite rejection, or unknown.
-fn rejection(code: u32, text: &str) -> CallOutcome {
+fn outcome_of_status(code: u32, text: &str) -> CallOutcome {
     let rejection = match (code, text) {
         (11, text) if text.contains("compacted") => DefiniteError::Compacted,
         (11, _) => DefiniteError::FutureRevision,
@@ -201,7 +201,7 @@ impl World {
             client.heard = now;
             self.after(timeout, WorldEvent::LinkTimeout { client: id, link });
         } else if ready {
-            self.work(id);
+            self.do_client_work(id);
         }
         self.flush(id);
     }
@@ -229,8 +229,8 @@ impl World {
         let (now, timeout) = (self.now, self.call_timeout());
         let client = &mut self.clients[id];
         let link = client.link.expect("the client is connected");
-        let stream = client.wire().open(path(&request));
-        client.wire().message(stream, &message(&request), true);
+        let stream = client.wire().open(rpc_path(&request));
+        client.wire().send_message(stream, &encode_request(&request), true);
         client.calls.insert(stream, self.history.calls.len());
         let life = self.network.life(link);
         let (invoked, returned) = (now, SimTime::MAX);
@@ -268,7 +268,7 @@ impl World {
     pub(super) fn send_request(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
         let wire = self.clients[id].wire();
         let stream = wire.open(path);
-        wire.message(stream, message, true);
+        wire.send_message(stream, message, true);
         stream
     }
 
@@ -301,20 +301,20 @@ impl World {
         let heard = client.heard;
         self.flush(id);
         if is_silent && self.now - heard > self.plan.timeout {
-            self.give_up(id, link);
+            self.abandon_connection(id, link);
         }
     }
 
     /// Abandons the connection if it was not established in time.
-    pub(super) fn deadline(&mut self, id: usize, link: usize) {
+    pub(super) fn connect_timed_out(&mut self, id: usize, link: usize) {
         let client = &self.clients[id];
         if client.link == Some(link) && !client.ready {
-            self.give_up(id, link);
+            self.abandon_connection(id, link);
         }
     }
 
     /// Abandons a connection after a timeout, with a reset or a close at random.
-    fn give_up(&mut self, id: usize, link: usize) {
+    fn abandon_connection(&mut self, id: usize, link: usize) {
         self.counts.timeout += 1;
         let abort = self.clients[id].prng.chance(1, 2);
         self.hang_up(link, abort);
@@ -337,7 +337,7 @@ impl World {
     }
 
     /// Opens a watch on the client's watch stream.
-    pub(super) fn watch(&mut self, id: usize, mut request: WatchCreateRequest) {
+    pub(super) fn open_watch(&mut self, id: usize, mut request: WatchCreateRequest) {
         let now = self.now;
         let client = &mut self.clients[id];
         request.watch_id = client.next_watch_id;
@@ -348,7 +348,7 @@ impl World {
         };
         client.watch_stream = Some(stream);
         client.watches.insert(request.watch_id, self.history.watches.len());
-        client.wire().message(stream, &encode(&WatchRequest::Create(request.clone())), false);
+        client.wire().send_message(stream, &encode(&WatchRequest::Create(request.clone())), false);
         if let Some(guest) = self.truth.guest.as_mut().filter(|guest| guest.client == id) {
             guest.watches.push(self.history.watches.len());
         }
@@ -371,13 +371,13 @@ impl World {
         let Some(stream) = client.watch_stream else { return };
         let watch = client.watches[&watch_id];
         self.history.watches[watch].cancel_requested = true;
-        client.wire().message(stream, &encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id })), false);
+        client.wire().send_message(stream, &encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id })), false);
     }
 
     pub(super) fn request_progress(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let Some(stream) = client.watch_stream else { return };
-        client.wire().message(stream, &encode(&WatchRequest::Progress), false);
+        client.wire().send_message(stream, &encode(&WatchRequest::Progress), false);
     }
 
     /// Stops reading the watch stream, or starts again.
@@ -394,7 +394,7 @@ impl World {
     }
 
     /// Makes all connected clients read their watch streams again.
-    pub(super) fn release_all(&mut self) {
+    pub(super) fn release_all_watches(&mut self) {
         for id in 0..self.clients.len() {
             if self.clients[id].wire.is_some() {
                 self.hold_watches(id, false);
@@ -433,7 +433,7 @@ impl World {
             None => client.wire().open("/etcdserverpb.Lease/LeaseKeepAlive"),
         };
         client.keepalive_stream = Some(stream);
-        client.wire().message(stream, &encode(&LeaseKeepAliveRequest { id: lease }), false);
+        client.wire().send_message(stream, &encode(&LeaseKeepAliveRequest { id: lease }), false);
         client.renewals.push(self.history.renewals.len());
         let life = self.network.life(client.link.expect("the client is connected"));
         self.history.renewals.push(RecordedRenewal {
@@ -471,13 +471,13 @@ impl World {
                 }
                 ServerEvent::GoAway { last } => {
                     leaving = true;
-                    self.not_taken(id, |stream| stream > last);
+                    self.handle_unprocessed_calls(id, |stream| stream > last);
                 }
                 ServerEvent::Rejected { stream } if self.clients[id].calls.contains_key(&stream) => {
-                    self.not_taken(id, |of| of == stream);
+                    self.handle_unprocessed_calls(id, |of| of == stream);
                 }
-                ServerEvent::Rejected { stream } => self.ended(id, stream, CallOutcome::Unknown, u32::MAX),
-                ServerEvent::Message { stream, message } => self.message(id, stream, &message),
+                ServerEvent::Rejected { stream } => self.handle_stream_end(id, stream, CallOutcome::Unknown, u32::MAX),
+                ServerEvent::Message { stream, message } => self.handle_response_message(id, stream, &message),
                 ServerEvent::Ended { stream, code, text } => {
                     let is_of_client = !self.clients[id].errands.contains_key(&stream);
                     if is_of_learner(&text)
@@ -489,11 +489,11 @@ impl World {
                     // The client eventually looks for another member.
                     leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
                     self.see_stream_ends(id, &StreamEndCause::Status(text.clone()), |of| of == stream);
-                    self.ended(id, stream, rejection(code, &text), code);
+                    self.handle_stream_end(id, stream, outcome_of_status(code, &text), code);
                 }
                 ServerEvent::Reset { stream } => {
                     self.see_stream_ends(id, &StreamEndCause::Reset, |of| of == stream);
-                    self.ended(id, stream, CallOutcome::Unknown, u32::MAX);
+                    self.handle_stream_end(id, stream, CallOutcome::Unknown, u32::MAX);
                 }
             }
         }
@@ -507,7 +507,7 @@ impl World {
     }
 
     /// Records the calls on the streams that `which` accepts as never processed, and queues them for a retry.
-    fn not_taken(&mut self, id: usize, which: impl Fn(u32) -> bool) {
+    fn handle_unprocessed_calls(&mut self, id: usize, which: impl Fn(u32) -> bool) {
         let now = self.now;
         let client = &mut self.clients[id];
         let streams: Vec<u32> = client.calls.keys().copied().filter(|stream| which(*stream)).collect();
@@ -526,13 +526,13 @@ impl World {
     }
 
     /// Records a response message in the history, according to the kind of its stream.
-    fn message(&mut self, id: usize, stream: u32, message: &[u8]) {
+    fn handle_response_message(&mut self, id: usize, stream: u32, message: &[u8]) {
         let now = self.now;
         let client = &mut self.clients[id];
         if client.watch_stream == Some(stream) {
-            self.watch_reported(id, message);
+            self.handle_watch_response(id, message);
         } else if client.keepalive_stream == Some(stream) {
-            let (lease, ttl) = responses::lease(message);
+            let (lease, ttl) = responses::lease_id_and_ttl(message);
             let at =
                 client.renewals.iter().position(|renewal| self.history.renewals[*renewal].lease == lease);
             let Some(at) = at else {
@@ -566,7 +566,7 @@ impl World {
 
     /// Handles the end of a stream of any kind. `code` is the gRPC status, or `u32::MAX` for a reset. Unless it is
     /// 0, a unary call gets `outcome`, and may be retried if that is unknown.
-    fn ended(&mut self, id: usize, stream: u32, outcome: CallOutcome, code: u32) {
+    fn handle_stream_end(&mut self, id: usize, stream: u32, outcome: CallOutcome, code: u32) {
         self.lock_call_ended(id, stream, code);
         self.admin_call_ended(id, stream, code);
         let now = self.now;
@@ -597,9 +597,9 @@ impl World {
 
     /// Records a message of the watch stream in the history of its watch, and notes what the checkers need about
     /// cancellations. A `OneShot` client replaces its watch after complete events.
-    fn watch_reported(&mut self, id: usize, message: &[u8]) {
+    fn handle_watch_response(&mut self, id: usize, message: &[u8]) {
         let now = self.now;
-        let response = responses::watch(message);
+        let response = responses::decode_watch(message);
         let client = &mut self.clients[id];
         client.latest = client.latest.max(response.revision);
         client.watch_responses += 1;
@@ -763,7 +763,7 @@ impl World {
     }
 
     /// Stops reading the whole connection for a while.
-    pub(super) fn doze(&mut self, id: usize) {
+    pub(super) fn pause_reading(&mut self, id: usize) {
         let Some(link) = self.clients[id].link else { return };
         let time = self.delay(MILLI, 500 * MILLI);
         self.stop_reading(link, time);

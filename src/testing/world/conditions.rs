@@ -267,7 +267,7 @@ impl World {
     }
 
     /// Begins a cycle, and schedules the next one.
-    pub(super) fn recur(&mut self, recurrence: CycleStart) {
+    pub(super) fn begin_cycle(&mut self, recurrence: CycleStart) {
         let (now, machines) = (self.now, self.machines.len());
         match (recurrence, self.plan.conditions) {
             (CycleStart::Stall { machine }, RunConditions { stalls: Some(cycle), .. }) => {

@@ -40,7 +40,7 @@ pub(super) struct OpenCall {
 }
 
 /// The name of the lock for an even contender, and of the election for an odd one.
-pub(super) fn name_of(contender: usize) -> String {
+pub(super) fn contest_name(contender: usize) -> String {
     format!("{PREFIX}{}", ["lock", "election"][contender % 2])
 }
 
@@ -60,7 +60,7 @@ impl World {
         }
         let SimContender { held, calls, .. } = *contender;
         if self.plan.is_steady && client.prng.chance(1, 4) {
-            return self.rest(number);
+            return self.idle_contender(number);
         }
         match client.prng.below(8) {
             0..=4 if held.is_some() => self.release(id, number),
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Cancels a contender's calls, and idles it long enough for the others to notice any key it left behind.
-    fn rest(&mut self, number: usize) {
+    fn idle_contender(&mut self, number: usize) {
         self.contenders[number].rests_until =
             self.now + self.plan.slack() + self.later.below(6 * self.plan.election);
         for id in 0..self.clients.len() {
@@ -92,7 +92,7 @@ impl World {
     fn compete(&mut self, id: usize, number: usize) {
         let SimContender { lease, calls, held, .. } = self.contenders[number];
         self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
-        let name = name_of(number).into();
+        let name = contest_name(number).into();
         if number.is_multiple_of(2) {
             let request = encode(&LockRequest { name, lease });
             self.begin_lock_call(id, number, LockRpc::Lock, "/v3lockpb.Lock/Lock", &request);
@@ -111,7 +111,7 @@ impl World {
             let request = encode(&UnlockRequest { key });
             self.begin_lock_call(id, number, LockRpc::Release, "/v3lockpb.Lock/Unlock", &request);
         } else {
-            let leader = Some(LeaderKey { name: name_of(number).into(), key, rev, lease });
+            let leader = Some(LeaderKey { name: contest_name(number).into(), key, rev, lease });
             let request = encode(&ResignRequest { leader });
             self.begin_lock_call(id, number, LockRpc::Release, "/v3electionpb.Election/Resign", &request);
         }
@@ -119,7 +119,7 @@ impl World {
 
     /// The key with which a contender competes, which depends on its lease.
     fn key_of(&self, number: usize) -> bytes::Bytes {
-        format!("{}/{:x}", name_of(number), self.contenders[number].lease).into()
+        format!("{}/{:x}", contest_name(number), self.contenders[number].lease).into()
     }
 
     /// Sends a call. Half of the Lock and Campaign calls have a deadline, which may expire while their log entry
@@ -134,7 +134,7 @@ impl World {
         } else {
             client.wire().open(path)
         };
-        client.wire().message(stream, request, true);
+        client.wire().send_message(stream, request, true);
         let (lease, number) = (self.contenders[contender].lease, self.history.lock_calls.len());
         client.lock_calls.insert(stream, OpenCall { contender, lease, number });
         self.contenders[contender].calls += 1;
@@ -160,7 +160,7 @@ impl World {
     /// Handles the response to a contender's call.
     pub(super) fn lock_call_responded(&mut self, open: OpenCall, message: &[u8]) {
         let call = &mut self.history.lock_calls[open.number];
-        call.reported = Some(responses::reported(call.rpc, message));
+        call.reported = Some(responses::lock_revision(call.rpc, message));
         call.returned = self.now;
         let contender = &mut self.contenders[open.contender];
         if call.rpc != LockRpc::Release && contender.lease == open.lease {

@@ -48,7 +48,7 @@ impl SimCores {
         SimCores(loops.map(core).collect())
     }
 
-    fn first(&mut self) -> &mut EventLoop<SimIo> {
+    fn first_event_loop(&mut self) -> &mut EventLoop<SimIo> {
         self.0[FIRST].work.as_mut().expect("the life ends with its first core")
     }
 
@@ -59,12 +59,12 @@ impl SimCores {
 
     /// The node that the first core runs.
     pub(super) fn node(&mut self) -> &mut SequencerNode {
-        &mut self.first().sequencer().node
+        &mut self.first_event_loop().sequencer().node
     }
 
     /// Lets the node measure its memory, if that is due.
     pub(super) fn watch_memory(&mut self, measure: impl FnOnce() -> MemoryUse) {
-        let now = self.first().io().now();
+        let now = self.first_event_loop().io().now();
         self.node().watch_memory(now, |_| measure());
     }
 
@@ -75,12 +75,12 @@ impl SimCores {
 
     /// The connections with other members.
     pub(super) fn links(&mut self) -> Option<&PeerLinks> {
-        self.first().sequencer().links.as_ref()
+        self.first_event_loop().sequencer().links.as_ref()
     }
 
     /// The text of `/metrics`, including what the first core has counted.
     pub(super) fn metrics(&mut self) -> String {
-        self.first().metrics()
+        self.first_event_loop().metrics()
     }
 
     /// The fronts of all cores that serve clients and have not ended.
@@ -91,7 +91,7 @@ impl SimCores {
 
     /// A reader of the newest view.
     pub(super) fn views(&mut self) -> &mut EpochReader<View> {
-        self.first().views()
+        self.first_event_loop().views()
     }
 
     /// The cores that have work or a timeout, each with the time at which it may take its next turn.

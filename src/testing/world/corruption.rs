@@ -14,7 +14,7 @@ use super::machine::segment_name;
 use super::network::peer_url;
 use super::plan::{FaultKind, RunPlan};
 use super::received::{CONVERTED, OWN, RECEIVED};
-use super::start::{SimStore, wal_config};
+use super::start::{SimDataDirectory, wal_config};
 use super::{MILLI, ProcessDeath, RunPhase, SECOND, World, WorldEvent};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
@@ -23,7 +23,7 @@ use etchd_consensus::raft::{Message, MessageKind, Raft, VoteFloor};
 use etchd_consensus::repair::{RepairMarker, RepairStage};
 use etchd_consensus::wal::{END_MARK_FILE, EndMark, IntactWalState, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES};
 use etchd_member::recovery::{RecoverError, RepairDecision, RepairDiagnosis, RepairStore};
-use etchd_sequencer::node::NodeState;
+use etchd_sequencer::node::SharedNodeState;
 use etchd_state::checkpoint::{CheckpointReader, Manifest};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
@@ -179,7 +179,7 @@ impl World {
     }
 
     /// Counts an event of a run with corruption.
-    fn count(&mut self, what: &'static str) {
+    fn count_corruption_event(&mut self, what: &'static str) {
         *self.corruption.counts.entry(what).or_default() += 1;
     }
 
@@ -203,7 +203,7 @@ impl World {
     pub(super) fn poll_corruption(&mut self) {
         let impaired = self.impaired();
         if !impaired.is_empty() {
-            self.disturb(self.now + SECOND);
+            self.excuse_late_leases_until(self.now + SECOND);
             self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
         }
         if self.phase == RunPhase::Faults {
@@ -217,7 +217,7 @@ impl World {
                 .filter(|number| self.machines[*number].integrity.latent > 0)
                 .collect::<Vec<_>>()
             {
-                self.die(number, ProcessDeath::Kill);
+                self.begin_process_death(number, ProcessDeath::Kill);
             }
         }
         let delay = self.delay(5 * MILLI, 3 * SECOND);
@@ -245,7 +245,7 @@ impl World {
         };
         let has_floor = |number: &usize| self.floor_of(*number).is_some();
         let is_possible = match impaired {
-            [only] if self.voters() > 2 => !may_stop(only),
+            [only] if self.voter_count() > 2 => !may_stop(only),
             _ => self.plan.spares == 0 && self.can_elect(impaired) && impaired.iter().any(has_floor),
         };
         if !is_possible {
@@ -267,7 +267,7 @@ impl World {
 
     /// Ends the run without a violation, and without the final checks that need a working cluster.
     fn stop_early(&mut self) {
-        self.count(STOPPED);
+        self.count_corruption_event(STOPPED);
         (self.corruption.has_stopped, self.over) = (true, true);
     }
 
@@ -280,7 +280,7 @@ impl World {
         for name in disk.names_in(OWN) {
             segment_number(name)
                 .into_iter()
-                .for_each(|segment| remains.add(&wal_config(self), segment, disk.read(name).ok()));
+                .for_each(|segment| remains.add_segment(&wal_config(self), segment, disk.read(name).ok()));
         }
         manifest.is_some() || remains.identity.is_some() || self.marker_of(number).is_some()
     }
@@ -331,9 +331,9 @@ impl World {
         let Some(what) = (if is_tail { self.corrupt_tail(number) } else { self.corrupt_file(number) }) else {
             return;
         };
-        self.count(what);
+        self.count_corruption_event(what);
         if number == self.leader {
-            self.count(OF_LEADERS);
+            self.count_corruption_event(OF_LEADERS);
         }
         let integrity = &mut self.machines[number].integrity;
         (integrity.was_corrupted, integrity.is_fragile) = (true, is_tail);
@@ -342,7 +342,7 @@ impl World {
             let death =
                 if is_tail || self.later.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
             self.machines[number].dying.take_if(|death| *death == ProcessDeath::Stop);
-            self.die(number, death);
+            self.begin_process_death(number, death);
         }
     }
 
@@ -515,7 +515,7 @@ impl World {
 
     /// Checks that a member's vote floor and the messages of its last turn keep the promises of its discarded
     /// data. Records its new promises.
-    pub(super) fn see_promises(&mut self, number: usize, raft: &Raft, sent: &[Message]) {
+    pub(super) fn check_promises(&mut self, number: usize, raft: &Raft, sent: &[Message]) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         let integrity = &mut self.machines[number].integrity;
         let durable = raft.durable_last().unwrap_or(integrity.promised.1);
@@ -561,14 +561,14 @@ impl World {
     }
 
     /// Records what a running member would report to a corrupt peer, and what its scrubber has found.
-    pub(super) fn see_integrity(&mut self, number: usize, status: &NodeState, has_alarm: bool) {
+    pub(super) fn see_integrity(&mut self, number: usize, status: &SharedNodeState, has_alarm: bool) {
         let integrity = &mut self.machines[number].integrity;
         integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
         (integrity.has_alarm, integrity.doubts_members) = (has_alarm, status.doubts_members());
         integrity.has_hidden_loss &= !status.is_ready() || integrity.latent > 0;
         let (counters, was_corrupted) = (status.counters(), integrity.was_corrupted);
         if counters.repairs_from_memory > 0 && !std::mem::replace(&mut integrity.has_replaced_file, true) {
-            self.count(FROM_MEMORY);
+            self.count_corruption_event(FROM_MEMORY);
         }
         if counters.repairs_from_memory > 0 && !was_corrupted {
             self.violation("C36", format!("member {number} has replaced an intact file"));
@@ -581,7 +581,7 @@ impl World {
     }
 }
 
-impl RepairStore for SimStore<'_> {
+impl RepairStore for SimDataDirectory<'_> {
     fn is_unreadable(error: &DiskError) -> bool {
         matches!(error, DiskError::Io | DiskError::NotFound)
     }
@@ -651,7 +651,7 @@ impl World {
             Some(_) => KNOWN,
         };
         let kinds = [Some(kind), was_owing.then_some(NESTED), is_beside_another.then_some(TOGETHER)];
-        kinds.into_iter().flatten().for_each(|what| self.count(what));
+        kinds.into_iter().flatten().for_each(|what| self.count_corruption_event(what));
         if marker.floor.is_none() {
             // No peer may have heard of its own last campaign, which it therefore has not won.
             self.forget_votes(number, |is_own| is_own);

@@ -2,7 +2,7 @@
 //!
 //! No checker inspects their responses. C24 reports the calls that never get one.
 
-use super::contests::name_of;
+use super::contests::contest_name;
 use super::plan::RunPlan;
 use super::{MILLI, RunPhase, World, WorldEvent};
 use crate::injected_bug::InjectedBug;
@@ -61,7 +61,7 @@ impl World {
     fn draw_errand(&mut self, kind: u64, client: usize) -> (&'static str, Vec<u8>) {
         let member = &self.members[self.later.below(self.members.len() as u64) as usize];
         let (id, peer_urls) = (member.id, member.peer_urls.clone());
-        let election = || encode(&LeaderRequest { name: name_of(1).into() });
+        let election = || encode(&LeaderRequest { name: contest_name(1).into() });
         // The other kinds of run check guarantees that a leader change may break.
         let may_move = !self.plan.is_steady && self.plan.outage.is_none();
         match kind {

@@ -55,7 +55,7 @@ impl World {
                 if !self.machines[member].running || !self.is_dispensable(member) {
                     20 * MILLI
                 } else {
-                    return self.forget(member);
+                    return self.trigger_data_loss(member);
                 }
             }
         };
@@ -63,7 +63,7 @@ impl World {
     }
 
     /// Cuts the member's power so that its disk loses data. Retries later if the process is already dying.
-    fn forget(&mut self, member: usize) {
+    fn trigger_data_loss(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() {
             return self.after(20 * MILLI, WorldEvent::DiskFails { member });
@@ -74,7 +74,7 @@ impl World {
             _ => LossyDisk::Fails(None),
         };
         machine.is_faulty = true;
-        self.die(member, ProcessDeath::PowerCut);
+        self.begin_process_death(member, ProcessDeath::PowerCut);
     }
 
     /// True if a quorum of the other members has applied everything that this member may have acknowledged,
@@ -92,7 +92,7 @@ impl World {
 
     /// Handles a power cut of any machine. A disk that is due to fail also loses synced data, or is replaced by
     /// its copy.
-    pub(super) fn lose_disk_data(&mut self, member: usize) {
+    pub(super) fn power_cut_with_data_loss(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         match std::mem::take(&mut machine.memory) {
             // The other members still need the data, so its volatile cache survives this power cut.

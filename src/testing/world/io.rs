@@ -14,7 +14,7 @@ use crate::history::{SimTime, WrittenCheckpoint};
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::wal;
 use etchd_platform::io::{
-    AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, LogIo, SendPieces, SocketIo,
+    AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, WalIo, SendPieces, SocketIo,
     WakeBackend, Waker,
 };
 use etchd_state::checkpoint::Manifest;
@@ -55,7 +55,7 @@ impl SimIo {
     }
 
     /// Runs `body` in the world, unless this life is over.
-    fn alive(&self, body: impl FnOnce(&mut World, SimProcess)) {
+    fn if_alive(&self, body: impl FnOnce(&mut World, SimProcess)) {
         let mut world = self.world.borrow_mut();
         let machine = &world.machines[self.process.member];
         if machine.life == self.process.life && !machine.is_dead() {
@@ -109,7 +109,7 @@ impl Io for SimIo {
 
     fn wake(&mut self, target: &Waker) {
         target.wake();
-        self.alive(World::carry_wakes);
+        self.if_alive(World::carry_wakes);
     }
 }
 
@@ -117,11 +117,11 @@ impl SocketIo for SimIo {
     type Socket = SimSocket;
 
     fn dial(&mut self, token: u64, url: &str) {
-        self.alive(|world, process| world.member_dials(process, token, url));
+        self.if_alive(|world, process| world.member_dials(process, token, url));
     }
 
     fn cancel_dial(&mut self, token: u64) {
-        self.alive(|world, process| world.member_cancels_dial(process, token));
+        self.if_alive(|world, process| world.member_cancels_dial(process, token));
     }
 
     fn adopt(&mut self, socket: SimSocket) -> ConnId {
@@ -132,23 +132,23 @@ impl SocketIo for SimIo {
     fn send(&mut self, conn: ConnId, pieces: &mut SendPieces) {
         let bytes: Vec<u8> = pieces.pieces().iter().flat_map(|piece| piece.iter().copied()).collect();
         pieces.clear();
-        self.alive(|world, process| world.member_sends(process.member, conn.0, &bytes));
+        self.if_alive(|world, process| world.member_sends(process.member, conn.0, &bytes));
     }
 
     fn pause_receive(&mut self, conn: ConnId) {
-        self.alive(|world, process| world.set_paused(process.member, conn.0, true));
+        self.if_alive(|world, process| world.set_receive_paused(process.member, conn.0, true));
     }
 
     fn resume_receive(&mut self, conn: ConnId) {
-        self.alive(|world, process| world.set_paused(process.member, conn.0, false));
+        self.if_alive(|world, process| world.set_receive_paused(process.member, conn.0, false));
     }
 
     fn close(&mut self, conn: ConnId) {
-        self.alive(|world, process| world.member_closes(process.member, conn.0));
+        self.if_alive(|world, process| world.member_closes(process.member, conn.0));
     }
 
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
-        self.alive(|world, process| {
+        self.if_alive(|world, process| {
             world.limit_unacknowledged(process.member, conn.0, time.as_nanos() as SimTime)
         });
     }
@@ -162,37 +162,37 @@ impl SocketIo for SimIo {
     }
 
     fn stop_accepting(&mut self) {
-        self.alive(|world, process| world.machines[process.member].serving = false);
+        self.if_alive(|world, process| world.machines[process.member].serving = false);
     }
 }
 
-impl LogIo for SimIo {
+impl WalIo for SimIo {
     fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer {
         AlignedBuffer::new(capacity)
     }
 
     fn log_write(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
-        self.alive(|world, process| world.log_write(process, token, segment, offset, buffer));
+        self.if_alive(|world, process| world.log_write(process, token, segment, offset, buffer));
     }
 
     fn log_skip_sync(&mut self) {
-        self.alive(|world, process| world.machines[process.member].skip_sync = true);
+        self.if_alive(|world, process| world.machines[process.member].skip_sync = true);
     }
 }
 
 impl FileIo for SimIo {
     fn fetch(&mut self, fetch: Fetch) {
         let core = self.core;
-        self.alive(|world, process| world.begin_fetch(process, core, fetch));
+        self.if_alive(|world, process| world.begin_fetch(process, core, fetch));
     }
 
     /// Schedules the job after a random delay. A mapping is checked for C17 at once, and a job for a received
     /// snapshot may schedule a crash.
     fn file_job(&mut self, token: JobToken, job: FileJob) {
-        self.alive(|world, process| {
+        self.if_alive(|world, process| {
             world.machines[process.member].file_jobs += 1;
             if let FileJob::Receive(_) = job {
-                world.threaten(process.member);
+                world.maybe_schedule_crash(process.member);
             }
             if let FileJob::Map { name, image } = &job {
                 world.check_map(process.member, *name, image);
@@ -208,7 +208,7 @@ impl CredentialIo for SimIo {
     /// Computes the result at once, with randomness from the seed. Only the completion is delayed.
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         let core = self.core;
-        self.alive(|world, process| {
+        self.if_alive(|world, process| {
             let drawn = u128::from(world.prng.next_u64()) << 64 | u128::from(world.prng.next_u64());
             let result = job.carry_out(drawn.to_le_bytes());
             let delay = world.delay(MILLI, 200 * MILLI);
@@ -221,7 +221,7 @@ impl World {
     /// Delivers a completion to a core, unless its process has ended.
     pub(super) fn notify(&mut self, process: SimProcess, core: usize, completion: Completion<SimSocket>) {
         let machine = &mut self.machines[process.member];
-        if machine.lives(process) {
+        if machine.is_running_process(process) {
             machine.completions[core].push(completion);
         }
     }
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// Starts a WAL write, and schedules its two steps: `log_take` and `log_done`.
+    /// Starts a WAL write, and schedules its two steps: `write_log_unsynced` and `complete_log_write`.
     fn log_write(
         &mut self,
         process: SimProcess,
@@ -246,11 +246,11 @@ impl World {
         offset: u64,
         buffer: AlignedBuffer,
     ) {
-        self.note(7, &buffer);
+        self.trace_event(7, &buffer);
         let machine = &mut self.machines[process.member];
         assert!(machine.write.is_none(), "the writer has one write in flight");
         let skip_sync = std::mem::take(&mut machine.skip_sync);
-        let (entries, hard_state) = wal::contents(&buffer).unwrap_or_default();
+        let (entries, hard_state) = wal::batch_contents(&buffer).unwrap_or_default();
         let term = hard_state.map(|state| state.term.0);
         let last = entries.last().map(|entry| entry.index.0);
         machine.write = Some(LogWrite {
@@ -273,7 +273,7 @@ impl World {
     }
 
     /// Writes the bytes to the disk, without making them durable.
-    pub(super) fn log_take(&mut self, process: SimProcess) {
+    pub(super) fn write_log_unsynced(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -297,7 +297,7 @@ impl World {
     }
 
     /// Syncs the WAL write in flight, unless it skips the sync, and reports success or EIO to the first core.
-    pub(super) fn log_done(&mut self, process: SimProcess) {
+    pub(super) fn complete_log_write(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
             return;
@@ -316,13 +316,13 @@ impl World {
             self.counts.write_errors += 1;
             Completion::LogFailed { token: write.token, error: std::io::Error::from_raw_os_error(libc::EIO) }
         };
-        self.note(8, &[u8::from(synced)]);
+        self.trace_event(8, &[u8::from(synced)]);
         self.notify(process, FIRST, completion);
     }
 
     /// Makes a kill or a power cut more likely while the member's state is about to be replaced, because that
     /// is the most dangerous moment.
-    fn threaten(&mut self, member: usize) {
+    fn maybe_schedule_crash(&mut self, member: usize) {
         if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 20) {
             let death = if self.prng.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
             let delay = self.delay(0, 200 * MILLI);
@@ -347,13 +347,13 @@ impl World {
         }
         let FileJob::Write { files, .. } = job else {
             if let FileJob::Map { name, image } = &job {
-                self.map(process.member, *name, image);
+                self.map_file(process.member, *name, image);
             }
             if let FileJob::WriteVerdict(text) = &job {
                 self.write_verdict(process.member, text);
             }
             let done = match job {
-                FileJob::Receive(job) => self.receive(process.member, job),
+                FileJob::Receive(job) => self.store_received_snapshot(process.member, job),
                 FileJob::WriteRepairMarker(content) => self.write_marker(process.member, content.as_deref()),
                 job => self.machines[process.member].carry_out(job),
             };
@@ -408,7 +408,7 @@ impl World {
     /// Delivers the result of a file job to the first core.
     fn file_job_ends(&mut self, process: SimProcess, token: JobToken, result: Result<(), FileError>) {
         self.machines[process.member].file_jobs -= 1;
-        self.note(9, &[u8::from(result.is_ok())]);
+        self.trace_event(9, &[u8::from(result.is_ok())]);
         self.notify(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
     }
 
@@ -421,7 +421,7 @@ impl World {
             let bytes = &write.buffer[..sectors * SECTOR_BYTES];
             let done = self.machines[member].disk.write(&name, write.offset, bytes);
             // No process is left that could see an error.
-            self.note(11, &[u8::from(done.is_ok())]);
+            self.trace_event(11, &[u8::from(done.is_ok())]);
         }
     }
 }

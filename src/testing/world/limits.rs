@@ -202,7 +202,7 @@ impl World {
         {
             machine.memory_limit = wanted.max((machine.memory_needed * 4 / 3).min(machine.memory_limit));
             self.counts.limits_changed += 1;
-            self.disturb(self.truth.calm);
+            self.excuse_late_leases_until(self.truth.calm);
         }
     }
 
@@ -284,7 +284,7 @@ impl World {
     }
 
     /// Checks that the operator has had time to empty the store.
-    pub(super) fn check_way_out(&mut self) {
+    pub(super) fn check_store_emptied(&mut self) {
         let WayOut { step, from, rejections, .. } = self.filling.way_out;
         if self.plan.limits.is_some() && step != FillStep::Done {
             let keys = self.filling.keys;
@@ -297,10 +297,10 @@ impl World {
 
     /// Lets a connected client do one thing in a run with limits. During the faults it fills the memory.
     /// Afterwards, client 0 empties the store.
-    pub(super) fn fill(&mut self, id: usize, limits: RunLimits) {
+    pub(super) fn fill_or_empty_store(&mut self, id: usize, limits: RunLimits) {
         if self.phase != RunPhase::Faults {
             if id == 0 {
-                self.seek_way_out(id, limits);
+                self.step_emptying_store(id, limits);
             }
         } else if self.calls_waiting(id) < self.plan.calls_at_once {
             let request = self.filling_request(id, limits);
@@ -314,7 +314,7 @@ impl World {
         let (client, FillState { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
         let dice = client.prng.below(100);
         if dice < 10 {
-            return client.request(&self.plan);
+            return client.draw_request(&self.plan);
         }
         if dice < 50 && *has_been_short {
             let from = client.prng.below(*keys + 1);
@@ -342,7 +342,7 @@ impl World {
     }
 
     /// Takes the next step of the operator, who repeatedly deletes some of the keys and compacts.
-    fn seek_way_out(&mut self, id: usize, limits: RunLimits) {
+    fn step_emptying_store(&mut self, id: usize, limits: RunLimits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
         let end = |way: &WayOut| way.from + 1 + (keys >> way.rejections.min(20));
         if let Some(call) = way.call.map(|call| &self.history.calls[call]) {

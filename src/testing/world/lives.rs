@@ -24,13 +24,13 @@ const LAST_START: SimTime = 60 * SECOND;
 /// Runs a seed and checks the run.
 pub fn run(seed: u64, options: RunOptions) -> SeedReport {
     let logs = LogChecker::default();
-    let mut report = logs.watch(|| run_unwatched(seed, options));
+    let mut report = logs.watch(|| run_without_log_check(seed, options));
     report.violations.extend(logs.take());
     report
 }
 
 /// Like `run`, but does not check the log lines.
-fn run_unwatched(seed: u64, options: RunOptions) -> SeedReport {
+fn run_without_log_check(seed: u64, options: RunOptions) -> SeedReport {
     let world = Rc::new(RefCell::new(World::new(seed, options)));
     let mut members: Vec<SimMember> =
         (0..world.borrow().machines.len()).map(|number| SimMember::new(number, options)).collect();
@@ -49,7 +49,7 @@ fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
     for member in &mut *members {
         member.start_or_end(world);
     }
-    let next = next(&mut world.borrow_mut(), members);
+    let next = draw_next_turn(&mut world.borrow_mut(), members);
     if let Some((member, core)) = next {
         members[member].turn(world, core);
     }
@@ -57,7 +57,7 @@ fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
 
 /// Draws the member and the core that have the next turn. If none can run, advances time to the next thing that is
 /// due and returns `None`. Also returns `None` if the run is over.
-fn next(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
+fn draw_next_turn(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
     if world.over || !world.violations.is_empty() {
         return None;
     }
@@ -124,7 +124,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> S
     if failed {
         // The reason why the run stopped is already known. Only these checkers can add to it: a revision that
         // went back may appear as a violation of C8, C6 or C10.
-        world.violations.extend(checkers::durable::monotone(&world.history, &world.truth));
+        world.violations.extend(checkers::durable::check_monotonic_revisions(&world.history, &world.truth));
         world.violations.extend(checkers::log::check(&world.truth.statuses));
         world.violations.extend(checkers::log::check_sent_states(&world.truth.sent_states));
         world.violations.extend(checkers::log::check_checkpoints(&world.truth.checkpoints));
@@ -183,7 +183,7 @@ impl World {
         }
         self.abandon_write(member);
         if death == Some(ProcessDeath::PowerCut) {
-            self.lose_disk_data(member);
+            self.power_cut_with_data_loss(member);
         }
         self.process_gone(process);
         let is_long = self.now + self.plan.down_time < self.truth.calm;
@@ -201,7 +201,7 @@ impl World {
             self.truth.faulty_lives.insert(machine.life);
         }
         if machine.is_given_up {
-            self.clear(member);
+            self.reset_to_spare(member);
         }
     }
 
@@ -219,13 +219,13 @@ impl World {
             _ => SectorSurvival::New,
         });
         if self.plan.rot && self.has_faults() {
-            self.rot(member);
+            self.corrupt_durable_wal(member);
         }
     }
 
     /// Corrupts the WAL before its last complete write. Either one bit flips, or a block gets the content of
     /// another one.
-    fn rot(&mut self, member: usize) {
+    fn corrupt_durable_wal(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         let Some((segment, offset)) = machine.last_write else { return };
         let name = segment_name(segment);
@@ -250,7 +250,7 @@ impl World {
     }
 
     /// Handles a member that rejected its data. This is right after corruption, and wrong otherwise.
-    pub(super) fn rejected(&mut self, member: usize, rejected: &str) {
+    pub(super) fn handle_rejected_data(&mut self, member: usize, rejected: &str) {
         self.counts.rejections += 1;
         if self.return_stops(member) {
             return;

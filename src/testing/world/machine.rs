@@ -217,7 +217,7 @@ impl SimMachine {
     }
 
     /// True if this life has not ended.
-    pub(super) fn lives(&self, process: SimProcess) -> bool {
+    pub(super) fn is_running_process(&self, process: SimProcess) -> bool {
         self.running && self.life == process.life
     }
 

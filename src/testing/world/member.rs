@@ -11,7 +11,7 @@ use super::cores::SimCores;
 use super::corruption::CorruptionTarget;
 use super::forgetful::LossyDisk;
 use super::received::OWN;
-use super::start::{NotStarted, SimStore, start};
+use super::start::{NotStarted, SimDataDirectory, start};
 use super::{FIRST, Outage, ProcessDeath, RunOptions, RunPhase, SECOND, World};
 use crate::checkers;
 use crate::checkers::liveness::DEPARTURE_MAX;
@@ -101,7 +101,7 @@ impl SimMember {
             Ok(cores) => self.cores = Some(cores),
             Err(reason) => {
                 if let NotStarted::Rejected(what) = reason {
-                    world.borrow_mut().rejected(self.number, &what);
+                    world.borrow_mut().handle_rejected_data(self.number, &what);
                 }
                 world.borrow_mut().after_death(self.number);
             }
@@ -129,7 +129,7 @@ impl SimMember {
         let cores = self.cores.as_mut().expect("it has something to do");
         inject_bug(world, self.number, cores);
         if core == FIRST {
-            repeat(&mut world.borrow_mut(), cores);
+            maybe_repeat_message(&mut world.borrow_mut(), cores);
         }
         let has_limit = core == FIRST && world.borrow().plan.limits.is_some();
         let held = has_limit.then(|| cores.node().testing().held());
@@ -148,8 +148,8 @@ impl SimMember {
         let turned = cores.turn(world, core);
         page_cache.bypass(true);
         world.borrow_mut().machines[self.number].is_reading = cores.is_busy();
-        world.borrow_mut().check_faults(self.number);
-        look_at_queues(world, self.number, cores, core);
+        world.borrow_mut().check_page_faults(self.number);
+        record_queue_levels(world, self.number, cores, core);
         if world.borrow().machines[self.number].is_dead() {
             return;
         }
@@ -172,7 +172,7 @@ impl SimMember {
         }
         if world.borrow().plan.has_others() {
             self.see_log(&mut world.borrow_mut());
-            self.see_votes(&mut world.borrow_mut());
+            self.check_raft_membership(&mut world.borrow_mut());
         }
         let cores = self.cores.as_mut().expect("it runs");
         if world.borrow().plan.corrupts.is_some() {
@@ -191,10 +191,10 @@ impl SimMember {
         }
         if core == FIRST && world.borrow().plan.operation != Default::default() {
             let has_watchers = cores.fronts().any(|front| front.has_watchers());
-            world.borrow_mut().see_operation(self.number, cores.views().enter().load(), has_watchers);
+            world.borrow_mut().check_tested_feature(self.number, cores.views().enter().load(), has_watchers);
         }
         if core == FIRST && !world.borrow().plan.flags.is_empty() {
-            world.borrow_mut().see_reluctance(self.number, cores.node().status().leads());
+            world.borrow_mut().check_avoid_leading(self.number, cores.node().status().leads());
         }
         let is_shadow = world.borrow().is_shadow(self.number);
         if is_shadow {
@@ -214,9 +214,9 @@ impl SimMember {
             self.is_ready = cores.is_ready();
             world.borrow_mut().machines[self.number].serving = self.is_ready;
         } else if !self.is_ready && cores.is_ready() || self.is_ready && generation != self.generation {
-            self.becomes_ready(&mut world.borrow_mut());
+            self.check_first_view(&mut world.borrow_mut());
         } else if self.is_ready && turned.is_ok() && core == FIRST {
-            self.observe(&mut world.borrow_mut());
+            self.record_new_revisions(&mut world.borrow_mut());
         } else if !self.is_ready {
             // Records the state of the checkpoint, and what the log adds to it.
             let views = cores.views().enter();
@@ -226,8 +226,8 @@ impl SimMember {
         }
         match turned {
             Ok(()) => {
-                self.see_leader(&mut world.borrow_mut());
-                self.see_removal(&mut world.borrow_mut());
+                self.track_leadership(&mut world.borrow_mut());
+                self.end_if_removed_too_long(&mut world.borrow_mut());
             }
             Err(LoopExit::Removed) => {
                 if world.borrow().is_listed(self.number) {
@@ -240,10 +240,10 @@ impl SimMember {
             Err(stopped) => {
                 if let Some(marker) = self.cores.as_mut().expect("it runs").node().repair_marker() {
                     // If the write fails, the next start finds the same corruption again.
-                    _ = SimStore { world, member: self.number, directory: OWN }.write_marker(&marker);
+                    _ = SimDataDirectory { world, member: self.number, directory: OWN }.write_marker(&marker);
                 }
                 if let LoopExit::Fatal(invalid) = stopped {
-                    world.borrow_mut().rejected(self.number, &format!("{invalid:?}"));
+                    world.borrow_mut().handle_rejected_data(self.number, &format!("{invalid:?}"));
                 }
                 self.end(world);
             }
@@ -252,7 +252,7 @@ impl SimMember {
 
     /// Ends a removed member that has run for too long. This is a violation only if a member that it knows is
     /// still in the cluster and could have notified it.
-    fn see_removal(&mut self, world: &mut World) {
+    fn end_if_removed_too_long(&mut self, world: &mut World) {
         let Some(removed) = world.machines[self.number].left_alone else { return };
         if world.now <= removed.max(world.truth.settled) + 2 * DEPARTURE_MAX + world.truth.slack {
             return;
@@ -263,7 +263,7 @@ impl SimMember {
             world.machines[self.number].left_alone = None;
         }
         world.departs(self.number);
-        world.die(self.number, ProcessDeath::Kill);
+        world.begin_process_death(self.number, ProcessDeath::Kill);
     }
 
     /// Records for checker C9 what this member has learned of the log.
@@ -273,7 +273,7 @@ impl SimMember {
         let on_disk = world.machines[self.number].on_disk;
         let sent = node.testing().take_sent();
         if world.plan.corrupts.is_some() {
-            world.see_promises(self.number, node.testing().raft(), &sent);
+            world.check_promises(self.number, node.testing().raft(), &sent);
         }
         let is_binding =
             |said: &&Message| !matches!(said.kind, MessageKind::PreVote | MessageKind::PreVoteResponse);
@@ -310,7 +310,7 @@ impl SimMember {
     }
 
     /// Checker C27: the list of members equals Raft's configuration. C6 compares the lists of all members.
-    fn see_votes(&mut self, world: &mut World) {
+    fn check_raft_membership(&mut self, world: &mut World) {
         let node = self.cores.as_mut().expect("it runs").node();
         if !self.is_ready || node.status().is_installing() {
             return;
@@ -359,7 +359,7 @@ impl SimMember {
     /// clients, for example while its initial corruption check waits for a paused peer. When it begins to serve as
     /// the leader, it becomes `World::leader` and clients may revoke a lease. After that, its waits for the disk
     /// are recorded.
-    fn see_leader(&mut self, world: &mut World) {
+    fn track_leadership(&mut self, world: &mut World) {
         let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
         let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);
         if self.serves_as_leader && has_served && self.leads.is_some() {
@@ -390,7 +390,7 @@ impl SimMember {
 
     /// Compares everything that the first view of a life or of a snapshot shows with what was published before,
     /// and records what is new.
-    fn becomes_ready(&mut self, world: &mut World) {
+    fn check_first_view(&mut self, world: &mut World) {
         self.is_ready = true;
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
@@ -400,12 +400,12 @@ impl SimMember {
             found.entry(revision).or_default().push(change);
         });
         let (revision, compacted) = (view.kv.revision(), view.kv.compact_revision());
-        let violations = checkers::durable::recovered(&world.truth, self.least, &found, revision, compacted);
+        let violations = checkers::durable::check_recovery(&world.truth, self.least, &found, revision, compacted);
         world.violations.extend(violations);
         for (_, changes) in found.split_off(&(world.truth.revision() + 1)) {
             world.truth.revisions.push(PublishedRevision { at: world.now, changes });
         }
-        world.see(self.number, view);
+        world.record_view(self.number, view);
         world.check_admin_call(self.number, view);
         let machine = &mut world.machines[self.number];
         machine.serving = machine.dying.is_none();
@@ -413,7 +413,7 @@ impl SimMember {
 
     /// Records what this turn has published. If another member published the same revision before, the
     /// content has to be equal.
-    fn observe(&mut self, world: &mut World) {
+    fn record_new_revisions(&mut self, world: &mut World) {
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
         let mut found: Vec<(Revision, Vec<StoredChange>)> = Vec::new();
@@ -438,7 +438,7 @@ impl SimMember {
                 }
             }
         }
-        world.see(self.number, view);
+        world.record_view(self.number, view);
         world.truth.hashes.extend(view.hashes.iter().copied());
     }
 }
@@ -500,7 +500,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores) {
 }
 
 /// Occasionally repeats a message of another member, at any later time.
-fn repeat(world: &mut World, cores: &mut SimCores) {
+fn maybe_repeat_message(world: &mut World, cores: &mut SimCores) {
     let every = world.plan.repeat_every;
     if every > 0 && world.phase == RunPhase::Faults && world.later.chance(1, every) {
         world.counts.repeated += 1;
@@ -509,7 +509,7 @@ fn repeat(world: &mut World, cores: &mut SimCores) {
 }
 
 /// Records for checker C13 how full all queues are after a turn.
-fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores, core: usize) {
+fn record_queue_levels(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores, core: usize) {
     let links = match cores.links() {
         Some(links) if core == FIRST => links.queues(),
         _ => Default::default(),
@@ -522,10 +522,10 @@ fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCore
     let buffers = world.borrow().machines[member].buffers_of_turn_max;
     let node = cores.node();
     let raft = node.testing().raft();
-    let raft = (raft.reads_waiting(), raft.stranded_bytes());
+    let raft = (raft.reads_waiting(), raft.deferred_bytes());
     let shared = SharedQueueLevels { node: node.testing().queues(), raft, links, file_jobs, buffers };
     for front in cores.fronts() {
-        look_at_shard(&mut world.borrow_mut(), front.queues(), &shared);
+        record_shard_queue_levels(&mut world.borrow_mut(), front.queues(), &shared);
     }
 }
 
@@ -542,7 +542,7 @@ struct SharedQueueLevels {
 }
 
 /// Records for checker C13 the level and the bound of each queue of one shard, and of the shared queues.
-fn look_at_shard(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
+fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
     let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } =
         *shared;
     let plan = &world.plan;
@@ -621,7 +621,7 @@ fn sent_state(said: &Message, member: u64, on_disk: (u64, u64)) -> SentRaftState
     }
 }
 
-fn name_and_part(member: &cluster::Member) -> String {
+fn name_and_role(member: &cluster::Member) -> String {
     if member.is_learner { format!("{} (learner)", member.name) } else { member.name.clone() }
 }
 
@@ -680,7 +680,7 @@ impl World {
             compact_revision: view.kv.compact_revision(),
             live_keys: view.kv.live_keys(),
             leases: view.leases.iter().map(|l| (l.id, l.ttl, l.remaining_ttl)).collect(),
-            members: view.members.iter().map(name_and_part).collect(),
+            members: view.members.iter().map(name_and_role).collect(),
             auth: (view.auth.is_enabled(), view.auth.revision()),
             alarms: view.alarms.list(kind::NONE).iter().map(|a| (a.member_id, a.alarm)).collect(),
         });
@@ -689,7 +689,7 @@ impl World {
     /// Checks a view and records its state for C6, once per applied index. Unless another member has shown a state
     /// at least as new, also records its members, users, revisions and leases, and has clients query the leases
     /// that appeared or ended.
-    fn see(&mut self, member: usize, view: &View) {
+    fn record_view(&mut self, member: usize, view: &View) {
         let (machine, applied) = (&mut self.machines[member], view.applied.0);
         // Only log entries change what is recorded here.
         let seen = (machine.life, applied);

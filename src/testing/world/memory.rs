@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Maps a file, unless it was removed meanwhile.
-    pub(super) fn map(&mut self, member: usize, name: FileName, image: &AppendBuf) {
+    pub(super) fn map_file(&mut self, member: usize, name: FileName, image: &AppendBuf) {
         let machine = &self.machines[member];
         if machine.disk.read(&name.to_string()).is_ok() {
             self.counts.mapped += 1;
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// Checks that the turn that has just ended caused no page fault. Sometimes evicts the page cache afterwards.
-    pub(super) fn check_faults(&mut self, member: usize) {
+    pub(super) fn check_page_faults(&mut self, member: usize) {
         let cache = Arc::clone(&self.machines[member].page_cache);
         if cache.take_faults() > 0 {
             self.violation("C17", format!("a core of member {member} has waited for the disk"));

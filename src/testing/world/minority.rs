@@ -54,7 +54,7 @@ impl World {
             match fault {
                 LastingFault::Dead if machine.running => {
                     machine.is_lost = true;
-                    self.die(member, ProcessDeath::Kill);
+                    self.begin_process_death(member, ProcessDeath::Kill);
                 }
                 LastingFault::Dead => (machine.is_lost, machine.down_until) = (true, FOREVER),
                 LastingFault::Paused => machine.paused_until = self.truth.rest + self.plan.rest_time / 2,

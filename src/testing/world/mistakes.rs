@@ -110,20 +110,20 @@ impl World {
         self.after(POLL, WorldEvent::Mistake);
     }
 
-    pub(super) fn enter(&mut self, step: OperatorStep) {
+    pub(super) fn enter_operator_step(&mut self, step: OperatorStep) {
         (self.mistakes.step, self.mistakes.since) = (step, self.now);
     }
 
     /// Begins the next episode, or the end of the run.
     pub(super) fn begin_episode(&mut self) {
-        self.disturb(self.now);
+        self.excuse_late_leases_until(self.now);
         if self.mistakes.episodes_left == 0 {
-            self.enter(OperatorStep::Done);
+            self.enter_operator_step(OperatorStep::Done);
             return self.schedule_end(self.now);
         }
         self.mistakes.episodes_left -= 1;
         self.truth.calm = self.now + self.later.below(2 * SECOND);
-        self.enter(OperatorStep::Traffic(self.truth.calm));
+        self.enter_operator_step(OperatorStep::Traffic(self.truth.calm));
     }
 
     /// Advances to the next step if the current one is complete. A step that lasts longer than `STEP_MAX` is a
@@ -144,7 +144,7 @@ impl World {
             }
             OperatorStep::Traffic(until) if until <= self.now => {
                 self.end_faults();
-                self.enter(OperatorStep::Settling);
+                self.enter_operator_step(OperatorStep::Settling);
             }
             OperatorStep::Settling if self.is_settled() => self.make_mistake(),
             OperatorStep::Calling { .. } if waited > CALL_MAX => self.begin_episode(),
@@ -173,7 +173,7 @@ impl World {
         self.machines[machine].member_config.as_ref().expect("it runs a member").id
     }
 
-    pub(super) fn voters(&self) -> usize {
+    pub(super) fn voter_count(&self) -> usize {
         self.members.iter().filter(|member| !member.is_learner).count()
     }
 
@@ -198,7 +198,7 @@ impl World {
             return;
         }
         self.copy_some_disks();
-        let is_full_size = self.voters() == self.machines.len();
+        let is_full_size = self.voter_count() == self.machines.len();
         if self.mistakes.shrinks && self.members.len() == 1 || !self.mistakes.shrinks && is_full_size {
             self.mistakes.count(if is_full_size { GROWN } else { SHRUNK });
             self.mistakes.shrinks = is_full_size;
@@ -215,7 +215,7 @@ impl World {
         let client = ready[self.later.below(ready.len() as u64) as usize];
         let stream = self.send_admin_call(client, call);
         let link = self.clients[client].link.expect("it is ready");
-        self.enter(OperatorStep::Calling { call, client, link, stream });
+        self.enter_operator_step(OperatorStep::Calling { call, client, link, stream });
         self.flush(client);
     }
 
@@ -234,14 +234,14 @@ impl World {
             return self.restart_some(call);
         }
         let until = self.now + self.later.below(3 * SECOND);
-        self.enter(OperatorStep::Idling(call, until));
+        self.enter_operator_step(OperatorStep::Idling(call, until));
     }
 
     /// Wipes removed members, and restarts any set of the others. If all have applied the call, a minority may
     /// stay down.
     fn restart_some(&mut self, call: AdminCall) {
         self.mistakes.count(call.event());
-        let mut dispensable = if self.is_settled() { (self.voters() - 1) / 2 } else { 0 };
+        let mut dispensable = if self.is_settled() { (self.voter_count() - 1) / 2 } else { 0 };
         let restarts_all = self.later.chance(1, 2);
         for number in 0..self.machines.len() {
             if !self.is_listed(number) {
@@ -256,10 +256,10 @@ impl World {
                 }
                 let death = [ProcessDeath::Kill, ProcessDeath::PowerCut, ProcessDeath::Stop]
                     [self.later.below(3) as usize];
-                self.die(number, death);
+                self.begin_process_death(number, death);
             }
         }
-        self.enter(OperatorStep::Restarting(call));
+        self.enter_operator_step(OperatorStep::Restarting(call));
     }
 
     /// Starts the minority when the majority serves, and ends the episode when all do.

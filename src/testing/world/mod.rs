@@ -444,11 +444,11 @@ impl EventCounts {
 
 /// Everything that is drawn from the seed before the run begins.
 pub fn plan(seed: u64, options: RunOptions) -> RunPlan {
-    begin(seed, options).1
+    draw_plan(seed, options).1
 }
 
 /// Draws the plan of a seed. Also returns the PRNG with which the run continues.
-fn begin(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
+fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
     if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
         let mut plan =
@@ -478,9 +478,9 @@ fn begin(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
         || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50 | InjectedBug::M70));
     let mut plan = RunPlan::draw(&mut prng, options.injected_bug, changes);
     if options.injected_bug.is_none() {
-        plan.draw_more(&mut Prng::new(seed ^ 0x0000_517E_5000), changes);
-        plan.draw_ill(&mut Prng::new(seed ^ 0x0000_0111_5000), changes);
-        plan.draw_rest(&mut Prng::new(seed ^ 0x0000_4E57_5000), changes);
+        plan.draw_cluster_shape(&mut Prng::new(seed ^ 0x0000_517E_5000), changes);
+        plan.draw_lasting_faults(&mut Prng::new(seed ^ 0x0000_0111_5000), changes);
+        plan.draw_further_faults(&mut Prng::new(seed ^ 0x0000_4E57_5000), changes);
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
     plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
@@ -520,7 +520,7 @@ impl World {
     /// Draws the plan of a seed, creates its machines and clients, and schedules the first events. No member runs
     /// yet.
     fn new(seed: u64, options: RunOptions) -> World {
-        let (mut prng, plan) = begin(seed, options);
+        let (mut prng, plan) = draw_plan(seed, options);
         let mut world = World {
             now: SECOND,
             next_event: 0,
@@ -632,7 +632,7 @@ impl World {
     }
 
     /// Appends an event to the trace. `what` is an arbitrary number that is distinct for each kind of event.
-    fn note(&mut self, what: u64, bytes: &[u8]) {
+    fn trace_event(&mut self, what: u64, bytes: &[u8]) {
         let (at, crc) = (self.now, crc32c::crc32c(bytes));
         self.trace.push(TraceEvent { at, what, bytes: bytes.len() as u64, crc });
     }
@@ -659,16 +659,16 @@ impl World {
     fn carry_out(&mut self, event: WorldEvent) {
         match event {
             WorldEvent::Arrival { link, end } => self.arrive(link, end),
-            WorldEvent::Sent { link, end } => self.sent(link, end),
+            WorldEvent::Sent { link, end } => self.complete_send(link, end),
             WorldEvent::Connect { link } => self.connect(link),
             WorldEvent::DialEnds { link, result } => self.dial_ends(link, result),
-            WorldEvent::Broken { link, end } => self.broken(link, end),
-            WorldEvent::Reset { link } => self.reset(link),
-            WorldEvent::LinkTimeout { client, link } => self.deadline(client, link),
+            WorldEvent::Broken { link, end } => self.notice_break(link, end),
+            WorldEvent::Reset { link } => self.reset_link(link),
+            WorldEvent::LinkTimeout { client, link } => self.connect_timed_out(client, link),
             WorldEvent::Client { client } => self.client_acts(client),
             WorldEvent::Timeout { client, link, stream } => self.call_timed_out(client, link, stream),
-            WorldEvent::LogTake { process } => self.log_take(process),
-            WorldEvent::LogDone { process } => self.log_done(process),
+            WorldEvent::LogTake { process } => self.write_log_unsynced(process),
+            WorldEvent::LogDone { process } => self.complete_log_write(process),
             WorldEvent::FileJob { process, token, job } => self.file_job(process, token, job),
             WorldEvent::FileSync { process, token, unsynced } => self.file_sync(process, token, unsynced),
             WorldEvent::CredentialDone { process, core, token, result } => {
@@ -676,41 +676,41 @@ impl World {
             }
             WorldEvent::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
             WorldEvent::Wake { process, core } => self.notify(process, core, Completion::Woken),
-            WorldEvent::Fault => self.fault(),
+            WorldEvent::Fault => self.inject_random_fault(),
             WorldEvent::Silence { machines } => self.fall_silent(machines),
             WorldEvent::Interruption => self.interrupt_majority(),
-            WorldEvent::Death { member, death } => self.die(member, death),
+            WorldEvent::Death { member, death } => self.begin_process_death(member, death),
             WorldEvent::LeaderSticks => self.stick_leader(),
             WorldEvent::Operator => self.operate(),
             WorldEvent::Mistake => self.poll_mistakes(),
             WorldEvent::Errands => self.run_errands(),
-            WorldEvent::Recurs(recurrence) => self.recur(recurrence),
+            WorldEvent::Recurs(recurrence) => self.begin_cycle(recurrence),
             WorldEvent::Users => self.make_users(),
             WorldEvent::DiskFails { member } => self.disk_fails(member),
             WorldEvent::Corruption => self.poll_corruption(),
             WorldEvent::LimitChanges => self.change_limit(),
             WorldEvent::SpaceAvailable { member } => {
                 self.set_capacity(member, None);
-                self.disturb(self.now);
+                self.excuse_late_leases_until(self.now);
             }
             WorldEvent::Calm => {
                 self.phase = RunPhase::Calm;
                 self.end_faults();
                 self.heal_disks();
                 if self.plan.has_others() && !self.plan.is_steady {
-                    self.disturb(self.now + self.plan.recovery());
+                    self.excuse_late_leases_until(self.now + self.plan.recovery());
                 }
                 if self.plan.leader_sticks {
                     self.after(LEADER_BACK, WorldEvent::LeaderSticks);
                 }
-                self.release_all();
+                self.release_all_watches();
                 self.start_lasting_faults();
                 self.even_limits();
             }
             WorldEvent::Rest => {
                 self.phase = RunPhase::Rest;
                 self.leave_faulty_members();
-                self.check_way_out();
+                self.check_store_emptied();
                 self.dismiss_stalled_reader();
             }
             WorldEvent::LastWords => self.request_progress_at_end(),
@@ -749,7 +749,7 @@ impl World {
     }
 
     /// During the fault phase, injects a random fault of the plan and schedules the next one.
-    fn fault(&mut self) {
+    fn inject_random_fault(&mut self) {
         if self.phase != RunPhase::Faults {
             return;
         }
@@ -761,13 +761,13 @@ impl World {
         }
         let member = self.prng.below(self.machines.len() as u64) as usize;
         match self.plan.draw_fault(&mut self.prng) {
-            plan::FaultKind::Kill => self.die(member, ProcessDeath::Kill),
+            plan::FaultKind::Kill => self.begin_process_death(member, ProcessDeath::Kill),
             plan::FaultKind::PowerCut if self.plan.has_others() && self.prng.chance(1, 3) => {
                 self.counts.blackouts += 1;
-                (0..self.machines.len()).for_each(|member| self.die(member, ProcessDeath::PowerCut));
+                (0..self.machines.len()).for_each(|member| self.begin_process_death(member, ProcessDeath::PowerCut));
             }
-            plan::FaultKind::PowerCut => self.die(member, ProcessDeath::PowerCut),
-            plan::FaultKind::Stop => self.die(member, ProcessDeath::Stop),
+            plan::FaultKind::PowerCut => self.begin_process_death(member, ProcessDeath::PowerCut),
+            plan::FaultKind::Stop => self.begin_process_death(member, ProcessDeath::Stop),
             plan::FaultKind::WriteError => {
                 let (writes, syncs) = self.machines[member].disk.counts();
                 let ahead = 1 + self.prng.below(3);
@@ -819,7 +819,7 @@ impl World {
                 let time = self.delay(10 * MILLI, most);
                 if self.plan.has_others() {
                     self.truth.unheard += time;
-                    self.disturb(self.now + time);
+                    self.excuse_late_leases_until(self.now + time);
                 } else {
                     self.truth.stalled += time;
                 }
@@ -830,7 +830,7 @@ impl World {
                 let until = self.now + self.delay(10 * MILLI, 4 * SECOND);
                 self.machines[member].disk_stuck_until = until;
                 self.truth.unheard += until - self.now;
-                self.disturb(until);
+                self.excuse_late_leases_until(until);
             }
             plan::FaultKind::Part => self.part_members(),
         }
@@ -838,7 +838,7 @@ impl World {
 
     /// Hangs the leader's disk. Does nothing with one or two voters, because no other member could take over.
     fn stick_leader(&mut self) {
-        if self.voters() > 2 {
+        if self.voter_count() > 2 {
             self.counts.disks_stuck += 1;
             let machine = &mut self.machines[self.leader];
             machine.disk_stuck_until = self.now + self.plan.leader_sticks_for;
@@ -859,13 +859,13 @@ impl World {
     }
 
     /// Allows leases to outlive their TTL until shortly after this time.
-    fn disturb(&mut self, until: SimTime) {
+    fn excuse_late_leases_until(&mut self, until: SimTime) {
         self.truth.disturbed_until = self.truth.disturbed_until.max(until + 2 * SECOND);
     }
 
     /// Marks a running process as dying, unless it already is. A stop is only requested here, and a killed process
     /// is ended later by `SimMember::start_or_end`.
-    fn die(&mut self, member: usize, death: ProcessDeath) {
+    fn begin_process_death(&mut self, member: usize, death: ProcessDeath) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() || !machine.running {
             return;
@@ -876,6 +876,6 @@ impl World {
             machine.stop_requested.store(true, Ordering::Relaxed);
             machine.completions[FIRST].push(Completion::Woken);
         }
-        self.note(1, &[death as u8]);
+        self.trace_event(1, &[death as u8]);
     }
 }

@@ -309,7 +309,7 @@ impl World {
             .collect();
         for link in open {
             if let LinkOwner::Member(_) = self.network.links[link].ends[DIALLER].owner {
-                self.reset(link);
+                self.reset_link(link);
             }
         }
     }
@@ -343,7 +343,7 @@ impl World {
             }
             return;
         }
-        if !is_served || !machine.lives(process) {
+        if !is_served || !machine.is_running_process(process) {
             return self.reject(link);
         }
         // The listener for members is the first one, if the member has one.
@@ -363,7 +363,7 @@ impl World {
     /// Makes a connection attempt fail at the end that opened it.
     fn reject(&mut self, link: usize) {
         match self.network.links[link].ends[DIALLER].owner {
-            LinkOwner::Client(_) => self.broken(link, DIALLER),
+            LinkOwner::Client(_) => self.notice_break(link, DIALLER),
             LinkOwner::Member(_) => self.dial_ends(link, Err(DialFailed::ConnectionRefused)),
         }
     }
@@ -388,7 +388,7 @@ impl World {
         let state = &mut self.network.links[link];
         (state.ends[end].core, state.ends[end].conn) = (core, Some(conn));
         let is_over = state.ends[1 - end].is_gone;
-        self.note(2, &conn.to_u64().to_le_bytes());
+        self.trace_event(2, &conn.to_u64().to_le_bytes());
         if is_over {
             // The other side abandoned the connection before it was adopted.
             self.report_end(link, end, CloseCause::EndOfStream);
@@ -471,7 +471,7 @@ impl World {
     fn conn_of(&self, link: usize, end: usize) -> Option<(SimProcess, SlabKey)> {
         let state = &self.network.links[link].ends[end];
         let LinkOwner::Member(process) = state.owner else { return None };
-        Some((process, state.conn.filter(|_| self.machines[process.member].lives(process))?))
+        Some((process, state.conn.filter(|_| self.machines[process.member].is_running_process(process))?))
     }
 
     /// Sends bytes of a client.
@@ -528,9 +528,9 @@ impl World {
             LinkOwner::Client(_) => {
                 let bytes = pipe.take(now, 64 << 10);
                 if bytes.is_empty() {
-                    return self.broken(link, end);
+                    return self.notice_break(link, end);
                 }
-                self.look_if_sent(link, 1 - end);
+                self.schedule_send_completion(link, 1 - end);
                 self.client_receives(link, &bytes);
             }
             LinkOwner::Member(_) => {
@@ -539,8 +539,8 @@ impl World {
                 if bytes.is_empty() {
                     return self.report_end(link, end, CloseCause::EndOfStream);
                 }
-                self.look_if_sent(link, 1 - end);
-                self.note(3, &bytes);
+                self.schedule_send_completion(link, 1 - end);
+                self.trace_event(3, &bytes);
                 self.machines[process.member].received_at = now;
                 let (core, bytes) = (self.network.links[link].ends[end].core, ReceivedBytes::copied(&bytes));
                 self.notify(process, core, Completion::Received { conn: ConnId(conn), bytes });
@@ -552,7 +552,7 @@ impl World {
     /// Sends bytes of a member.
     pub(super) fn member_sends(&mut self, member: usize, conn: SlabKey, bytes: &[u8]) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
-        self.note(4, bytes);
+        self.trace_event(4, bytes);
         let now = self.now;
         let ends = &mut self.network.links[link].ends;
         assert!(!ends[end].sending, "one send at a time for each connection");
@@ -569,12 +569,12 @@ impl World {
         } else if ends[end].out.send(bytes, now, &mut self.prng) {
             self.reset_soon(link);
         }
-        self.look_if_sent(link, end);
+        self.schedule_send_completion(link, end);
         self.schedule_arrival(link, 1 - end);
     }
 
     /// Schedules the completion of this end's pending send, if its unread bytes now fit into the socket's buffer.
-    fn look_if_sent(&mut self, link: usize, end: usize) {
+    fn schedule_send_completion(&mut self, link: usize, end: usize) {
         let state = &mut self.network.links[link].ends[end];
         let has_space = state.out.bytes.len() <= self.plan.socket_bytes;
         if state.sending && has_space && !std::mem::replace(&mut state.sent_scheduled, true) {
@@ -584,7 +584,7 @@ impl World {
     }
 
     /// Reports the completion of this end's pending send to its member.
-    pub(super) fn sent(&mut self, link: usize, end: usize) {
+    pub(super) fn complete_send(&mut self, link: usize, end: usize) {
         self.network.links[link].ends[end].sent_scheduled = false;
         let Some((process, conn)) = self.conn_of(link, end) else { return };
         let state = &mut self.network.links[link].ends[end];
@@ -601,7 +601,7 @@ impl World {
 
     /// One end notices that the link is broken. A member gets a failed receive. A client loses the connection and
     /// the data that was in flight to it.
-    pub(super) fn broken(&mut self, link: usize, end: usize) {
+    pub(super) fn notice_break(&mut self, link: usize, end: usize) {
         let ends = &mut self.network.links[link].ends;
         if let LinkOwner::Member(_) = ends[end].owner {
             let error = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
@@ -612,9 +612,9 @@ impl World {
         }
         if !ends[1 - end].out.is_lost {
             ends[1 - end].out.clear();
-            self.look_if_sent(link, 1 - end);
+            self.schedule_send_completion(link, 1 - end);
         }
-        self.note(5, &(link as u64).to_le_bytes());
+        self.trace_event(5, &(link as u64).to_le_bytes());
         self.client_lost(link);
     }
 
@@ -632,10 +632,10 @@ impl World {
 
     /// Resets a link at both ends. Data in flight is lost. A member sees a failed receive or, at random while it
     /// is sending, a failed send.
-    pub(super) fn reset(&mut self, link: usize) {
+    pub(super) fn reset_link(&mut self, link: usize) {
         for end in [DIALLED, DIALLER] {
             let LinkOwner::Member(_) = self.network.links[link].ends[end].owner else {
-                self.broken(link, end);
+                self.notice_break(link, end);
                 continue;
             };
             let error = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
@@ -648,7 +648,7 @@ impl World {
             if in_send {
                 ends[end].sending = false;
             }
-            self.look_if_sent(link, 1 - end);
+            self.schedule_send_completion(link, 1 - end);
         }
     }
 
@@ -663,12 +663,12 @@ impl World {
             // The member notices only by its own timeout.
             let delay = self.delay(SECOND, 20 * SECOND);
             self.after(delay, WorldEvent::Reset { link });
-            self.broken(link, DIALLER);
+            self.notice_break(link, DIALLER);
         } else if abort {
-            self.reset(link);
+            self.reset_link(link);
         } else {
             end.out.is_closed = true;
-            self.broken(link, DIALLER);
+            self.notice_break(link, DIALLER);
             self.schedule_arrival(link, DIALLED);
         }
     }
@@ -702,7 +702,7 @@ impl World {
                 let abort = self.prng.chance(1, 2);
                 match ends[DIALLER].owner {
                     LinkOwner::Client(_) => self.hang_up(link, abort),
-                    LinkOwner::Member(_) => self.reset(link),
+                    LinkOwner::Member(_) => self.reset_link(link),
                 }
             }
             LinkFault::Reset => {
@@ -746,7 +746,7 @@ impl World {
             }
             self.shape(link);
             if is_lost {
-                self.reset(link);
+                self.reset_link(link);
             }
             // Data that was to arrive after the fault arrives now.
             [DIALLER, DIALLED].into_iter().for_each(|end| self.arrive(link, end));
@@ -754,7 +754,7 @@ impl World {
     }
 
     /// Pauses or resumes receiving on a member's connection.
-    pub(super) fn set_paused(&mut self, member: usize, conn: SlabKey, paused: bool) {
+    pub(super) fn set_receive_paused(&mut self, member: usize, conn: SlabKey, paused: bool) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.network.links[link].ends[end].paused = paused;
         self.schedule_arrival(link, end);
@@ -799,7 +799,7 @@ impl World {
             | Completion::Sent { conn: of } => of.0 != conn,
             _ => true,
         });
-        self.note(6, &conn.to_u64().to_le_bytes());
+        self.trace_event(6, &conn.to_u64().to_le_bytes());
         self.schedule_arrival(link, 1 - end);
     }
 

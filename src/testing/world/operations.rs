@@ -128,7 +128,7 @@ impl World {
     }
 
     /// Runs the checker of the tested feature after a turn of a member's first core.
-    pub(super) fn see_operation(&mut self, number: usize, view: &View, has_watchers: bool) {
+    pub(super) fn check_tested_feature(&mut self, number: usize, view: &View, has_watchers: bool) {
         match self.plan.operation {
             TestedFeature::None => {}
             TestedFeature::Stops => {
@@ -138,15 +138,15 @@ impl World {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }
             }
-            TestedFeature::LearnersServe => self.see_age(number, view, has_watchers),
-            TestedFeature::Disarms => self.see_alarm(number, view),
-            TestedFeature::FullDisk => self.see_full_disk(number, view, has_watchers),
+            TestedFeature::LearnersServe => self.check_learner_age(number, view, has_watchers),
+            TestedFeature::Disarms => self.check_auto_disarm(number, view),
+            TestedFeature::FullDisk => self.check_full_disk(number, view, has_watchers),
         }
     }
 
     /// Checker C34: once [`FULL_MACHINE`] has been stuck behind the others for some election timeouts, it has no
     /// watchers.
-    fn see_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
+    fn check_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
         let is_checked = number == FULL_MACHINE && self.has_faults();
         let (seen, applied) = (&mut self.observations, view.applied.0);
         seen.applied_max = seen.applied_max.max(applied);
@@ -169,7 +169,7 @@ impl World {
 
     /// Checker C21: a learner has every entry that was applied before the time that it claims, and drops its
     /// watchers when its data stays too old.
-    fn see_age(&mut self, number: usize, view: &View, has_watchers: bool) {
+    fn check_learner_age(&mut self, number: usize, view: &View, has_watchers: bool) {
         let applied = &mut self.observations.applied;
         if applied.last().is_none_or(|(_, index)| *index < view.applied.0) {
             applied.push((self.now, view.applied.0));
@@ -191,7 +191,7 @@ impl World {
     }
 
     /// Checker C22: members that avoid leading do not lead for long while a healthy voter is willing to.
-    pub(super) fn see_reluctance(&mut self, number: usize, leads: bool) {
+    pub(super) fn check_avoid_leading(&mut self, number: usize, leads: bool) {
         if !leads {
             return;
         }
@@ -219,7 +219,7 @@ impl World {
 
     /// Checker C23: the NOSPACE alarm clears after about ten seconds below 90% of the quota, neither sooner nor
     /// much later.
-    fn see_alarm(&mut self, number: usize, view: &View) {
+    fn check_auto_disarm(&mut self, number: usize, view: &View) {
         // A restarting member shows earlier states again.
         if view.applied.0 < self.observations.applied_max {
             return;

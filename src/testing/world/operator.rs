@@ -91,9 +91,9 @@ impl World {
     pub(super) fn wipe(&mut self, number: usize) {
         self.machines[number].is_given_up = true;
         if self.machines[number].running {
-            self.die(number, ProcessDeath::Kill);
+            self.begin_process_death(number, ProcessDeath::Kill);
         } else {
-            self.clear(number);
+            self.reset_to_spare(number);
         }
     }
 
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Resets a machine to a spare with an empty disk. Its process must have ended.
-    pub(super) fn clear(&mut self, number: usize) {
+    pub(super) fn reset_to_spare(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         let cores = machine.completions.len();
         *machine = SimMachine {
@@ -120,7 +120,7 @@ impl World {
     fn draw_change(&mut self) -> Option<(&'static str, Vec<u8>)> {
         let spare = (0..self.machines.len()).find(|number| self.machines[*number].member_config.is_none());
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
-        let voters = self.voters();
+        let voters = self.voter_count();
         let dice = self.prng.below(4);
         match (learner, spare) {
             _ if self.plan.only_learners_join => {
@@ -278,7 +278,7 @@ impl World {
         if ids(&self.members) != ids(members) {
             self.counts.changes += 1;
             // A removed member may have been the leader.
-            self.disturb(self.now);
+            self.excuse_late_leases_until(self.now);
         }
         self.members = Arc::clone(members);
     }

@@ -399,7 +399,7 @@ impl RunPlan {
         } else if plan.window < 65_535 {
             plan.rest_time = 240 * SECOND;
         }
-        plan.favour(injected_bug);
+        plan.favour_injected_bug(injected_bug);
         if plan.faults.iter().sum::<u64>() == 0 {
             plan.fault_every = 0;
         }
@@ -408,7 +408,7 @@ impl RunPlan {
 
     /// Draws other cluster sizes, learners, many clients, and further features. They have a separate PRNG, so that
     /// the older parts of a seed's plan stay as they are.
-    pub(super) fn draw_more(&mut self, prng: &mut Prng, changes: bool) {
+    pub(super) fn draw_cluster_shape(&mut self, prng: &mut Prng, changes: bool) {
         if changes {
             self.members = [1, 2, 3, 3, 3, 4, 5][prng.below(7) as usize];
             self.only_learners_join = prng.chance(1, 6);
@@ -441,7 +441,7 @@ impl RunPlan {
 
     /// Draws a minority that stays faulty to the end, for some clusters. It has a separate PRNG, like all newer
     /// features.
-    pub(super) fn draw_ill(&mut self, prng: &mut Prng, changes: bool) {
+    pub(super) fn draw_lasting_faults(&mut self, prng: &mut Prng, changes: bool) {
         if !changes && !self.leader_sticks && prng.chance(1, 2) {
             self.lasting_faults = minority::draw(prng, self.members);
             if self.lasting_faults.iter().any(|(_, fault)| *fault == LastingFault::Paused)
@@ -455,7 +455,7 @@ impl RunPlan {
 
     /// Draws large clock errors, read errors, repeated messages, recorded lease times, a long hang of the leader's
     /// disk and a forgetful disk, with a separate PRNG.
-    pub(super) fn draw_rest(&mut self, prng: &mut Prng, changes: bool) {
+    pub(super) fn draw_further_faults(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
             self.clocks_drift = true;
             self.clock_error = SECOND / 10;
@@ -647,17 +647,17 @@ impl RunPlan {
     }
 
     /// Sets the conditions without which an injected bug can't show. The seed decides how and when it shows.
-    fn favour(&mut self, injected_bug: Option<InjectedBug>) {
+    fn favour_injected_bug(&mut self, injected_bug: Option<InjectedBug>) {
         match injected_bug {
-            Some(InjectedBug::M1 | InjectedBug::M18) => self.expect_fault(FaultKind::PowerCut),
+            Some(InjectedBug::M1 | InjectedBug::M18) => self.make_fault_frequent(FaultKind::PowerCut),
             Some(InjectedBug::M2) => {
-                self.expect_fault(FaultKind::Kill);
-                self.expect_fault(FaultKind::Part);
+                self.make_fault_frequent(FaultKind::Kill);
+                self.make_fault_frequent(FaultKind::Part);
             }
-            Some(InjectedBug::M5) => self.expect_fault(FaultKind::Part),
+            Some(InjectedBug::M5) => self.make_fault_frequent(FaultKind::Part),
             Some(InjectedBug::M21) => {
-                self.expect_fault(FaultKind::Part);
-                self.expect_fault(FaultKind::Kill);
+                self.make_fault_frequent(FaultKind::Part);
+                self.make_fault_frequent(FaultKind::Kill);
             }
             Some(InjectedBug::M22) => (self.leader_sticks, self.leader_sticks_for) = (true, 10 * SECOND),
             Some(InjectedBug::M33) => {
@@ -666,22 +666,22 @@ impl RunPlan {
                 self.defragments = true;
             }
             Some(InjectedBug::M6 | InjectedBug::M7 | InjectedBug::M12) => {
-                self.crowd(FaultKind::Part);
+                self.use_many_clients_with_fault(FaultKind::Part);
                 self.has_bridges = false;
             }
             Some(InjectedBug::M3) => {
-                self.crowd(FaultKind::PowerCut);
+                self.use_many_clients_with_fault(FaultKind::PowerCut);
                 self.disk_delay = 60 * MILLI;
             }
             Some(InjectedBug::M27 | InjectedBug::M45 | InjectedBug::M77) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
-                self.expect_fault(FaultKind::Kill);
+                self.make_fault_frequent(FaultKind::Kill);
             }
             Some(InjectedBug::M76 | InjectedBug::M78 | InjectedBug::M79) => {
                 self.log_bytes_kept = 1 << 10;
                 self.compact_every = 20;
-                self.crowd(FaultKind::Part);
+                self.use_many_clients_with_fault(FaultKind::Part);
                 // The requests have to outlast the partition.
                 self.call_timeout = 8 * SECOND;
                 self.checkpoint_log_bytes = 4 << 10;
@@ -689,13 +689,13 @@ impl RunPlan {
             Some(InjectedBug::M67) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
-                self.expect_fault(FaultKind::PowerCut);
+                self.make_fault_frequent(FaultKind::PowerCut);
             }
-            Some(InjectedBug::M68) => self.expect_fault(FaultKind::PowerCut),
-            Some(InjectedBug::M17) => self.expect_fault(FaultKind::WriteError),
+            Some(InjectedBug::M68) => self.make_fault_frequent(FaultKind::PowerCut),
+            Some(InjectedBug::M17) => self.make_fault_frequent(FaultKind::WriteError),
             Some(InjectedBug::M16) => {
                 self.rot = true;
-                self.expect_fault(FaultKind::PowerCut);
+                self.make_fault_frequent(FaultKind::PowerCut);
             }
             Some(InjectedBug::M8 | InjectedBug::M10) => {
                 self.stalls = true;
@@ -707,17 +707,17 @@ impl RunPlan {
             }
             Some(InjectedBug::M4) => {
                 self.checkpoint_log_bytes = 32 << 10;
-                self.expect_fault(FaultKind::Kill);
+                self.make_fault_frequent(FaultKind::Kill);
             }
             Some(InjectedBug::M66) => {
                 self.checkpoint_log_bytes = 32 << 10;
-                self.expect_fault(FaultKind::PowerCut);
+                self.make_fault_frequent(FaultKind::PowerCut);
             }
             Some(InjectedBug::M9) => self.compact_every = 20,
-            Some(InjectedBug::M13) => self.expect_fault(FaultKind::Jump),
+            Some(InjectedBug::M13) => self.make_fault_frequent(FaultKind::Jump),
             Some(InjectedBug::M15) => {
                 self.rot = true;
-                self.expect_fault(FaultKind::PowerCut);
+                self.make_fault_frequent(FaultKind::PowerCut);
             }
             Some(InjectedBug::M74) => {
                 self.compact_every = 20;
@@ -731,7 +731,7 @@ impl RunPlan {
             }
             Some(InjectedBug::M25) => {
                 self.compact_every = 20;
-                self.expect_fault(FaultKind::Kill);
+                self.make_fault_frequent(FaultKind::Kill);
             }
             Some(InjectedBug::M26) => {
                 self.credits = 2;
@@ -746,7 +746,7 @@ impl RunPlan {
     }
 
     /// Lets many clients work on all members, with one kind of fault.
-    fn crowd(&mut self, fault: FaultKind) {
+    fn use_many_clients_with_fault(&mut self, fault: FaultKind) {
         // Calls without a response must not keep a client from making further calls.
         self.clients = 6;
         self.call_every = 10 * MILLI;
@@ -757,12 +757,12 @@ impl RunPlan {
         self.value_bytes = 60;
         self.flood = 0;
         self.faults = [0; FAULTS];
-        self.expect_fault(fault);
+        self.make_fault_frequent(fault);
         self.fault_every = 3 * SECOND;
     }
 
     /// Gives a kind of fault the highest weight, and makes faults happen about once a second.
-    fn expect_fault(&mut self, fault: FaultKind) {
+    fn make_fault_frequent(&mut self, fault: FaultKind) {
         self.fault_every = SECOND;
         self.faults[fault as usize] = 4;
     }

@@ -9,14 +9,14 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::machine::SimMachine;
-use super::start::{NotStarted, SimStore, wal_config};
+use super::start::{NotStarted, SimDataDirectory, wal_config};
 use super::{MILLI, ProcessDeath, RunPhase, SECOND, World};
 use crate::history::SimTime;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, CheckpointFiles, ImportStore, StepError};
-use etchd_member::recovery::{DataStore, RecoverError};
+use etchd_member::recovery::{RecoveryDirectory, RecoverError};
 use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::{self, InstallMark, StateReplacer};
 use etchd_sequencer::etcd::source::EtcdSource;
@@ -36,7 +36,7 @@ pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
 impl World {
     /// Carries out one step of storing the snapshot that another member sends. A step that fails discards the
     /// snapshot.
-    pub(super) fn receive(&mut self, member: usize, job: ReceiveJob) -> Result<(), DiskError> {
+    pub(super) fn store_received_snapshot(&mut self, member: usize, job: ReceiveJob) -> Result<(), DiskError> {
         if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 10) {
             self.fail_coming_sync(member, &job);
         }
@@ -92,13 +92,13 @@ impl World {
         let skips_syncs = self.injected_bug == Some(InjectedBug::M67);
         let files = ConvertedSnapshot { machine: RefCell::new(machine), skips_syncs };
         let converted =
-            import(&database, mark, self.injected_bug).and_then(|it| copy(it, &files, usize::MAX));
+            begin_import(&database, mark, self.injected_bug).and_then(|it| write_imported_segments(it, &files, usize::MAX));
         let (imported, images) = converted.map_err(|error| match error {
             NotStarted::Disk => DiskError::Io,
             NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),
         })?;
         steps::write_checkpoint(&files, &imported)?;
-        let loaded = steps::load_images::<SimStore<'_>>(&imported, images, self.prng.next_u64());
+        let loaded = steps::load_images::<SimDataDirectory<'_>>(&imported, images, self.prng.next_u64());
         self.machines[member].outputs.lock().state = Some(loaded.expect("it was just converted"));
         self.counts.restored_from_memory += 1;
         Ok(())
@@ -160,7 +160,7 @@ impl SimMachine {
 
 /// Begins to convert a snapshot's database. It first makes the last member in there stale, so that the members
 /// have to come from the mark.
-fn import(
+fn begin_import(
     database: &[u8],
     mut mark: InstallMark,
     bug: Option<InjectedBug>,
@@ -177,11 +177,11 @@ fn import(
         };
     }
     mark.message.take_if(|_| bug == Some(InjectedBug::M45));
-    Ok(mark.import(source, SimStore::PAGES).map_err(StepError::Source)?)
+    Ok(mark.import(source, SimDataDirectory::PAGES).map_err(StepError::Source)?)
 }
 
 /// Writes the remaining segments, and returns them with the rest of the state.
-fn copy(
+fn write_imported_segments(
     mut import: EtcdImport<'_>,
     files: &impl CheckpointFiles<Error = DiskError>,
     step_bytes: usize,
@@ -224,7 +224,7 @@ impl CheckpointFiles for ConvertedSnapshot<'_> {
 
 /// Finishes an install that the previous life left incomplete, if there is one. `salt` is random, and also decides
 /// whether the old records are deleted first.
-pub(super) fn take(own: SimStore<'_>, salt: u64) -> Result<(), NotStarted> {
+pub(super) fn finish_pending_install(own: SimDataDirectory<'_>, salt: u64) -> Result<(), NotStarted> {
     received::install_received(&SimMemberFiles { own, salt, makes_space: salt.is_multiple_of(3) })
 }
 
@@ -232,7 +232,7 @@ pub(super) fn take(own: SimStore<'_>, salt: u64) -> Result<(), NotStarted> {
 pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     let mut world = shared.borrow_mut();
     let Some((process, job)) = world.machines[member].install_job.take() else { return };
-    if !world.machines[member].lives(process) {
+    if !world.machines[member].is_running_process(process) {
         return;
     }
     if world.phase == RunPhase::Faults && world.plan.has_deaths() && world.machines[member].dying.is_none() {
@@ -255,7 +255,7 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
         );
     }
     drop(world);
-    let own = SimStore { world: shared, member, directory: OWN };
+    let own = SimDataDirectory { world: shared, member, directory: OWN };
     let files = |makes_space| SimMemberFiles { own, salt, makes_space };
     let is_loaded = outputs.lock().state.is_some();
     let done = match job {
@@ -279,7 +279,7 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
         state.store.set_segment_bytes(world.plan.record_segment_bytes);
     }
     if let Err(NotStarted::Rejected(what)) = &done {
-        world.rejected(member, what);
+        world.handle_rejected_data(member, what);
     }
     world.see_snapshot();
     (world.machines[member].fuse, world.machines[member].installed_at) = (None, world.now);
@@ -288,15 +288,15 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
 
 /// The files of a member.
 struct SimMemberFiles<'a> {
-    own: SimStore<'a>,
+    own: SimDataDirectory<'a>,
     salt: u64,
     /// True if a conversion deletes the old records first.
     makes_space: bool,
 }
 
 impl<'a> SimMemberFiles<'a> {
-    fn converted_store(&self) -> SimStore<'a> {
-        SimStore { directory: CONVERTED, ..self.own }
+    fn converted_store(&self) -> SimDataDirectory<'a> {
+        SimDataDirectory { directory: CONVERTED, ..self.own }
     }
 
     fn has_bug(&self, bug: InjectedBug) -> bool {
@@ -375,9 +375,9 @@ impl StateReplacer for SimMemberFiles<'_> {
                 steps::remove_records(&self.own)?;
                 self.own.world.borrow_mut().counts.restored_in_place += 1;
             }
-            let mut import = import(&database, mark.clone(), self.own.world.borrow().injected_bug)?;
+            let mut import = begin_import(&database, mark.clone(), self.own.world.borrow().injected_bug)?;
             steps::resume(&mut import, &self.converted_store(), true)?;
-            let (imported, _) = copy(import, &self.converted_store(), 0)?;
+            let (imported, _) = write_imported_segments(import, &self.converted_store(), 0)?;
             steps::write_checkpoint(&self.converted_store(), &imported)?;
             self.own.step(|machine| machine.disk.remove(DATABASE))?;
         }
@@ -418,7 +418,7 @@ impl StateReplacer for SimMemberFiles<'_> {
     }
 }
 
-impl CheckpointFiles for SimStore<'_> {
+impl CheckpointFiles for SimDataDirectory<'_> {
     type Error = DiskError;
 
     fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
@@ -435,7 +435,7 @@ impl CheckpointFiles for SimStore<'_> {
     }
 }
 
-impl ImportStore for SimStore<'_> {
+impl ImportStore for SimDataDirectory<'_> {
     fn remove(&self, name: FileName) -> Result<(), DiskError> {
         self.step(|machine| machine.disk.remove(&self.path_of(name)))
     }

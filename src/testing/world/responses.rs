@@ -7,7 +7,7 @@ use etchd_protocol::wire::protobuf::{FieldReader, FieldValue};
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// Calls `each` for every field of a protobuf message.
-fn fields<'a>(message: &'a [u8], mut each: impl FnMut(u32, FieldValue<'a>)) {
+fn for_each_field<'a>(message: &'a [u8], mut each: impl FnMut(u32, FieldValue<'a>)) {
     let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().expect("the server sends protobuf") {
         each(field.number, field.value);
@@ -20,7 +20,7 @@ fn signed(value: u64) -> i64 {
 
 fn key_value(message: &[u8]) -> KeyValue {
     let mut kv = KeyValue::default();
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (1, FieldValue::Bytes(key)) => kv.key = Bytes::copy_from_slice(key),
         (2, FieldValue::Varint(revision)) => kv.create_revision = signed(revision),
         (3, FieldValue::Varint(revision)) => kv.mod_revision = signed(revision),
@@ -34,7 +34,7 @@ fn key_value(message: &[u8]) -> KeyValue {
 
 fn header_revision(message: &[u8]) -> Revision {
     let mut revision = 0;
-    fields(message, |number, value| {
+    for_each_field(message, |number, value| {
         if let (3, FieldValue::Varint(found)) = (number, value) {
             revision = signed(found);
         }
@@ -45,20 +45,20 @@ fn header_revision(message: &[u8]) -> Revision {
 /// Decodes the response to `request` into its header's revision and its body.
 pub fn decode_response(request: &RecordedRequest, message: &[u8]) -> (Revision, ResponseBody) {
     let mut revision = 0;
-    fields(message, |number, value| {
+    for_each_field(message, |number, value| {
         if let (1, FieldValue::Bytes(header)) = (number, value) {
             revision = header_revision(header);
         }
     });
     let response = match request {
-        RecordedRequest::Range(_) => ResponseBody::Range(found(message)),
-        RecordedRequest::Put(_) => ResponseBody::Put(previous(message)),
-        RecordedRequest::Delete(_) => deleted(message),
-        RecordedRequest::Txn(_) => txn(message),
+        RecordedRequest::Range(_) => ResponseBody::Range(decode_range(message)),
+        RecordedRequest::Put(_) => ResponseBody::Put(decode_put_prev_kv(message)),
+        RecordedRequest::Delete(_) => decode_delete(message),
+        RecordedRequest::Txn(_) => decode_txn(message),
         RecordedRequest::Compact(_) => ResponseBody::Compact,
         RecordedRequest::Revoke(_) => ResponseBody::Revoke,
         RecordedRequest::Grant(_) => {
-            let (id, ttl) = lease(message);
+            let (id, ttl) = lease_id_and_ttl(message);
             ResponseBody::Grant { id, ttl }
         }
     };
@@ -66,10 +66,10 @@ pub fn decode_response(request: &RecordedRequest, message: &[u8]) -> (Revision, 
 }
 
 /// The revision in a response of the Lock or Election service (see `LockCall::reported`).
-pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
+pub(super) fn lock_revision(rpc: LockRpc, message: &[u8]) -> Revision {
     // The revision is the third field of both the header and the leader's key.
     let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
-    fields(message, |number, value| match value {
+    for_each_field(message, |number, value| match value {
         FieldValue::Bytes(inner) if number == wanted => revision = header_revision(inner),
         _ => {}
     });
@@ -77,9 +77,9 @@ pub(super) fn reported(rpc: LockRpc, message: &[u8]) -> Revision {
 }
 
 /// The id and the TTL in seconds from the response to a grant or a keepalive.
-pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
+pub(super) fn lease_id_and_ttl(message: &[u8]) -> (LeaseId, i64) {
     let (mut id, mut ttl) = (0, 0);
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (2, FieldValue::Varint(value)) => id = signed(value),
         (3, FieldValue::Varint(value)) => ttl = signed(value),
         _ => {}
@@ -90,7 +90,7 @@ pub(super) fn lease(message: &[u8]) -> (LeaseId, i64) {
 /// The granted TTL in seconds from a LeaseTimeToLive response. It is 0 for a lease that does not exist.
 pub(super) fn granted_ttl(message: &[u8]) -> i64 {
     let mut ttl = 0;
-    fields(message, |number, value| {
+    for_each_field(message, |number, value| {
         if let (4, FieldValue::Varint(found)) = (number, value) {
             ttl = signed(found);
         }
@@ -98,9 +98,9 @@ pub(super) fn granted_ttl(message: &[u8]) -> i64 {
     ttl
 }
 
-fn found(message: &[u8]) -> RecordedRange {
+fn decode_range(message: &[u8]) -> RecordedRange {
     let mut found = RecordedRange::default();
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (2, FieldValue::Bytes(kv)) => found.kvs.push(key_value(kv)),
         (3, FieldValue::Varint(more)) => found.more = more != 0,
         (4, FieldValue::Varint(count)) => found.count = signed(count),
@@ -109,9 +109,9 @@ fn found(message: &[u8]) -> RecordedRange {
     found
 }
 
-fn previous(message: &[u8]) -> Option<KeyValue> {
+fn decode_put_prev_kv(message: &[u8]) -> Option<KeyValue> {
     let mut previous = None;
-    fields(message, |number, value| {
+    for_each_field(message, |number, value| {
         if let (2, FieldValue::Bytes(kv)) = (number, value) {
             previous = Some(key_value(kv));
         }
@@ -119,9 +119,9 @@ fn previous(message: &[u8]) -> Option<KeyValue> {
     previous
 }
 
-fn deleted(message: &[u8]) -> ResponseBody {
+fn decode_delete(message: &[u8]) -> ResponseBody {
     let (mut deleted, mut previous) = (0, Vec::new());
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (2, FieldValue::Varint(count)) => deleted = signed(count),
         (3, FieldValue::Bytes(kv)) => previous.push(key_value(kv)),
         _ => {}
@@ -129,17 +129,17 @@ fn deleted(message: &[u8]) -> ResponseBody {
     ResponseBody::Delete { deleted, previous }
 }
 
-fn txn(message: &[u8]) -> ResponseBody {
+fn decode_txn(message: &[u8]) -> ResponseBody {
     let (mut succeeded, mut responses) = (false, Vec::new());
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (2, FieldValue::Varint(flag)) => succeeded = flag != 0,
-        (3, FieldValue::Bytes(response)) => fields(response, |number, value| {
+        (3, FieldValue::Bytes(response)) => for_each_field(response, |number, value| {
             let FieldValue::Bytes(inner) = value else { return };
             responses.push(match number {
-                1 => ResponseBody::Range(found(inner)),
-                2 => ResponseBody::Put(previous(inner)),
-                3 => deleted(inner),
-                _ => txn(inner),
+                1 => ResponseBody::Range(decode_range(inner)),
+                2 => ResponseBody::Put(decode_put_prev_kv(inner)),
+                3 => decode_delete(inner),
+                _ => decode_txn(inner),
             });
         }),
         _ => {}
@@ -162,9 +162,9 @@ pub struct WatchResponse {
 }
 
 /// Decodes a WatchResponse.
-pub fn watch(message: &[u8]) -> WatchResponse {
+pub fn decode_watch(message: &[u8]) -> WatchResponse {
     let mut response = WatchResponse::default();
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (1, FieldValue::Bytes(header)) => response.revision = header_revision(header),
         (2, FieldValue::Varint(id)) => response.watch_id = signed(id),
         (3, FieldValue::Varint(flag)) => response.created = flag != 0,
@@ -180,7 +180,7 @@ pub fn watch(message: &[u8]) -> WatchResponse {
 
 fn watch_event(message: &[u8]) -> RecordedEvent {
     let mut event = RecordedEvent::default();
-    fields(message, |number, value| match (number, value) {
+    for_each_field(message, |number, value| match (number, value) {
         (1, FieldValue::Varint(kind)) => event.is_delete = kind == 1,
         (2, FieldValue::Bytes(kv)) => event.kv = key_value(kv),
         (3, FieldValue::Bytes(kv)) => event.previous = Some(key_value(kv)),

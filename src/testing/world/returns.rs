@@ -17,7 +17,7 @@ use super::{FOREVER, ProcessDeath, SECOND, World};
 use crate::history::SimTime;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::LOCAL_PEERS_WAIT;
-use etchd_sequencer::node::NodeState;
+use etchd_sequencer::node::SharedNodeState;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::MoveLeaderRequest;
 use etchd_stdx::prng::Prng;
@@ -70,7 +70,7 @@ impl World {
     /// Copies the disks that have no copy yet, and now and then another one.
     pub(super) fn copy_some_disks(&mut self) {
         // A copy from before a promotion has a voter as a learner.
-        let one_in = if self.voters() < self.members.len() { 2 } else { 12 };
+        let one_in = if self.voter_count() < self.members.len() { 2 } else { 12 };
         for machine in self.machines.iter_mut().filter(|machine| machine.running) {
             if machine.old_copy.is_none() || self.later.chance(1, one_in) {
                 machine.old_copy = Some((machine.disk.copy(), Arc::clone(&self.members)));
@@ -87,7 +87,7 @@ impl World {
         let copy = self.machines[number].old_copy.clone().filter(|_| self.later.chance(1, 2));
         let is_other_voter = |member: &&Member| member.id != id && !member.is_learner;
         let others: Vec<u64> = self.members.iter().filter(is_other_voter).map(|member| member.id).collect();
-        let has_quorum = 2 * others.len() > self.voters();
+        let has_quorum = 2 * others.len() > self.voter_count();
         // Otherwise it has to vote. A copy that does not know the candidate looks like a deliberate restore.
         let knows =
             |other: &u64| copy.as_ref().is_none_or(|(_, members)| members.iter().any(|it| it.id == *other));
@@ -133,9 +133,9 @@ impl World {
             has_stopped: false,
             acts_at: 0,
         };
-        self.enter(OperatorStep::Returning(returning));
+        self.enter_operator_step(OperatorStep::Returning(returning));
         self.machines[machine].memory = LossyDisk::Fails(Some(Box::new(disk)));
-        self.die(machine, ProcessDeath::PowerCut);
+        self.begin_process_death(machine, ProcessDeath::PowerCut);
         if is_split {
             self.cut_off(machine, 2, FOREVER);
         }
@@ -177,7 +177,7 @@ impl World {
             self.send_request(client, "/etcdserverpb.Maintenance/MoveLeader", &encode(&request));
         }
         self.flush(client);
-        self.enter(OperatorStep::Returning(MemberReturn {
+        self.enter_operator_step(OperatorStep::Returning(MemberReturn {
             has_stopped: false,
             acts_at: self.now + SECOND,
             ..returning
@@ -223,7 +223,7 @@ impl World {
     /// Runs checker C29 after a member's turn, and takes a split brain to its next stage by healing or cutting the
     /// network. Returns true if the member has a history of its own, which no client and no other checker must
     /// see.
-    pub(super) fn see_return(&mut self, number: usize, status: &NodeState, is_superseded: bool) -> bool {
+    pub(super) fn see_return(&mut self, number: usize, status: &SharedNodeState, is_superseded: bool) -> bool {
         if is_superseded && !self.return_of(number).is_some_and(|returning| returning.is_split) {
             self.violation("C29", format!("member {number} rejects clients without a split brain"));
         }

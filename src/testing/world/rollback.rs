@@ -5,7 +5,7 @@
 //! run continues as if nothing had happened.
 
 use super::World;
-use super::start::SimStore;
+use super::start::SimDataDirectory;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::conf_state;
 use etchd_consensus::raft;
@@ -19,7 +19,7 @@ use etchd_state::apply::Applier;
 use etchd_stdx::work::WorkBudget;
 
 /// Checks the disk of a member that is about to start.
-pub(super) fn check(store: SimStore<'_>, config: wal::WalConfig) {
+pub(super) fn check(store: SimDataDirectory<'_>, config: wal::WalConfig) {
     if !store.world.borrow().can_check_rollback(store.member) {
         return;
     }

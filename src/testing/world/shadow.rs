@@ -39,7 +39,7 @@ impl World {
     }
 
     /// A shadow's timing configuration, and the verdict stored in its file.
-    pub(super) fn start_shadow(&self, machine: usize) -> (ShadowConfig, ShadowVerdict) {
+    pub(super) fn shadow_config_and_verdict(&self, machine: usize) -> (ShadowConfig, ShadowVerdict) {
         let machine = &self.machines[machine];
         let began = (machine.clock(self.now), Duration::from_nanos(self.now));
         let (delay, present_interval) = (Duration::from_millis(200), Duration::from_secs(2));

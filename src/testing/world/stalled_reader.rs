@@ -49,7 +49,7 @@ impl RunPlan {
 
 impl World {
     /// Lets the client begin one more response, or has another client overwrite or compact what it reads.
-    pub(super) fn stall(&mut self, id: usize) {
+    pub(super) fn step_stalled_reader(&mut self, id: usize) {
         if self.phase != RunPhase::Faults {
             return;
         }

@@ -26,7 +26,7 @@ use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, WalBugs, WalIdentity};
-use etchd_member::recovery::{self, DataDirContent, DataStore, RecoverError, RecoveredData};
+use etchd_member::recovery::{self, DataDirContent, RecoveryDirectory, RecoverError, RecoveredData};
 use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
@@ -53,14 +53,14 @@ pub(super) enum NotStarted {
 
 /// A directory of the simulated disk as recovery sees it.
 #[derive(Clone, Copy)]
-pub(super) struct SimStore<'a> {
+pub(super) struct SimDataDirectory<'a> {
     pub(super) world: &'a RefCell<World>,
     pub(super) member: usize,
     /// The prefix of its file names, which is empty for the member's own data.
     pub(super) directory: &'static str,
 }
 
-impl SimStore<'_> {
+impl SimDataDirectory<'_> {
     /// Runs a step of recovery. The step may fail, or the process may die before it.
     pub(super) fn step<T>(
         &self,
@@ -106,7 +106,7 @@ impl SimStore<'_> {
     }
 }
 
-impl DataStore for SimStore<'_> {
+impl RecoveryDirectory for SimDataDirectory<'_> {
     type Error = DiskError;
 
     const PAGES: PageSource = PageSource::HEAP;
@@ -217,7 +217,7 @@ impl DataStore for SimStore<'_> {
         if written != bytes.len() {
             return Err(DiskError::Io);
         }
-        self.world.borrow_mut().note(10, bytes);
+        self.world.borrow_mut().trace_event(10, bytes);
         self.step(|machine| machine.disk.sync_range(&name, offset, bytes.len() as u64))
     }
 }
@@ -285,13 +285,13 @@ pub(super) fn start(
         machine.completions.iter_mut().for_each(Vec::clear);
         (wal_config(&world), seeds, world.plan.clone())
     };
-    let store = SimStore { world, member: number, directory: OWN };
+    let store = SimDataDirectory { world, member: number, directory: OWN };
     super::rollback::check(store, config);
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
     let identity = WalIdentity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
     if plan.has_others() {
-        match received::take(store, seeds.next_u64()) {
+        match received::finish_pending_install(store, seeds.next_u64()) {
             // A corrupt snapshot is left to the repair.
             Err(NotStarted::Rejected(_)) if plan.corrupts.is_some() => {}
             taken => taken?,
@@ -433,7 +433,7 @@ pub(super) fn start(
         ..ClusterPolicy::default()
     };
     if is_shadow {
-        let (config, verdict) = world.borrow().start_shadow(number);
+        let (config, verdict) = world.borrow().shadow_config_and_verdict(number);
         cores.node().start_shadow(config, verdict);
     }
     cores.node().set_policy(policy);
@@ -476,7 +476,7 @@ fn links(
 /// the marker of a repair in progress.
 fn recover(
     config: wal::WalConfig,
-    store: &SimStore<'_>,
+    store: &SimDataDirectory<'_>,
     identity: WalIdentity,
     seeds: &mut Prng,
 ) -> Result<(RecoveredData, Option<RepairMarker>), NotStarted> {

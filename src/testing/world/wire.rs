@@ -107,7 +107,7 @@ impl WireState {
     }
 
     /// Sends a message on a stream. With `end` it is the last one.
-    pub(super) fn message(&mut self, stream: u32, message: &[u8], end: bool) {
+    pub(super) fn send_message(&mut self, stream: u32, message: &[u8], end: bool) {
         let bytes = [&prefix(false, message.len())[..], message].concat();
         let count = bytes.len().div_ceil(FRAME_BYTES);
         for (at, chunk) in bytes.chunks(FRAME_BYTES).enumerate() {
@@ -160,13 +160,13 @@ impl WireState {
         while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
             let head = FrameHead::parse(head);
             let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
-            self.frame(head, payload, got);
+            self.handle_frame(head, payload, got);
             rest = after;
         }
         self.input = rest.to_vec();
     }
 
-    fn frame(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
+    fn handle_frame(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         let number = || payload.first_chunk::<4>().map_or(0, |four| u32::from_be_bytes(*four));
         match head.kind {
             kind::SETTINGS if !head.has(flag::ACK) => {
@@ -191,14 +191,14 @@ impl WireState {
                     ServerEvent::Reset { stream }
                 });
             }
-            kind::HEADERS => self.headers(head, payload, got),
-            kind::DATA => self.data(head, payload, got),
+            kind::HEADERS => self.handle_headers(head, payload, got),
+            kind::DATA => self.handle_data(head, payload, got),
             _ => {}
         }
     }
 
     /// Decodes a header block. Only the trailers of an open stream produce an event.
-    fn headers(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
+    fn handle_headers(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         assert!(head.has(flag::END_HEADERS), "the server's header blocks are short");
         let mut fields = FieldCollector::default();
         self.decoder.decode(payload, &mut fields).expect("the server's header blocks are HPACK");
@@ -219,7 +219,7 @@ impl WireState {
 
     /// Adds a DATA frame to its stream's message, and emits the message once it is complete. Returns the bytes to
     /// the connection's window at once, and to the stream's window in batches unless it is held.
-    fn data(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
+    fn handle_data(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         if head.length > 0 {
             frame::write_window_update(&mut self.out, 0, head.length);
         }

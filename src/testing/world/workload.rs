@@ -58,7 +58,7 @@ impl SimClient {
     }
 
     /// Draws a put of a unique value, sometimes with one of the client's leases.
-    fn put(&mut self, plan: &RunPlan, key: Bytes) -> PutRequest {
+    fn draw_put(&mut self, plan: &RunPlan, key: Bytes) -> PutRequest {
         let leased = !self.leases.is_empty() && self.prng.chance(1, 3);
         let lease = if leased { self.leases[self.prng.below(self.leases.len() as u64) as usize] } else { 0 };
         let (value, prev_kv) = (self.value(plan), self.prng.chance(1, 3));
@@ -66,7 +66,7 @@ impl SimClient {
     }
 
     /// Draws a range with random options: mostly at the current revision, sometimes at a past or future one.
-    fn range(&mut self, plan: &RunPlan) -> RangeRequest {
+    fn draw_range(&mut self, plan: &RunPlan) -> RangeRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
         let revision = match prng.below(8) {
@@ -88,7 +88,7 @@ impl SimClient {
         }
     }
 
-    fn compare(&mut self, plan: &RunPlan) -> Compare {
+    fn draw_compare(&mut self, plan: &RunPlan) -> Compare {
         let key = some_key(&mut self.prng, plan);
         let number = self.prng.below(4) as i64;
         let revision = self.latest - self.prng.below(6.min(self.latest as u64)) as i64;
@@ -103,7 +103,7 @@ impl SimClient {
     }
 
     /// Operations whose writes do not overlap.
-    fn ops(&mut self, plan: &RunPlan) -> Vec<RequestOp> {
+    fn draw_ops(&mut self, plan: &RunPlan) -> Vec<RequestOp> {
         let first = self.prng.below(plan.keys);
         let count = self.prng.below(4).min(plan.keys);
         let mut ops = Vec::new();
@@ -116,31 +116,31 @@ impl SimClient {
                     prev_kv: self.prng.chance(1, 2),
                 }),
                 1 => {
-                    let range = self.range(plan);
+                    let range = self.draw_range(plan);
                     RequestOp::Range(RangeRequest { max_mod_revision: 0, ..range })
                 }
-                _ => RequestOp::Put(self.put(plan, key)),
+                _ => RequestOp::Put(self.draw_put(plan, key)),
             });
         }
         ops
     }
 
-    fn txn(&mut self, plan: &RunPlan) -> TxnRequest {
-        let compare = (0..self.prng.below(3)).map(|_| self.compare(plan)).collect();
-        TxnRequest { compare, success: self.ops(plan), failure: self.ops(plan) }
+    fn draw_txn(&mut self, plan: &RunPlan) -> TxnRequest {
+        let compare = (0..self.prng.below(3)).map(|_| self.draw_compare(plan)).collect();
+        TxnRequest { compare, success: self.draw_ops(plan), failure: self.draw_ops(plan) }
     }
 
     /// A read whose branch depends on a value, so that it may have to wait for the disk halfway.
     fn conditional_read(&mut self, plan: &RunPlan) -> TxnRequest {
         let compare =
-            Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.compare(plan) };
-        let range = RangeRequest { revision: 0, max_mod_revision: 0, ..self.range(plan) };
+            Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.draw_compare(plan) };
+        let range = RangeRequest { revision: 0, max_mod_revision: 0, ..self.draw_range(plan) };
         let ops = vec![RequestOp::Range(range)];
         TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops }
     }
 
     /// Draws any unary request, including some that have to fail.
-    pub(super) fn request(&mut self, plan: &RunPlan) -> RecordedRequest {
+    pub(super) fn draw_request(&mut self, plan: &RunPlan) -> RecordedRequest {
         let has_files = plan.memory_budget.is_some();
         if has_files && self.prng.chance(1, 6) {
             return RecordedRequest::Txn(self.conditional_read(plan));
@@ -160,9 +160,9 @@ impl SimClient {
         match self.prng.below(20) {
             0..=7 => {
                 let key = some_key(&mut self.prng, plan);
-                RecordedRequest::Put(self.put(plan, key))
+                RecordedRequest::Put(self.draw_put(plan, key))
             }
-            8..=12 => RecordedRequest::Range(self.range(plan)),
+            8..=12 => RecordedRequest::Range(self.draw_range(plan)),
             13 | 14 => {
                 let (key, range_end) = some_interval(&mut self.prng, plan);
                 RecordedRequest::Delete(DeleteRangeRequest {
@@ -171,7 +171,7 @@ impl SimClient {
                     prev_kv: self.prng.chance(1, 2),
                 })
             }
-            15..=17 => RecordedRequest::Txn(self.txn(plan)),
+            15..=17 => RecordedRequest::Txn(self.draw_txn(plan)),
             18 => {
                 // Some grants reuse the id of a lease that may still exist.
                 let known = self.leases.last().copied().filter(|_| self.prng.chance(1, 8));
@@ -205,7 +205,7 @@ impl SimClient {
                     | RecordedRequest::Txn(_)
             )
         };
-        let request = std::iter::repeat_with(|| self.request(plan)).find(is_about_keys);
+        let request = std::iter::repeat_with(|| self.draw_request(plan)).find(is_about_keys);
         match request.expect("it goes on until there is one") {
             RecordedRequest::Txn(inner) if self.prng.chance(1, 2) => {
                 let success = vec![RequestOp::Txn(inner)];
@@ -215,9 +215,9 @@ impl SimClient {
         }
     }
 
-    /// Draws a watch that starts now, in the past (which may be compacted) or in the future. `World::watch` sets
+    /// Draws a watch that starts now, in the past (which may be compacted) or in the future. `World::open_watch` sets
     /// its id.
-    fn watch_request(&mut self, plan: &RunPlan) -> WatchCreateRequest {
+    fn draw_watch_request(&mut self, plan: &RunPlan) -> WatchCreateRequest {
         let (key, range_end) = some_interval(&mut self.prng, plan);
         let prng = &mut self.prng;
         let start_revision = match prng.below(6) {
@@ -247,18 +247,18 @@ impl SimClient {
 impl World {
     /// Reopens the client's watches that are to be resumed. Then, if clients still start new work, lets it do one
     /// thing that depends on its role and on chance.
-    pub(super) fn work(&mut self, id: usize) {
+    pub(super) fn do_client_work(&mut self, id: usize) {
         while let Some(request) = self.take_resume(id) {
-            self.watch(id, request);
+            self.open_watch(id, request);
         }
         if !self.is_working() {
             return;
         }
         if self.plan.stalled_reader() == Some(id) {
-            return self.stall(id);
+            return self.step_stalled_reader(id);
         }
         if let Some(limits) = self.plan.limits {
-            return self.fill(id, limits);
+            return self.fill_or_empty_store(id, limits);
         }
         if self.plan.greed > 0 {
             let calls = if id == 0 { 1 } else { self.plan.greed };
@@ -284,13 +284,13 @@ impl World {
             let client = &mut self.clients[id];
             let may_watch = self.plan.revokes && client.watches.len() < WATCHES_MAX;
             if may_watch && client.prng.chance(1, 10) {
-                let mut request = client.watch_request(&self.plan);
+                let mut request = client.draw_watch_request(&self.plan);
                 // Any watch is accepted until authentication is enabled.
                 if guest.since.is_some() || client.prng.chance(1, 2) {
                     Permission { key: request.key, range_end: request.range_end, .. } =
                         guest.grants[client.prng.below(guest.grants.len() as u64) as usize].clone();
                 }
-                self.watch(id, request);
+                self.open_watch(id, request);
             } else if self.plan.revokes && client.prng.chance(1, 20) {
                 self.request_progress(id);
             } else if self.calls_waiting(id) < self.plan.calls_at_once {
@@ -306,8 +306,8 @@ impl World {
         let watches = self.clients[id].watches.len();
         match dice {
             0..=5 if watches < WATCHES_MAX => {
-                let request = self.clients[id].watch_request(&self.plan);
-                self.watch(id, request);
+                let request = self.clients[id].draw_watch_request(&self.plan);
+                self.open_watch(id, request);
             }
             6 | 7 if watches > 0 && self.clients[id].watch_style != WatchStyle::NeverResumes => {
                 let client = &mut self.clients[id];
@@ -322,7 +322,7 @@ impl World {
                     !calm && (!self.is_held(id) || self.clients[id].watch_style == WatchStyle::Sleeper);
                 self.hold_watches(id, held);
             }
-            18 => self.doze(id),
+            18 => self.pause_reading(id),
             99 if self.plan.defragments => self.defragment(id),
             98 if self.plan.flood > 0
                 && self.counts.floods < FLOODS_MAX
@@ -342,7 +342,7 @@ impl World {
                 }
             }
             _ if self.calls_waiting(id) < self.plan.calls_at_once => {
-                let request = self.clients[id].request(&self.plan);
+                let request = self.clients[id].draw_request(&self.plan);
                 self.call(id, request);
             }
             _ => {}

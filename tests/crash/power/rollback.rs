@@ -1,6 +1,6 @@
 //! Power cuts during `etchd rollback`. A takeover reads the result here; `compat/rollback.py` uses real etcd.
 
-use etchd_platform::disk::has_note;
+use etchd_platform::disk::has_placeholder;
 use etchd_stdx::prng::Prng;
 
 use super::super::client::{Endpoint, everything, keys, path, put};
@@ -27,7 +27,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
             let mut command = bare_program();
             command.args(["rollback", "--to=3.7", "--data-dir"]).arg(&data).arg("--wal-dir").arg(&wal);
             let output = command.output().expect("runs");
-            assert!(output.status.success() && !has_note(&data), "{output:?}");
+            assert!(output.status.success() && !has_placeholder(&data), "{output:?}");
         };
         let server = start().expect("starts");
         for key in 0..50 {
@@ -47,10 +47,10 @@ fn a_rollback_keeps_all_data_at_any_moment() {
             let moment = if number == 0 { finished_at } else { record.moment(&mut random) };
             let (disk, mut files) = mount(space, record.cut(moment, &mut random).0);
             assert!(data.join("member/snap/db").exists(), "cut at {moment}: etcd would start empty");
-            assert!(moment < finished_at || !has_note(&data), "cut at {moment}: the result was not durable");
+            assert!(moment < finished_at || !has_placeholder(&data), "cut at {moment}: the result was not durable");
             match start() {
                 Ok(server) => assert!(read(server) == expected, "cut at {moment}"),
-                Err(log) => assert!(has_note(&data) && log.contains("`etchd rollback` again"), "{log}"),
+                Err(log) => assert!(has_placeholder(&data) && log.contains("`etchd rollback` again"), "{log}"),
             }
             roll_back();
             assert!(read(start().expect("takes over")) == expected, "cut at {moment}");

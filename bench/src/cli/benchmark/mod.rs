@@ -56,13 +56,13 @@ Example:
   etchd-bench run mixed.toml --endpoints 127.0.0.1:2379";
 
 /// Flags common to all subcommands. They may also precede the subcommand's name.
-fn common() -> [Arg; 15] {
+fn common_flags() -> [Arg; 15] {
     let file =
-        |name, help| text(name, "", help).value_parser(value_parser!(PathBuf)).hide_default_value(true);
+        |name, help| text_flag(name, "", help).value_parser(value_parser!(PathBuf)).hide_default_value(true);
     let all = [
-        text("endpoints", "127.0.0.1:2379", "Comma-separated server endpoints"),
-        count("conns", "1", "Number of connections"),
-        count("clients", "1", "Number of clients, each with one request in flight"),
+        text_flag("endpoints", "127.0.0.1:2379", "Comma-separated server endpoints"),
+        count_flag("conns", "1", "Number of connections"),
+        count_flag("clients", "1", "Number of clients, each with one request in flight"),
         switch("precise", "Print numbers with full precision"),
         switch("sample", "Print per-second statistics"),
         file("cert", "Client certificate for mTLS"),
@@ -74,8 +74,8 @@ fn common() -> [Arg; 15] {
             .long("password")
             .value_name("PASSWORD")
             .help("Password, if not included in --user"),
-        text("dial-timeout", "0s", "Ignored; the connection timeout is always 5 s"),
-        text("auto-sync-interval", "0s", "Ignored; the endpoint list is never updated"),
+        text_flag("dial-timeout", "0s", "Ignored; the connection timeout is always 5 s"),
+        text_flag("auto-sync-interval", "0s", "Ignored; the endpoint list is never updated"),
         switch("report-perfdash", "Write a perfdash report to $ARTIFACTS or ./_artifacts"),
         Arg::new("threads")
             .long("threads")
@@ -87,14 +87,14 @@ fn common() -> [Arg; 15] {
 }
 
 /// A flag that takes a value. An empty `default` means that it has none.
-fn text(name: &'static str, default: &'static str, help: &'static str) -> Arg {
+fn text_flag(name: &'static str, default: &'static str, help: &'static str) -> Arg {
     let argument = Arg::new(name).long(name).help(help);
     if default.is_empty() { argument } else { argument.default_value(default) }
 }
 
 /// A flag that takes a non-negative integer.
-fn count(name: &'static str, default: &'static str, help: &'static str) -> Arg {
-    text(name, default, help).value_name("N").value_parser(value_parser!(u32))
+fn count_flag(name: &'static str, default: &'static str, help: &'static str) -> Arg {
+    text_flag(name, default, help).value_name("N").value_parser(value_parser!(u32))
 }
 
 /// A boolean flag, set by `--name` or `--name=true`.
@@ -118,7 +118,7 @@ fn is_on(arguments: &ArgMatches, name: &str) -> bool {
 }
 
 /// True if the arguments invoke one of these subcommands.
-pub fn is_meant(arguments: &[String]) -> bool {
+pub fn is_invoked(arguments: &[String]) -> bool {
     let switches = ["precise", "sample", "insecure-skip-tls-verify", "report-perfdash"];
     let mut arguments = arguments.iter().skip(1);
     while let Some(argument) = arguments.next() {
@@ -142,7 +142,7 @@ pub fn main() -> Result<(), String> {
     let program = Command::new("etchd-bench")
         .about("Run the workloads of etcd's benchmark tool")
         .subcommand_required(true)
-        .args(common())
+        .args(common_flags())
         .subcommands(subcommands.iter().map(|(command, _)| command.clone()));
     let matches = program.get_matches();
     let (name, arguments) = matches.subcommand().expect("one is required");
@@ -171,7 +171,7 @@ fn driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
 }
 
 /// Builds the load from the flags. `rate` names the flag that limits the rate.
-fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<LoadShape, String> {
+fn load_shape(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<LoadShape, String> {
     let [connections, clients] = ["conns", "clients"].map(|name| number(arguments, name));
     if connections == 0 || clients == 0 {
         return Err("--conns and --clients must be at least 1".to_owned());
@@ -187,7 +187,7 @@ fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     }
     let directory = std::env::var_os("ARTIFACTS").filter(|directory| !directory.is_empty());
     let directory = PathBuf::from(directory.unwrap_or_else(|| "_artifacts".into()));
-    let made = std::fs::create_dir_all(&directory).and_then(|()| files::try_file(&directory.join("EtcdAPI")));
+    let made = std::fs::create_dir_all(&directory).and_then(|()| files::check_writable(&directory.join("EtcdAPI")));
     made.map_err(|error| format!("--report-perfdash: {}: {error}", directory.display()))?;
     Ok(Some(directory))
 }
@@ -209,7 +209,7 @@ fn report(
         written.map_err(|error| format!("{}: {error}", file.display()))?;
         print(&format!("Successfully created a JSON perf report at {}\n", file.display()))?;
     }
-    let by_second = is_on(arguments, "sample").then(|| driver.epoch());
+    let by_second = is_on(arguments, "sample").then(|| driver.clock_zero_unix_nanos());
     Ok(times.text(ReportFormat { is_precise: is_on(arguments, "precise"), by_second }))
 }
 
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn flags_may_stand_before_the_subcommand() {
-        let is_meant = |text: &str| is_meant(&text.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let is_meant = |text: &str| is_invoked(&text.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert!(is_meant("etchd-bench put --total=5"));
         assert!(is_meant("etchd-bench --conns 2 --precise --clients=5 txn-mixed"));
         assert!(is_meant("etchd-bench --endpoints a:1 mvcc put"));
@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn every_flag_of_the_original_is_there() {
         let program =
-            || Command::new("x").args(common()).subcommands(subcommands().map(|(command, _)| command));
+            || Command::new("x").args(common_flags()).subcommands(subcommands().map(|(command, _)| command));
         program().debug_assert();
         let lines = [
             "--user=a:b --dial-timeout=5s --auto-sync-interval=1m --sample=false put --key-size=8 --val-size=256 --total=9 \

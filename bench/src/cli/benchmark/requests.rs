@@ -9,7 +9,7 @@ use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::go_duration;
 
-use super::{count, driver, is_on, load, number, print, report, switch, text};
+use super::{count_flag, driver, is_on, load_shape, number, print, report, switch, text_flag};
 use crate::benchmark::drive::LoadDriver;
 use crate::benchmark::go;
 use crate::benchmark::requests::{
@@ -29,35 +29,35 @@ const KEPT_SECONDS: u64 = 100;
 /// The lease TTL for clients that take locks. These leases are revoked at the end.
 const LOCK_SECONDS: u64 = 3_600;
 
-fn total(what: &'static str) -> Arg {
-    count("total", "10000", what)
+fn total_flag(what: &'static str) -> Arg {
+    count_flag("total", "10000", what)
 }
 
-fn rate() -> Arg {
-    count("rate", "0", "Maximum requests per second; 0 for no limit")
+fn rate_flag() -> Arg {
+    count_flag("rate", "0", "Maximum requests per second; 0 for no limit")
 }
 
-fn sizes() -> [Arg; 3] {
+fn size_flags() -> [Arg; 3] {
     [
-        count("key-size", "8", "Key size in bytes"),
-        count("val-size", "8", "Value size in bytes"),
-        count("key-space-size", "1", "Number of distinct keys"),
+        count_flag("key-size", "8", "Key size in bytes"),
+        count_flag("val-size", "8", "Value size in bytes"),
+        count_flag("key-space-size", "1", "Number of distinct keys"),
     ]
 }
 
-fn consistency() -> Arg {
-    text("consistency", "l", "`l` for linearizable reads, `s` for serializable ones").value_parser(["l", "s"])
+fn consistency_flag() -> Arg {
+    text_flag("consistency", "l", "`l` for linearizable reads, `s` for serializable ones").value_parser(["l", "s"])
 }
 
 /// Prints the first line of output, and returns whether reads are serializable.
-fn is_serializable(arguments: &ArgMatches) -> Result<bool, String> {
+fn announce_consistency(arguments: &ArgMatches) -> Result<bool, String> {
     let is_serializable = arguments.get_one::<String>("consistency").is_some_and(|value| value == "s");
     print(&format!("bench with {} range\n", if is_serializable { "serializable" } else { "linearizable" }))?;
     Ok(is_serializable)
 }
 
 /// Reads the size flags, for sequential puts. Fails if the key space is empty.
-fn writes(arguments: &ArgMatches) -> Result<PutSpec, String> {
+fn put_spec(arguments: &ArgMatches) -> Result<PutSpec, String> {
     let keys = number(arguments, "key-space-size");
     if keys == 0 {
         return Err("expected positive --key-space-size, got (0)".to_owned());
@@ -70,22 +70,22 @@ pub fn put_command() -> Command {
     Command::new("put")
         .about("Benchmark puts")
         .after_help("Example:\n  etchd-bench put --conns 10 --clients 100 --total 100000 --val-size 256")
-        .args(sizes())
+        .args(size_flags())
         .args([
-            rate(),
-            total("Number of puts"),
+            rate_flag(),
+            total_flag("Number of puts"),
             switch("sequential-keys", "Write keys in sequential order"),
-            text("compact-interval", "0s", "Interval between compactions, such as 5m")
+            text_flag("compact-interval", "0s", "Interval between compactions, such as 5m")
                 .value_parser(value_parser!(crate::scenario::TimeSpan)),
-            count("compact-index-delta", "1000", "Number of revisions that each compaction retains"),
+            count_flag("compact-index-delta", "1000", "Number of revisions that each compaction retains"),
             switch("check-hashkv", "Print the hash of the keys at the end"),
         ])
 }
 
 /// Runs and reports the puts. If the flags say so, compacts periodically meanwhile and prints the hash at the end.
 pub fn put(arguments: &ArgMatches) -> Result<(), String> {
-    let writes = PutSpec { is_sequential: is_on(arguments, "sequential-keys"), ..writes(arguments)? };
-    let load = load(arguments, Some("rate"), number(arguments, "total"))?;
+    let writes = PutSpec { is_sequential: is_on(arguments, "sequential-keys"), ..put_spec(arguments)? };
+    let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let interval =
         arguments.get_one::<crate::scenario::TimeSpan>("compact-interval").expect("it has a default").0;
@@ -114,7 +114,7 @@ pub fn put(arguments: &ArgMatches) -> Result<(), String> {
         took
     })?;
     print(&(report(arguments, &driver, "put", take(&all), took)? + "\n"))?;
-    if is_on(arguments, "check-hashkv") { print(&hash(&driver)?) } else { Ok(()) }
+    if is_on(arguments, "check-hashkv") { print(&hash_summary(&driver)?) } else { Ok(()) }
 }
 
 /// Compacts all but the latest `kept` revisions.
@@ -128,7 +128,7 @@ fn compact(driver: &LoadDriver, kept: i64) -> Result<(), String> {
 }
 
 /// Calls HashKV and Status, and formats the summary for `--check-hashkv`.
-fn hash(driver: &LoadDriver) -> Result<String, String> {
+fn hash_summary(driver: &LoadDriver) -> Result<String, String> {
     let (mut control, begin) = (driver.control()?, Instant::now());
     let hash = int_field(&control.call(HASH, &[])?, 2);
     let size = int_field(&control.call(STATUS, &[])?, 3);
@@ -147,10 +147,10 @@ pub fn range_command() -> Command {
         .args([
             Arg::new("first").value_name("KEY").help("Key to read, or the start of the range"),
             Arg::new("last").value_name("END").help("End of the range (exclusive)"),
-            rate(),
-            total("Number of reads"),
-            consistency(),
-            count("limit", "0", "Maximum keys per response; 0 for no limit"),
+            rate_flag(),
+            total_flag("Number of reads"),
+            consistency_flag(),
+            count_flag("limit", "0", "Maximum keys per response; 0 for no limit"),
             switch("count-only", "Return only the key count"),
             switch("keys-only", "Return keys without values"),
             switch("stream", "Use RangeStream (etcd 3.7 or later)"),
@@ -174,7 +174,7 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
     if count_only && keys_only {
         return Err("`--keys-only` and `--count-only` cannot be set at the same time".to_owned());
     }
-    let is_serializable = is_serializable(arguments)?;
+    let is_serializable = announce_consistency(arguments)?;
     let mut first = key("first").unwrap_or_default();
     let end = if is_prefix { range_end(&first) } else { key("last").unwrap_or_default() };
     if is_prefix && first.is_empty() {
@@ -182,7 +182,7 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
         first.push(0);
     }
     let read = RangeSpec { key: first, end, limit, is_serializable, keys_only, count_only };
-    let load = load(arguments, Some("rate"), number(arguments, "total"))?;
+    let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |_| {
         let (read, own) = (read.clone(), ThreadSamples::new(&all));
@@ -203,24 +203,24 @@ pub fn txn_put_command() -> Command {
     Command::new("txn-put")
         .about("Benchmark write transactions")
         .after_help("Example:\n  etchd-bench txn-put --txn-ops 10 --key-space-size 1000")
-        .args(sizes())
-        .args([count("txn-ops", "1", "Puts per transaction"), rate(), total("Number of transactions")])
+        .args(size_flags())
+        .args([count_flag("txn-ops", "1", "Puts per transaction"), rate_flag(), total_flag("Number of transactions")])
 }
 
 pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
-    let (writes, operations) = (writes(arguments)?, u64::from(number(arguments, "txn-ops")));
+    let (writes, operations) = (put_spec(arguments)?, u64::from(number(arguments, "txn-ops")));
     if operations > writes.keys {
         return Err(format!(
             "expected --txn-ops no larger than --key-space-size, got txn-ops({operations}) key-space-size({})",
             writes.keys
         ));
     }
-    let load = load(arguments, Some("rate"), number(arguments, "total"))?;
+    let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |share| {
         let mut puts = PutGenerator::new(writes, share);
         let write = move |message: &mut Vec<u8>| {
-            let first = puts.place() * operations;
+            let first = puts.next_index() * operations;
             for number in first..first + operations {
                 let mut put = Vec::new();
                 puts.write(number % writes.keys, &mut put);
@@ -237,15 +237,15 @@ pub fn txn_mixed_command() -> Command {
     Command::new("txn-mixed")
         .about("Benchmark a mix of read and write transactions")
         .after_help("Example:\n  etchd-bench txn-mixed --rw-ratio 4 --total 10000")
-        .args(sizes())
+        .args(size_flags())
         .args([
             Arg::new("ignored").num_args(0..).hide(true),
-            rate(),
-            total("Number of transactions"),
-            text("end-key", "", "Ignored, as in etcd's benchmark: every read covers all keys"),
-            count("limit", "1000", "Maximum keys per read"),
-            consistency(),
-            text("rw-ratio", "1", "Ratio of reads to puts").value_parser(value_parser!(f64)),
+            rate_flag(),
+            total_flag("Number of transactions"),
+            text_flag("end-key", "", "Ignored, as in etcd's benchmark: every read covers all keys"),
+            count_flag("limit", "1000", "Maximum keys per read"),
+            consistency_flag(),
+            text_flag("rw-ratio", "1", "Ratio of reads to puts").value_parser(value_parser!(f64)),
         ])
 }
 
@@ -253,18 +253,18 @@ pub fn txn_mixed_command() -> Command {
 /// separately.
 pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
     const FRACTION: u64 = 1 << 53;
-    let (writes, is_serializable) = (writes(arguments)?, is_serializable(arguments)?);
+    let (writes, is_serializable) = (put_spec(arguments)?, announce_consistency(arguments)?);
     let ratio: f64 = *arguments.get_one("rw-ratio").expect("it has a default");
     let limit = number(arguments, "limit").into();
     let read = RangeSpec { key: vec![0], end: vec![0], limit, is_serializable, ..RangeSpec::default() };
-    let load = load(arguments, Some("rate"), number(arguments, "total"))?;
+    let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, reads, puts) = (driver(arguments)?, SharedSamples::default(), SharedSamples::default());
     let took = driver.send(load, |share| {
         let (mut values, mut random) =
             (PutGenerator::new(writes, share), Prng::new(!share.run ^ u64::from(share.thread)));
         let read = read.clone();
         let write = move |message: &mut Vec<u8>| {
-            let (place, mut request) = (values.place(), Vec::new());
+            let (place, mut request) = (values.next_index(), Vec::new());
             let is_read = (random.below(FRACTION) as f64 / FRACTION as f64) < ratio / (1.0 + ratio);
             if is_read {
                 read.write(0, &mut request);
@@ -290,24 +290,24 @@ pub fn stm_command() -> Command {
         .about("Benchmark software transactional memory (STM)")
         .after_help("Example:\n  etchd-bench stm --keys 100 --keys-per-txn 2")
         .args([
-            text(
+            text_flag(
                 "isolation",
                 "r",
                 "`c` for read committed, `r` for repeatable reads, `s` for serializable, `ss` for snapshots",
             )
             .value_parser(["c", "r", "s", "ss"]),
-            count("keys", "1", "Number of distinct keys"),
-            total("Number of successful transactions"),
-            count("keys-per-txn", "1", "Keys per transaction"),
-            count("txn-wr-percent", "50", "Percentage of each transaction's keys to overwrite"),
-            text(
+            count_flag("keys", "1", "Number of distinct keys"),
+            total_flag("Number of successful transactions"),
+            count_flag("keys-per-txn", "1", "Keys per transaction"),
+            count_flag("txn-wr-percent", "50", "Percentage of each transaction's keys to overwrite"),
+            text_flag(
                 "stm-locker",
                 "stm",
                 "Lock around each transaction: `stm` for none, `lock-client` or `lock-rpc`",
             )
             .value_parser(["stm", "lock-client", "lock-rpc"]),
-            count("val-size", "8", "Value size in bytes"),
-            rate(),
+            count_flag("val-size", "8", "Value size in bytes"),
+            rate_flag(),
         ])
 }
 
@@ -342,7 +342,7 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
             settings.keys, settings.keys_per_txn
         ));
     }
-    let load = load(arguments, Some("rate"), number(arguments, "total"))?;
+    let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let leases = if settings.locker == StmLock::Stm {
         Vec::new()
@@ -365,11 +365,11 @@ pub fn lease_keepalive_command() -> Command {
     Command::new("lease-keepalive")
         .about("Benchmark lease keepalives")
         .after_help("Example:\n  etchd-bench lease-keepalive --clients 10 --total 10000")
-        .arg(total("Number of requests"))
+        .arg(total_flag("Number of requests"))
 }
 
 pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
-    let load = load(arguments, None, number(arguments, "total"))?;
+    let load = load_shape(arguments, None, number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
     let leases = grant(&driver, load.clients, KEPT_SECONDS)?;
     let took = driver.send(load, |share| {

@@ -10,7 +10,7 @@ use clap::{ArgMatches, Command};
 use etchd_protocol::wire::protobuf::put_bytes_field;
 use etchd_stdx::prng::Prng;
 
-use super::{count, driver, is_on, load, number, print, report, switch};
+use super::{count_flag, driver, is_on, load_shape, number, print, report, switch};
 use crate::benchmark::drive::{LoadDriver, LoadShape};
 use crate::benchmark::requests::{RangeSpec, SingleCallLoad, key};
 use crate::benchmark::samples::{RequestSample, RequestSamples, SharedSamples, ThreadSamples, take};
@@ -26,13 +26,13 @@ pub fn watch_command() -> Command {
         .about("Benchmark watcher creation and event delivery")
         .after_help("Example:\n  etchd-bench watch --streams 10 --watch-per-stream 100")
         .args([
-            count("streams", "10", "Number of streams"),
-            count("watch-per-stream", "100", "Watchers per stream"),
-            count("watched-key-total", "1", "Number of watched keys"),
-            count("put-rate", "0", "Maximum puts per second; 0 for no limit"),
-            count("put-total", "1000", "Number of puts"),
-            count("key-size", "32", "Key size in bytes"),
-            count("key-space-size", "1", "Number of distinct keys"),
+            count_flag("streams", "10", "Number of streams"),
+            count_flag("watch-per-stream", "100", "Watchers per stream"),
+            count_flag("watched-key-total", "1", "Number of watched keys"),
+            count_flag("put-rate", "0", "Maximum puts per second; 0 for no limit"),
+            count_flag("put-total", "1000", "Number of puts"),
+            count_flag("key-size", "32", "Key size in bytes"),
+            count_flag("key-space-size", "1", "Number of distinct keys"),
             switch("sequential-keys", "Watch sequential keys instead of random keys"),
         ])
 }
@@ -104,9 +104,9 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     if streams == 0 || each == 0 || watched == 0 {
         return Err("--streams, --watch-per-stream and --watched-key-total must be at least 1".to_owned());
     }
-    let load = load(arguments, Some("put-rate"), puts)?;
+    let load = load_shape(arguments, Some("put-rate"), puts)?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
-    let (mut random, bytes) = (Prng::new(driver.epoch()), number(arguments, "key-size") as usize);
+    let (mut random, bytes) = (Prng::new(driver.clock_zero_unix_nanos()), number(arguments, "key-size") as usize);
     let keys = (0..watched as u64).map(|place| {
         let number = if is_on(arguments, "sequential-keys") { place % space } else { random.below(space) };
         key(number, bytes)
@@ -154,9 +154,9 @@ pub fn watch_get_command() -> Command {
         .about("Benchmark reads while watchers catch up on old events")
         .after_help("Example:\n  etchd-bench watch-get --watchers 1000 --events 10")
         .args([
-            count("watchers", "10000", "Number of watchers"),
-            count("streams", "1", "Number of streams"),
-            count("events", "8", "Events per watcher"),
+            count_flag("watchers", "10000", "Number of watchers"),
+            count_flag("streams", "1", "Number of streams"),
+            count_flag("events", "8", "Events per watcher"),
         ])
 }
 
@@ -168,7 +168,7 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
     if count == 0 || streams == 0 || events == 0 {
         return Err("--watchers, --streams and --events must be at least 1".to_owned());
     }
-    let (load, driver) = (load(arguments, None, 0)?, driver(arguments)?);
+    let (load, driver) = (load_shape(arguments, None, 0)?, driver(arguments)?);
     let (mut control, mut first) = (driver.control()?, 0);
     for event in 0..events {
         let mut put = Vec::new();
@@ -216,13 +216,13 @@ pub fn watch_latency_command() -> Command {
         .about("Benchmark the latency from a put to its watch events")
         .after_help("Example:\n  etchd-bench watch-latency --streams 10 --watchers-per-stream 10")
         .args([
-            count("streams", "10", "Number of streams"),
-            count("watchers-per-stream", "10", "Watchers per stream"),
+            count_flag("streams", "10", "Number of streams"),
+            count_flag("watchers-per-stream", "10", "Watchers per stream"),
             switch("prevkv", "Include the previous value in events"),
-            count("put-total", "1000", "Number of puts"),
-            count("put-rate", "100", "Maximum puts per second"),
-            count("key-size", "32", "Key size in bytes"),
-            count("val-size", "32", "Value size in bytes"),
+            count_flag("put-total", "1000", "Number of puts"),
+            count_flag("put-rate", "100", "Maximum puts per second"),
+            count_flag("key-size", "32", "Key size in bytes"),
+            count_flag("val-size", "32", "Value size in bytes"),
         ])
 }
 
@@ -234,8 +234,8 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     if streams == 0 || each == 0 {
         return Err("--streams and --watchers-per-stream must be at least 1".to_owned());
     }
-    let (load, driver) = (load(arguments, None, 0)?, driver(arguments)?);
-    let mut random = Prng::new(driver.epoch());
+    let (load, driver) = (load_shape(arguments, None, 0)?, driver(arguments)?);
+    let mut random = Prng::new(driver.clock_zero_unix_nanos());
     let mut bytes = |name| (0..number(arguments, name)).map(|_| random.next_u64() as u8).collect::<Vec<_>>();
     let (key, mut put) = (bytes("key-size"), Vec::new());
     put_bytes_field(&mut put, 1, &key);

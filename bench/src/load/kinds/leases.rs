@@ -97,7 +97,7 @@ impl RequestKind for LeaseLoad {
             // A TTL of 0 or less means that the lease has expired.
             RegistrationStep::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
             RegistrationStep::Grant => call.lease = int_field(message, 2),
-            RegistrationStep::Put => self.put.log.event(ExpectedEvent {
+            RegistrationStep::Put => self.put.log.record_event(ExpectedEvent {
                 key: call.key,
                 revision: revision(message),
                 due: call.due,

@@ -85,11 +85,11 @@ impl RequestKind for LockLoad {
                 call.owner = bytes_field(message, 2).to_vec();
                 call.held_since = times.ended;
             }
-            LockStep::Put => self.put.log.put(call.key, times, revision(message)),
+            LockStep::Put => self.put.log.record_put(call.key, times, revision(message)),
             // The server may have released the lock as soon as the call started.
             LockStep::Unlock => {
                 let hold = LockHoldInterval { lock: call.key, from: call.held_since, to: times.began };
-                self.put.log.held(hold);
+                self.put.log.record_lock_hold(hold);
             }
         }
     }

@@ -47,7 +47,7 @@ pub struct PendingCall {
 
 impl PendingCall {
     /// True if no message follows the first one.
-    pub fn is_whole(&self) -> bool {
+    pub fn has_single_message(&self) -> bool {
         self.path != path::WATCH
     }
 }

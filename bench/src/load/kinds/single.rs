@@ -5,7 +5,7 @@ use etchd_protocol::wire::protobuf::{FieldValue, put_bytes_field, put_message_he
 use super::{CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, int_field, path, revision};
 use crate::checks::ObservationLog;
 use crate::load::Nanos;
-use crate::load::keys::{KeyPicker, key_bytes, write_key};
+use crate::load::keys::{KeyPicker, key_len, write_key};
 use crate::load::stamp::{ValueGenerator, due_of};
 
 /// Puts one key.
@@ -23,7 +23,7 @@ pub struct PutLoad {
 impl PutLoad {
     /// Appends the PutRequest for a key.
     pub fn write(&self, number: u64, due: Nanos, message: &mut Vec<u8>) {
-        put_message_head(message, 1, key_bytes(&self.picker.prefix, number));
+        put_message_head(message, 1, key_len(&self.picker.prefix, number));
         write_key(&self.picker.prefix, number, message);
         put_message_head(message, 2, self.value_bytes);
         self.values.write(due, self.value_bytes, message);
@@ -38,7 +38,7 @@ impl RequestKind for PutLoad {
     }
 
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        self.log.put(note, times, revision(message));
+        self.log.record_put(note, times, revision(message));
     }
 
     fn log(&mut self) -> Option<ObservationLog> {
@@ -60,7 +60,7 @@ pub struct GetLoad {
 
 /// Appends the RangeRequest for one key.
 pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut Vec<u8>) {
-    put_message_head(message, 1, key_bytes(prefix, number));
+    put_message_head(message, 1, key_len(prefix, number));
     write_key(prefix, number, message);
     put_uint_field(message, 7, u64::from(is_serializable));
 }
@@ -82,7 +82,7 @@ impl RequestKind for GetLoad {
         // A serializable read may be stale, so it is not checked.
         if !self.is_serializable && self.log.is_sampled(note) {
             let (revision, stamp) = read_get(self.run, message);
-            self.log.got(note, times, revision, stamp);
+            self.log.record_read(note, times, revision, stamp);
         }
     }
 

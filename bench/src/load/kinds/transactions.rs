@@ -74,7 +74,7 @@ impl RequestKind for TxnLoad {
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let revision = revision(message);
         for key in self.written.get(note).iter() {
-            self.put.log.put(*key, times, revision);
+            self.put.log.record_put(*key, times, revision);
         }
     }
 
@@ -127,10 +127,10 @@ impl RequestKind for UpdateLoad {
             let (revision, stamp) = read_get(self.run, message);
             update.revision = revision;
             update.has_read = true;
-            self.put.log.got(update.key, times, revision, stamp);
+            self.put.log.record_read(update.key, times, revision, stamp);
         } else if has_succeeded(message) {
             update.is_done = true;
-            self.put.log.put(update.key, times, revision(message));
+            self.put.log.record_put(update.key, times, revision(message));
         } else {
             // Another client changed the key, so read it again.
             update.has_read = false;

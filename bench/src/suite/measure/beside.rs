@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::clients::{alone, warm};
+use super::clients::{lone_client_latencies, warm_client};
 use super::{MANY, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::control::ControlConnection;
@@ -61,8 +61,8 @@ fn p99_during(
     requests: &RequestSeries,
     work: impl FnOnce() -> Result<(), String>,
 ) -> RowValues {
-    let quiet = alone(subject, requests)?;
-    let ((), loud) = calls_during(&mut warm(subject, requests)?, requests, None, work)?;
+    let quiet = lone_client_latencies(subject, requests)?;
+    let ((), loud) = calls_during(&mut warm_client(subject, requests)?, requests, None, work)?;
     Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
 }
 
@@ -71,10 +71,10 @@ fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice
     // A tenth of the keys, because etcd holds several copies of each response in memory.
     let lists = requests::lists(ListKind::Last(NAMESPACES / 10), subject.keys, 0);
     let target = subject.cluster.target(0, subject.settings.threads)?;
-    let until = subject.a_while();
+    let until = subject.time_limit();
     let list = || {
         if is_nice {
-            system::give_way().map_err(|error| format!("nice 19: {error}"))?;
+            system::lower_priority().map_err(|error| format!("nice 19: {error}"))?;
         }
         drive::exchange(&target, &[], &lists, LISTERS, until).map(drop)
     };
@@ -108,7 +108,7 @@ pub fn snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The p99 of puts while another server of the same size sends a snapshot, which isolates the share of the machine
 /// and the receiver.
 pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let cluster = subject.cluster.another(&subject.settings.directory)?;
+    let cluster = subject.cluster.start_another(&subject.settings.directory)?;
     beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
 }
 
@@ -136,7 +136,7 @@ pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     };
     let (runs, count, value_bytes) = CHECKPOINT_RUNS;
     let (mut before, requests) = (names(), puts(KeyOrder::Hot, value_bytes));
-    let (mut control, mut quiet, mut loud) = (warm(subject, &requests)?, Vec::new(), Vec::new());
+    let (mut control, mut quiet, mut loud) = (warm_client(subject, &requests)?, Vec::new(), Vec::new());
     // A server without such files gets no runs, so its value is NaN. A run overlaps a checkpoint if the set of
     // files changed during it.
     for _ in 0..if before.is_empty() { 0 } else { runs } {
@@ -164,8 +164,8 @@ pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// their streams have 64 KiB windows.
 fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_narrow: bool) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
-    drive::at_rest(&subject.cluster.pids());
-    let quiet = alone(subject, &requests)?;
+    drive::sample_when_idle(&subject.cluster.pids());
+    let quiet = lone_client_latencies(subject, &requests)?;
     let mut stalled = Vec::new();
     for _ in 0..connections {
         let mut control = subject.cluster.control(0)?;
@@ -179,25 +179,25 @@ fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_nar
     if are_narrow {
         subject.send(&requests, MANY, LoadEnd::Count(STALLING_PUTS))?;
     }
-    alone(subject, &requests)?;
-    let loud = alone(subject, &requests)?;
+    lone_client_latencies(subject, &requests)?;
+    let loud = lone_client_latencies(subject, &requests)?;
     drop(stalled);
-    drive::at_rest(&subject.cluster.pids());
+    drive::sample_when_idle(&subject.cluster.pids());
     Ok(vec![median(&loud) / median(&quiet)])
 }
 
 /// The CPU of a put beside many watchers of other keys.
 pub fn other_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
-    let quiet = subject.send(&requests, MANY, subject.a_while())?;
+    let quiet = subject.send(&requests, MANY, subject.time_limit())?;
     let (mut control, end) = (subject.cluster.control(0)?, 1 + 2 * subject.settings.keys);
     for first in (1..end).step_by(CREATED_TOGETHER as usize) {
         let creates: Vec<_> = (first..end.min(first + CREATED_TOGETHER)).map(requests::watch).collect();
         control.watch(&creates, first == 1)?;
     }
-    drive::at_rest(&subject.cluster.pids());
-    let loud = subject.send(&requests, MANY, subject.a_while())?;
+    drive::sample_when_idle(&subject.cluster.pids());
+    let loud = subject.send(&requests, MANY, subject.time_limit())?;
     drop(control);
-    drive::at_rest(&subject.cluster.pids());
+    drive::sample_when_idle(&subject.cluster.pids());
     Ok(vec![loud.cpu_us() / quiet.cpu_us()])
 }

@@ -23,7 +23,7 @@ const CROWD_THREADS: usize = 4;
 const PUT_EVERY: Duration = Duration::from_millis(5);
 
 /// Connects a client and warms it up.
-pub(super) fn warm(
+pub(super) fn warm_client(
     subject: &ServerUnderTest<'_>,
     requests: &RequestSeries,
 ) -> Result<ControlConnection, String> {
@@ -45,20 +45,20 @@ pub(super) fn repeat<T>(
 }
 
 /// The latencies, in microseconds, of one client that repeats request 0 for half of `--time`.
-pub(super) fn alone(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> RowValues {
-    let mut control = warm(subject, requests)?;
+pub(super) fn lone_client_latencies(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> RowValues {
+    let mut control = warm_client(subject, requests)?;
     repeat(subject.settings.time / 2, || drive::call(&mut control, requests, 0))
 }
 
 /// p50 and p99 of a lone client's puts.
 pub fn lone_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let took = alone(subject, &puts(KeyOrder::Hot, VALUE_BYTES))?;
+    let took = lone_client_latencies(subject, &puts(KeyOrder::Hot, VALUE_BYTES))?;
     Ok(vec![median(&took), quantile(&took, 0.99)])
 }
 
 /// p50 of a lone client's gets.
 pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    Ok(vec![median(&alone(subject, &gets(KeyOrder::Hot))?)])
+    Ok(vec![median(&lone_client_latencies(subject, &gets(KeyOrder::Hot))?)])
 }
 
 /// Put latency minus that of a durable write. The two alternate, so that both see the disk in the same state.
@@ -66,7 +66,7 @@ pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
     let mut file = DirectFile::new(subject.cluster.directory.path()).map_err(failed)?;
-    let mut control = warm(subject, &requests)?;
+    let mut control = warm_client(subject, &requests)?;
     let pairs = repeat(subject.settings.time / 2, || {
         Ok((file.write().map_err(failed)?.as_secs_f64() * 1e6, drive::call(&mut control, &requests, 0)?))
     })?;
@@ -76,7 +76,7 @@ pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// Like [`above_disk`], for the server's second client, which the server may assign to another CPU.
 pub fn second_above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let _first = warm(subject, &gets(KeyOrder::Hot))?;
+    let _first = warm_client(subject, &gets(KeyOrder::Hot))?;
     above_disk(subject)
 }
 
@@ -84,7 +84,7 @@ pub fn second_above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// puts.
 pub fn crowd(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (put, get) = (puts(KeyOrder::Hot, VALUE_BYTES), gets(KeyOrder::Hot));
-    let (mut control, pids) = (warm(subject, &put)?, subject.cluster.pids());
+    let (mut control, pids) = (warm_client(subject, &put)?, subject.cluster.pids());
     let RunTarget { endpoints, access, .. } = subject.cluster.target(0, 1)?;
     let all_have_begun = Barrier::new(CROWD_THREADS);
     let clients = || -> Result<Vec<ControlConnection>, String> {
@@ -98,7 +98,7 @@ pub fn crowd(subject: &mut ServerUnderTest<'_>) -> RowValues {
         clients.iter_mut().try_for_each(|client| drive::call(client, &get, 0).map(drop))?;
         Ok(clients)
     };
-    let (before, began) = (drive::at_rest(&pids), Instant::now());
+    let (before, began) = (drive::sample_when_idle(&pids), Instant::now());
     let ((took, used), puts) = calls_during(&mut control, &put, Some(PUT_EVERY), || {
         let served = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..CROWD_THREADS).map(|_| scope.spawn(clients)).collect();

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use super::beside::calls_during;
-use super::clients::{alone, repeat, warm};
+use super::clients::{lone_client_latencies, repeat, warm_client};
 use super::{MANY, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::disk::direct_read;
@@ -36,13 +36,13 @@ pub fn memory_bytes(set: u64) -> u64 {
 }
 
 /// Runs `act`, and retries it with more memory whenever the server is OOM-killed.
-fn surviving<'a, T>(
+fn retry_after_oom_kill<'a, T>(
     subject: &mut ServerUnderTest<'a>,
     act: impl Fn(&mut ServerUnderTest<'a>) -> Result<T, String>,
 ) -> Result<T, String> {
     loop {
         match act(subject) {
-            Err(_) if subject.cluster.revive()? => {}
+            Err(_) if subject.cluster.restart_after_oom_kill()? => {}
             done => return done,
         }
     }
@@ -53,23 +53,23 @@ pub(super) fn fill(subject: &mut ServerUnderTest<'_>) -> Result<(), String> {
     (0..subject.keys).step_by(FILLED_TOGETHER as usize).try_for_each(|first| {
         let requests = RequestSeries { may_time_out: true, ..puts(KeyOrder::From(first), COLD_VALUE_BYTES) };
         let count = FILLED_TOGETHER.min(subject.keys - first);
-        surviving(subject, |subject| {
+        retry_after_oom_kill(subject, |subject| {
             drive::exchange(&subject.leader()?, &[], &requests, MANY, LoadEnd::Count(count)).map(drop)
         })
     })?;
-    drive::at_rest(&subject.cluster.pids());
+    drive::sample_when_idle(&subject.cluster.pids());
     Ok(())
 }
 
 /// The p50 of a lone client's random gets, of a direct read of one block of the server's files, and of gets of a
 /// hot key. They alternate, so that all see the machine in the same state.
 pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    surviving(subject, |subject| {
-        let (requests, files) = (gets(subject.random()), subject.cluster.directory.files());
+    retry_after_oom_kill(subject, |subject| {
+        let (requests, files) = (gets(subject.random_key_order()), subject.cluster.directory.files());
         let largest = files.iter().map(|(_, about)| about.len()).max().unwrap_or(0);
         let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
         let hot = gets(KeyOrder::Hot);
-        let (mut control, mut prng) = (warm(subject, &hot)?, Prng::new(subject.turns));
+        let (mut control, mut prng) = (warm_client(subject, &hot)?, Prng::new(subject.turns));
         let times = repeat(subject.settings.time, || {
             // The server may have deleted a file since, such as a WAL segment.
             let drawn = files.iter().cycle().skip(prng.below(files.len() as u64) as usize);
@@ -87,9 +87,9 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The rate and CPU cost of gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    surviving(subject, |subject| {
+    retry_after_oom_kill(subject, |subject| {
         let spent =
-            subject.send(&gets(subject.random()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
+            subject.send(&gets(subject.random_key_order()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
         subject.cold_reads += spent.requests as u64;
         Ok(vec![spent.rate(), spent.cpu_us()])
     })
@@ -107,14 +107,14 @@ fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
 /// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets
 /// without and with a list.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    surviving(subject, |subject| {
+    retry_after_oom_kill(subject, |subject| {
         // Each list reads namespaces that no recent list has brought into memory.
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
         let mut times = vec![list_some(subject, first(0))?];
         let mut tails = Vec::new();
         for (nth, requests) in [(1, puts(KeyOrder::Hot, VALUE_BYTES)), (2, gets(KeyOrder::Hot))] {
-            let quiet = alone(subject, &requests)?;
-            let (took, loud) = calls_during(&mut warm(subject, &requests)?, &requests, None, || {
+            let quiet = lone_client_latencies(subject, &requests)?;
+            let (took, loud) = calls_during(&mut warm_client(subject, &requests)?, &requests, None, || {
                 list_some(subject, first(nth))
             })?;
             times.push(took);
@@ -138,11 +138,11 @@ pub fn faults(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The CPU time and bytes written per random put, and the duration of the compaction that follows `PUTS` puts.
 pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     const PUTS: u64 = 50_000;
-    surviving(subject, |subject| {
+    retry_after_oom_kill(subject, |subject| {
         // Compact once beforehand, because the first compaction scans all earlier writes.
         subject.fill(0..1)?;
         subject.compact()?;
-        let requests = RequestSeries { may_time_out: true, ..puts(subject.random(), COLD_VALUE_BYTES) };
+        let requests = RequestSeries { may_time_out: true, ..puts(subject.random_key_order(), COLD_VALUE_BYTES) };
         let spent = subject.send(&requests, MANY, LoadEnd::Count(PUTS.min(subject.keys)))?;
         let written = spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 / spent.requests);
         let began = Instant::now();
@@ -153,7 +153,7 @@ pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The startup time after a kill. Also checks that all keys are still there.
 pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    surviving(subject, |subject| {
+    retry_after_oom_kill(subject, |subject| {
         subject.cluster.kill(0);
         let took = subject.cluster.restart(0)?;
         drive::call(&mut subject.cluster.control(0)?, &lists(ListKind::Count, subject.keys, 0), 0)?;
@@ -164,10 +164,10 @@ pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The time until a new member under the same limit has all keys and serves them.
 pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let count = lists(ListKind::SerializableCount, subject.keys, 0);
-    surviving(subject, |subject| {
+    retry_after_oom_kill(subject, |subject| {
         let took = subject
             .cluster
-            .try_learner(|control| drive::call(control, &count, 0).map(drop), |took, _| took)?;
+            .with_learner(|control| drive::call(control, &count, 0).map(drop), |took, _| took)?;
         Ok(vec![took.as_secs_f64() * 1e6])
     })
 }

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use super::clients::warm;
+use super::clients::warm_client;
 use super::{RowValues, ServerUnderTest};
 use crate::compare::median;
 use crate::control::ControlConnection;
@@ -55,7 +55,7 @@ impl FanOutClients {
     fn check(&mut self) -> Result<(), String> {
         let revision = self.writer.revision()?;
         for watcher in &mut self.watchers {
-            let message = watcher.watched()?;
+            let message = watcher.receive_message()?;
             let pair = bytes_field(bytes_field(&message, 11), 2);
             if int_field(pair, 3) != revision {
                 return Err("a watcher received an incorrect event".to_owned());
@@ -89,7 +89,7 @@ impl FanOutClients {
 /// The slowest get beside a put, the time until the last watcher has its event, and the CPU of an event.
 pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, pids) = (&subject.cluster, subject.cluster.pids());
-    let mut reader = warm(subject, &gets(KeyOrder::Hot))?;
+    let mut reader = warm_client(subject, &gets(KeyOrder::Hot))?;
     let mut audience = FanOutClients { writer: cluster.control(0)?, watchers: Vec::new() };
     for _ in 0..WATCHERS {
         let mut watcher = cluster.control(0)?;
@@ -102,17 +102,17 @@ pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (mut slowest, mut last, mut cpu_seconds) = (Vec::new(), Vec::new(), 0.0);
     for _ in 0..PUTS {
         // Gets would add their own CPU time, so none run during this put.
-        let before = drive::at_rest(&pids);
+        let before = drive::sample_when_idle(&pids);
         audience.put()?;
         audience.check()?;
         cpu_seconds +=
-            drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?.cpu_seconds;
+            drive::sample_when_idle(&pids).since(&before).ok_or("the server is no longer running")?.cpu_seconds;
         let (event, get) = audience.put_beside(&mut reader)?;
         audience.check()?;
         last.push(event);
         slowest.push(get);
     }
     drop(audience);
-    drive::at_rest(&pids);
+    drive::sample_when_idle(&pids);
     Ok(vec![median(&slowest), median(&last), cpu_seconds * 1e6 / (PUTS * WATCHERS) as f64])
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
-use super::clients::warm;
+use super::clients::warm_client;
 use super::{FILLING, MANY, RowValues, ServerUnderTest};
 use crate::compare::quantile;
 use crate::control::ControlConnection;
@@ -35,7 +35,7 @@ const DISK_REST: Duration = Duration::from_millis(700);
 /// Work that runs on a thread of its own.
 type LoadThread<'a, T> = Box<dyn FnOnce() -> Result<T, String> + Send + 'a>;
 
-fn together<T: Send, const N: usize>(jobs: [LoadThread<'_, T>; N]) -> Result<Vec<T>, String> {
+fn run_in_parallel<T: Send, const N: usize>(jobs: [LoadThread<'_, T>; N]) -> Result<Vec<T>, String> {
     std::thread::scope(|scope| {
         let threads = jobs.map(|job| scope.spawn(job));
         threads.into_iter().map(|thread| thread.join().expect("a client's thread panicked")).collect()
@@ -60,7 +60,7 @@ fn p99s_during(
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     // The recursion nests the clients, so that all of them run during `work`.
     let others = || p99s_during(subject, rest, time, work);
-    let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
+    let (mut p99s, took) = calls_during(&mut warm_client(subject, first)?, first, Some(MODEST_EVERY), others)?;
     // A client that has fallen behind has made fewer requests.
     let due_at = |time: Duration| time.div_duration_f64(MODEST_EVERY) as usize;
     let end = due_at(time).min(took.len());
@@ -72,7 +72,7 @@ fn p99s_during(
 fn wait_for_disk(pids: &[u32]) {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(60) {
-        let before = drive::at_rest(pids);
+        let before = drive::sample_when_idle(pids);
         std::thread::sleep(DISK_REST);
         if UsageSample::of(pids)
             .since(&before)
@@ -86,7 +86,7 @@ fn wait_for_disk(pids: &[u32]) {
 
 /// Sets the calling thread to nice 19, which isolates the server's share of a figure.
 fn give_way() -> Result<(), String> {
-    system::give_way().map_err(|error| format!("nice 19: {error}"))
+    system::lower_priority().map_err(|error| format!("nice 19: {error}"))
 }
 
 /// For `time`, repeatedly opens a connection with many watchers and closes it again, as `CHURN` specifies.
@@ -142,7 +142,7 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
         Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
     ];
     let mut rates = Vec::new();
-    let loud = p99s_during(subject, &kinds, time, Box::new(|| together(greedy).map(|all| rates = all)))?;
+    let loud = p99s_during(subject, &kinds, time, Box::new(|| run_in_parallel(greedy).map(|all| rates = all)))?;
     subject.compact()?;
     wait_for_disk(&subject.cluster.pids());
     Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).chain(rates.into_iter().flatten()).collect())
@@ -150,7 +150,7 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The puts of each of two greedy writers, as a multiple of those of a modest one.
 pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let (put, until) = (puts(KeyOrder::Hot, VALUE_BYTES), subject.a_while());
+    let (put, until) = (puts(KeyOrder::Hot, VALUE_BYTES), subject.time_limit());
     let write = |host, is_greedy| -> Result<LoadThread<'_, u64>, String> {
         let (target, put) = (target_from(subject, host)?, &put);
         let shape = if is_greedy { MANY } else { MODEST_WRITER };
@@ -161,7 +161,7 @@ pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
             Ok(drive::exchange(&target, &[], put, shape, until)?.0)
         }))
     };
-    let counts = together([write(1, false)?, write(2, true)?, write(3, true)?])?;
+    let counts = run_in_parallel([write(1, false)?, write(2, true)?, write(3, true)?])?;
     subject.compact()?;
     Ok(vec![(counts[1] + counts[2]) as f64 / 2.0 / counts[0] as f64])
 }

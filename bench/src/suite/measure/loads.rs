@@ -28,12 +28,12 @@ fn cpu_and_rate(spent: LoadCost) -> Vec<f64> {
 
 impl ServerUnderTest<'_> {
     /// Random existing keys, in a different order each turn.
-    pub(super) fn random(&self) -> KeyOrder {
+    pub(super) fn random_key_order(&self) -> KeyOrder {
         KeyOrder::Random { keys: self.keys, seed: self.turns }
     }
 
     /// The request count of a load that changes the store. It is fixed, so that all servers hold the same data.
-    fn batch(&self) -> u64 {
+    fn write_count(&self) -> u64 {
         self.settings.keys / 5
     }
 }
@@ -41,7 +41,7 @@ impl ServerUnderTest<'_> {
 /// Microseconds of CPU time per second without requests.
 pub fn idle(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let pids = subject.cluster.pids();
-    let (before, began) = (drive::at_rest(&pids), Instant::now());
+    let (before, began) = (drive::sample_when_idle(&pids), Instant::now());
     std::thread::sleep(subject.settings.time);
     let used = UsageSample::of(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / began.elapsed().as_secs_f64()])
@@ -49,7 +49,7 @@ pub fn idle(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// CPU and rate of puts of one key.
 pub fn put_hot(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    subject.send(&puts(KeyOrder::Hot, VALUE_BYTES), MANY, subject.a_while()).map(cpu_and_rate)
+    subject.send(&puts(KeyOrder::Hot, VALUE_BYTES), MANY, subject.time_limit()).map(cpu_and_rate)
 }
 
 /// CPU and rate of the puts of etcd's own `benchmark`, which uses etcd's Go client. Without that program
@@ -57,14 +57,14 @@ pub fn put_hot(subject: &mut ServerUnderTest<'_>) -> RowValues {
 pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let Some(program) = &subject.settings.benchmark else { return Ok(vec![f64::NAN; 2]) };
     let (endpoint, pids) = (subject.leader()?.endpoints.remove(0).authority, subject.cluster.pids());
-    let (count, first) = (subject.batch(), subject.cluster.control(0)?.revision()?);
+    let (count, first) = (subject.write_count(), subject.cluster.control(0)?.revision()?);
     let flags = format!(
         "--endpoints={endpoint} --conns=100 --clients=1000 put --val-size={VALUE_BYTES} --total={count}"
     );
-    let before = drive::at_rest(&pids);
+    let before = drive::sample_when_idle(&pids);
     let said = Command::new(program).args(flags.split(' ')).stdin(Stdio::null()).output();
     let said = said.map_err(|error| format!("{}: {error}", program.display()))?;
-    let used = drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?;
+    let used = drive::sample_when_idle(&pids).since(&before).ok_or("the server is no longer running")?;
     let made = subject.cluster.control(0)?.revision()? - first;
     let text = String::from_utf8_lossy(&said.stdout);
     let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:")?.trim().parse().ok());
@@ -77,19 +77,19 @@ pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// CPU and rate of puts of existing keys.
 pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject
-        .send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.batch()))
+        .send(&puts(subject.random_key_order(), VALUE_BYTES), MANY, LoadEnd::Count(subject.write_count()))
         .map(cpu_and_rate)
 }
 
 /// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
 pub fn written(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let spent = subject.send(&puts(subject.random(), VALUE_BYTES), MANY, LoadEnd::Count(subject.keys / 2))?;
+    let spent = subject.send(&puts(subject.random_key_order(), VALUE_BYTES), MANY, LoadEnd::Count(subject.keys / 2))?;
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
 }
 
 /// CPU and rate of puts of new keys.
 pub fn put_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let (requests, count) = (puts(KeyOrder::From(subject.keys), VALUE_BYTES), subject.batch());
+    let (requests, count) = (puts(KeyOrder::From(subject.keys), VALUE_BYTES), subject.write_count());
     let spent = subject.send(&requests, MANY, LoadEnd::Count(count))?;
     subject.keys += count;
     Ok(cpu_and_rate(spent))
@@ -97,7 +97,7 @@ pub fn put_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// CPU of a new key in a transaction.
 pub fn txn_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let keys = 2 * subject.batch();
+    let keys = 2 * subject.write_count();
     let (requests, count) = requests::transactions(subject.keys..subject.keys + keys, TXN_VALUE_BYTES);
     // 100,000 keys are in flight. On a busy machine, that exceeds etcd's request timeout.
     let requests = RequestSeries { may_time_out: true, ..requests };
@@ -108,23 +108,23 @@ pub fn txn_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// CPU and rate of gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    subject.send(&gets(subject.random()), MANY, subject.a_while()).map(cpu_and_rate)
+    subject.send(&gets(subject.random_key_order()), MANY, subject.time_limit()).map(cpu_and_rate)
 }
 
 /// CPU of a key in a list of all keys.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let spent = subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.a_while())?;
+    let spent = subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.time_limit())?;
     Ok(vec![spent.cpu_us() / subject.keys as f64])
 }
 
 /// CPU of a count of all keys.
 pub fn count(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    Ok(vec![subject.send(&lists(ListKind::Count, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
+    Ok(vec![subject.send(&lists(ListKind::Count, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
 /// CPU of a page at the newest revision.
 pub fn page(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.a_while())?.cpu_us()])
+    Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
 /// CPU of a page at a revision after which keys were created. The first round creates those keys, and later ones
@@ -143,7 +143,7 @@ pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
             *subject.past.insert(past)
         }
     };
-    Ok(vec![subject.send(&lists(ListKind::Page, keys, revision), FEW, subject.a_while())?.cpu_us()])
+    Ok(vec![subject.send(&lists(ListKind::Page, keys, revision), FEW, subject.time_limit())?.cpu_us()])
 }
 
 /// CPU of an event, and the p99 of its delay, with 1,000 watchers of one key.

@@ -57,7 +57,7 @@ impl<'a> ServerUnderTest<'a> {
         settings: &'a SuiteSettings,
         keys: u64,
     ) -> Result<ServerUnderTest<'a>, String> {
-        let empty_bytes = drive::at_rest(&cluster.pids()).memory_bytes();
+        let empty_bytes = drive::sample_when_idle(&cluster.pids()).memory_bytes();
         let mut subject =
             ServerUnderTest { cluster, settings, turns: 0, keys, empty_bytes, past: None, cold_reads: 0 };
         if subject.cluster.memory_bytes().is_some() {
@@ -103,7 +103,7 @@ impl<'a> ServerUnderTest<'a> {
     }
 
     /// The stop condition of a time-limited load.
-    fn a_while(&self) -> LoadEnd {
+    fn time_limit(&self) -> LoadEnd {
         LoadEnd::Time(self.settings.time)
     }
 }

@@ -79,9 +79,9 @@ pub fn follower_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The CPU per put at an ordinary rate, where each put has its own write and wakeup.
 pub fn put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (target, pids) = (subject.leader()?, subject.cluster.pids());
-    let before = drive::at_rest(&pids);
+    let before = drive::sample_when_idle(&pids);
     let times = at_rate(&target, &puts(KeyOrder::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
-    let used = drive::at_rest(&pids).since(&before).ok_or("the server is no longer running")?;
+    let used = drive::sample_when_idle(&pids).since(&before).ok_or("the server is no longer running")?;
     Ok(vec![used.cpu_seconds * 1e6 / times.count() as f64])
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use super::beside::calls_during;
-use super::clients::warm;
+use super::clients::warm_client;
 use super::{FILLING, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::cost::{UsageSample, number_after};
@@ -36,7 +36,7 @@ fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
         subject.send(&requests, FILLING, LoadEnd::Count(count))?;
         subject.keys = keys;
     }
-    drive::at_rest(&subject.cluster.pids());
+    drive::sample_when_idle(&subject.cluster.pids());
     Ok(())
 }
 
@@ -62,7 +62,7 @@ pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
             .map_err(|error| format!("{}: {error}", path.display()))?,
         None => cluster.replace(member, id, leader)?,
     }
-    let before = drive::at_rest(&cluster.pids());
+    let before = drive::sample_when_idle(&cluster.pids());
     let took = cluster.join(member, leader, |control| drive::call(control, &count, 0).map(drop))?;
     let cpu = UsageSample::of(&cluster.pids()).since(&before).map_or(f64::NAN, |used| used.cpu_seconds);
     Ok(vec![took.as_secs_f64() * 1e6, cpu * 1e6])
@@ -75,7 +75,7 @@ pub fn beside_scrubber(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let target = subject.leader()?;
     let scrubbed = || number_after(&metrics::read(&target.endpoints[0], &target.access).ok()?, SCRUBBED);
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
-    let (mut control, mut ratios) = (warm(subject, &requests)?, Vec::new());
+    let (mut control, mut ratios) = (warm_client(subject, &requests)?, Vec::new());
     let mut put_for = |time| {
         let wait = || {
             std::thread::sleep(time);

@@ -20,7 +20,7 @@ const JOIN_VALUE_BYTES: usize = 4_000;
 
 /// The idle server's resident bytes beyond those of the empty server, per key.
 fn memory_per_key(subject: &ServerUnderTest<'_>) -> f64 {
-    let bytes = drive::at_rest(&subject.cluster.pids()).memory_bytes();
+    let bytes = drive::sample_when_idle(&subject.cluster.pids()).memory_bytes();
     bytes.saturating_sub(subject.empty_bytes) as f64 / subject.keys as f64
 }
 
@@ -57,38 +57,38 @@ pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
         subject.keys = JOIN_KEYS;
     }
     let count = lists(ListKind::SerializableCount, subject.keys, 0);
-    let before = drive::at_rest(&subject.cluster.pids());
+    let before = drive::sample_when_idle(&subject.cluster.pids());
     let cpu_us = |now: UsageSample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
-    subject.cluster.try_learner(
+    subject.cluster.with_learner(
         |control| drive::call(control, &count, 0).map(drop),
-        |_, pids| vec![cpu_us(UsageSample::of(pids)), cpu_us(drive::at_rest(pids))],
+        |_, pids| vec![cpu_us(UsageSample::of(pids)), cpu_us(drive::sample_when_idle(pids))],
     )
 }
 
 /// The time from killing the leader until another member accepts a put.
 pub fn failover(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    without_leader(subject, LocalCluster::kill)
+    time_failover(subject, LocalCluster::kill)
 }
 
 /// The time from freezing the leader until another member accepts a put. The others can detect this failure only
 /// by a timeout.
 pub fn silent_failover(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    without_leader(subject, |cluster, leader| cluster.freeze(leader))
+    time_failover(subject, |cluster, leader| cluster.freeze(leader))
 }
 
 /// Applies `fail` to the leader, and measures the time until another member accepts a put. Then restarts the old
 /// leader.
-fn without_leader(subject: &mut ServerUnderTest<'_>, fail: fn(&mut LocalCluster, usize)) -> RowValues {
+fn time_failover(subject: &mut ServerUnderTest<'_>, fail: fn(&mut LocalCluster, usize)) -> RowValues {
     let cluster = &mut subject.cluster;
     let (requests, mut put) = (puts(KeyOrder::Hot, VALUE_BYTES), Vec::new());
     (requests.write)(0, &mut put);
     let leader = cluster.leader()?;
     let mut control = cluster.control((leader + 1) % cluster.pids().len())?;
     drive::call(&mut control, &requests, 0)?;
-    drive::at_rest(&cluster.pids());
+    drive::sample_when_idle(&cluster.pids());
     let began = Instant::now();
     fail(cluster, leader);
-    control.insist(requests.path, &put, PUT_EVERY)?;
+    control.retry_until_success(requests.path, &put, PUT_EVERY)?;
     let took = began.elapsed();
     cluster.kill(leader);
     cluster.restart(leader)?;

@@ -67,7 +67,7 @@ impl<'a> ClusterClient<'a> {
 
     /// Runs `work` against the endpoint with this index. A rejection on a reused connection is retried on a new
     /// one, because its token may have expired.
-    pub(crate) fn with<T>(
+    pub(crate) fn with_connection<T>(
         &mut self,
         endpoint: usize,
         work: impl Fn(&mut AuthenticatedConnection) -> Result<T, CallError>,
@@ -76,7 +76,7 @@ impl<'a> ClusterClient<'a> {
         let is_old = kept.is_some();
         let mut connection = kept.map_or_else(|| self.connect(endpoint), |(_, kept)| Ok(kept))?;
         match work(&mut connection) {
-            Err(CallError::Rejected(_)) if is_old => self.with(endpoint, work),
+            Err(CallError::Rejected(_)) if is_old => self.with_connection(endpoint, work),
             done => {
                 done.inspect(|_| self.kept = Some((endpoint, connection))).map_err(|error| error.to_string())
             }
@@ -111,7 +111,7 @@ fn read_at(
 
 /// Finds the oldest uncompacted revision up to `last` by binary search. No RPC reports it, short of a watch or a
 /// hash of the whole history.
-fn oldest(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Revision, CallError> {
+fn oldest_revision(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Revision, CallError> {
     let (mut compacted, mut oldest) = (0, last);
     while compacted + 1 < oldest {
         let middle = oldest.midpoint(compacted);
@@ -125,7 +125,7 @@ fn oldest(connection: &mut AuthenticatedConnection, last: Revision) -> Result<Re
 }
 
 /// The granted TTLs of the leases among `ids` that still exist.
-pub(super) fn leases(
+pub(super) fn lease_ttls(
     connection: &mut AuthenticatedConnection,
     ids: &[LeaseId],
 ) -> Result<Vec<LeaseTtl>, CallError> {
@@ -189,12 +189,12 @@ pub(super) fn take_base(
     let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
     let mut second = ClusterClient::new(servers);
     // Connect in advance, so that the second probe closely follows the start of the snapshot.
-    second.with(endpoint, |_| Ok(()))?;
+    second.with_connection(endpoint, |_| Ok(()))?;
     let mut connection = servers.connect(&servers.endpoints[endpoint])?;
     let before = probe(&mut connection, true).map_err(failed)?;
     let mut part: SnapshotResponse =
         decode(connection.open_download(Rpc::Snapshot.row().path, QUIET)).map_err(failed)?;
-    let last = second.with(endpoint, |connection| probe(connection, false))?.revision;
+    let last = second.with_connection(endpoint, |connection| probe(connection, false))?.revision;
     if before.cluster != chain.cluster || last < before.revision {
         return Err("the cluster was replaced or restored".to_owned());
     }
@@ -204,7 +204,7 @@ pub(super) fn take_base(
         after: before.revision,
         last,
         time: requested.at(Clock.now()),
-        is_encrypted: recipients.encrypt(),
+        is_encrypted: recipients.is_encrypting(),
     };
     let (mut sealer, mut sum, mut bytes) =
         (recipients.seal(&object, file).map_err(scratch_failed)?, Context::new(&SHA256), 0);
@@ -226,6 +226,6 @@ pub(super) fn take_base(
         .and_then(|file| Ok(file.into_inner()?))
         .map_err(scratch_failed)?;
     // The base snapshot is useful even if its oldest revision stays unknown.
-    let oldest = second.with(endpoint, |connection| oldest(connection, last)).unwrap_or(last);
+    let oldest = second.with_connection(endpoint, |connection| oldest_revision(connection, last)).unwrap_or(last);
     Ok((BaseSnapshot { object, bytes, users: before.users, oldest }, file))
 }

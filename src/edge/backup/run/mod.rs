@@ -20,7 +20,7 @@ use bytes::Bytes;
 use self::cluster::ClusterClient;
 use crate::commands::CommandFailure;
 use crate::envelope::{AgeIdentities, AgeRecipients, scratch_failed, scratch_file};
-use crate::reading::name;
+use crate::reading::chain_name;
 use crate::source::ObjectReader;
 use crate::storage::BackupStorage;
 use crate::times::{in_words, span_of};
@@ -72,10 +72,10 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let base_interval = span_of(line, "base-interval")?.unwrap_or(day.min(keep.unwrap_or(day)));
     let listeners = line.text("listen-metrics-urls")?.map_or(Ok(Vec::new()), metrics::listen)?;
     let (servers, storage) =
-        (RemoteServers::of(line, Duration::from_secs(5))?, BackupStorage::of(line, "to")?);
+        (RemoteServers::of(line, Duration::from_secs(5))?, BackupStorage::from_flag(line, "to")?);
     scratch_file().map_err(CommandFailure::Work)?;
     let (endpoints, is_encrypted, seed) =
-        (servers.endpoints.len(), recipients.encrypt(), Clock.entropy_u64());
+        (servers.endpoints.len(), recipients.is_encrypting(), Clock.entropy_u64());
     let config = RunConfig {
         endpoints,
         interval,
@@ -105,7 +105,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     } else {
         tracing::info!("{understood}");
     }
-    system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
+    system::set_mmap_threshold(MAPPED_BLOCK_BYTES_MIN);
     let _signals = StopSignals::install()
         .map_err(|error| CommandFailure::Work(format!("failed to set up signal handling: {error}")))?;
     let reader =
@@ -134,7 +134,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
 fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a, '_>) -> i32 {
     let (outcomes, received) = sync_channel(OUTCOMES_MAX);
     let [probes, leases, bases, changes, checks, pruning] =
-        [(); 6].map(|()| worker(shared, outcomes.clone(), scope));
+        [(); 6].map(|()| spawn_worker(shared, outcomes.clone(), scope));
     let (repeats, mut stopped_at) = (RepeatedWarnings::new(), None);
     loop {
         let outcome = received.recv_timeout(TICK);
@@ -184,17 +184,17 @@ fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a
                 RunEffect::Check(..) => &checks,
                 RunEffect::Prune(..) => &pruning,
                 RunEffect::Watch(endpoint, watch) => {
-                    shared.want_watch(watch.number);
+                    shared.set_current_watch(watch.number);
                     let outcomes = outcomes.clone();
                     scope.spawn(move || shared.watch(endpoint, watch, &outcomes));
                     continue;
                 }
                 RunEffect::Unwatch => {
-                    shared.want_watch(0);
+                    shared.set_current_watch(0);
                     continue;
                 }
                 RunEffect::Report(report) => {
-                    notify(&report, &shared.servers, &repeats);
+                    log_report(&report, &shared.servers, &repeats);
                     continue;
                 }
             };
@@ -215,7 +215,7 @@ fn read_clocks() -> ClockReading {
 
 /// Starts a thread that executes effects one at a time. It keeps a downloaded snapshot until that is stored, so
 /// `TakeBase` and `StoreBase` must go to the same thread.
-fn worker<'a>(
+fn spawn_worker<'a>(
     shared: &'a SharedRunState,
     outcomes: SyncSender<EffectOutcome>,
     scope: &'a Scope<'a, '_>,
@@ -226,10 +226,10 @@ fn worker<'a>(
         (&shared.reader.storage, None, shared.keep.map(Retention::new));
     let work = move |effect| match effect {
         RunEffect::Probe(endpoint, with_users) => {
-            EffectOutcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
+            EffectOutcome::Probed(caller.with_connection(endpoint, |connection| cluster::probe(connection, with_users)))
         }
         RunEffect::RequestTtls(endpoint, ids) => {
-            EffectOutcome::Ttls(caller.with(endpoint, |connection| cluster::leases(connection, &ids)))
+            EffectOutcome::Ttls(caller.with_connection(endpoint, |connection| cluster::lease_ttls(connection, &ids)))
         }
         RunEffect::TakeBase(endpoint, chain, requested) => {
             snapshot = None;
@@ -281,7 +281,7 @@ impl SharedRunState {
     /// state must be retained.
     fn prune(&self, retention: &mut Retention, own: ChainId) -> Result<(), String> {
         let (storage, mut whole, mut empty) = (&self.reader.storage, Vec::new(), Vec::new());
-        storage.each(Some(own.cluster), |object, bytes| {
+        storage.for_each_object(Some(own.cluster), |object, bytes| {
             if bytes > 0 { &mut whole } else { &mut empty }.push(object)
         })?;
         let expired =
@@ -291,7 +291,7 @@ impl SharedRunState {
             tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");
         }
         for note in expired.notes {
-            self.store(&BackupObject { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
+            self.store(&BackupObject { is_encrypted: self.recipients.is_encrypting(), ..note }, &[], &mut None)?;
             tracing::warn!(
                 folder = %note.chain,
                 what_to_do = "delete this directory from the backup storage when you no longer need it",
@@ -303,7 +303,7 @@ impl SharedRunState {
 
     /// Makes `number` the current watch; 0 for none. Shuts down the previous one's socket, on which its thread may
     /// be blocked.
-    fn want_watch(&self, number: u64) {
+    fn set_current_watch(&self, number: u64) {
         let (_, socket) = std::mem::replace(
             &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner),
             (number, None),
@@ -342,17 +342,17 @@ fn seal(recipients: &AgeRecipients, object: &BackupObject, contents: &[u8]) -> R
 }
 
 /// Logs a report. Repeated failures are rate-limited.
-fn notify(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarnings) {
+fn log_report(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarnings) {
     match report {
         RunReport::Began(chain, revision) => {
             tracing::info!(
-                chain = name(*chain),
+                chain = chain_name(*chain),
                 revision,
                 "started a new chain, which needs a base snapshot first"
             )
         }
         RunReport::BaseStored(base) => {
-            tracing::info!(chain = name(base.chain), revision = base.last, "stored a base snapshot")
+            tracing::info!(chain = chain_name(base.chain), revision = base.last, "stored a base snapshot")
         }
         RunReport::Broke(revision, why) => tracing::warn!(
             revision,
@@ -374,7 +374,7 @@ fn notify(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarning
             "the system clock was changed; a restore may reject times that are now ambiguous"
         ),
         RunReport::Unchecked(error) => {
-            if repeats.count("check".to_owned(), Clock.now()).is_some() {
+            if repeats.admit("check".to_owned(), Clock.now()).is_some() {
                 tracing::warn!(
                     error,
                     "the backup storage can't be listed, so only etchd-backup verify can detect a lost \
@@ -386,7 +386,7 @@ fn notify(report: &RunReport, servers: &RemoteServers, repeats: &RepeatedWarning
             let endpoint = endpoint.map(|number| &servers.endpoints[number]);
             // Storage errors vary in object names and durations, so leave their text out of the deduplication key.
             let reason = format!("{work} {:?}", endpoint.map(|endpoint| (endpoint, error)));
-            if let Some(repeated) = repeats.count(reason, Clock.now()) {
+            if let Some(repeated) = repeats.admit(reason, Clock.now()) {
                 let is_denied = error.contains("permission denied") || error.contains("user name is empty");
                 let what_to_do = (is_denied && endpoint.is_some())
                     .then_some("use --user to authenticate as a user with the root role");

@@ -28,7 +28,7 @@ pub(super) struct DirectoryStorage {
 ///
 /// # Errors
 /// The argument looks like a typo.
-pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
+pub(super) fn check_directory_argument(given: &Path) -> Result<&Path, &'static str> {
     if given.is_dir() {
         return Ok(given);
     }
@@ -53,7 +53,7 @@ impl DirectoryStorage {
     /// Creates the directory if it is missing, and removes abandoned unfinished files. Each can be as large as a
     /// base snapshot.
     pub(crate) fn open_for_run(path: &Path) -> io::Result<DirectoryStorage> {
-        make(path, DirBuilder::new().recursive(true).mode(0o700))?;
+        ensure_directory(path, DirBuilder::new().recursive(true).mode(0o700))?;
         let directory = DirectoryStorage::open(path)?;
         // A run does not need read or delete permission, so failures are ignored.
         for cluster in directory.clusters().unwrap_or_default() {
@@ -103,17 +103,17 @@ impl DirectoryStorage {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
         // A backup holds all of its cluster's secrets, so only the owner may enter its directory.
-        make(&self.root.join(format!("{:016x}", object.chain.cluster)), DirBuilder::new().mode(0o700))
-            .and_then(|()| make(&chain, &DirBuilder::new()))
+        ensure_directory(&self.root.join(format!("{:016x}", object.chain.cluster)), DirBuilder::new().mode(0o700))
+            .and_then(|()| ensure_directory(&chain, &DirBuilder::new()))
             .and_then(|()| write(&self.root.join(object.to_string()), contents))
-            .map_err(at(&chain))
+            .map_err(error_at(&chain))
     }
 
     /// Durably removes objects in order, and any directories that this empties. A missing object counts as removed.
     pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
-            unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(at(&path))?;
+            unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(error_at(&path))?;
             // Remove the chain's and the cluster's directories once they are empty.
             drop(path.ancestors().skip(1).take(2).try_for_each(fs::remove_dir));
         }
@@ -122,13 +122,13 @@ impl DirectoryStorage {
 
     /// Fails if the root is missing, since a missing file then does not mean that its object is lost.
     fn check_presence(&self) -> Result<(), String> {
-        self.root.metadata().map(drop).map_err(at(&self.root))
+        self.root.metadata().map(drop).map_err(error_at(&self.root))
     }
 
     /// The length of the file at a root-relative path; `None` if it is missing or not a regular file.
     fn size(&self, name: &str) -> Result<Option<u64>, String> {
         let path = self.root.join(name);
-        let found = unless_gone(path.metadata()).map_err(at(&path))?;
+        let found = unless_gone(path.metadata()).map_err(error_at(&path))?;
         Ok(found.filter(fs::Metadata::is_file).map(|file| file.len()))
     }
 
@@ -136,7 +136,7 @@ impl DirectoryStorage {
     fn clusters(&self) -> Result<Vec<String>, String> {
         let mut clusters = Vec::new();
         self.names("", |name| {
-            clusters.extend(is_number(name, 16).then(|| name.to_owned()));
+            clusters.extend(is_lowercase_hex(name, 16).then(|| name.to_owned()));
             Ok(())
         })?;
         Ok(clusters)
@@ -146,7 +146,7 @@ impl DirectoryStorage {
     fn files(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
         self.names(cluster, |chain| match chain.split_once('-') {
             Some((began, random))
-                if began.len() >= 13 && began.parse::<u64>().is_ok() && is_number(random, 8) =>
+                if began.len() >= 13 && began.parse::<u64>().is_ok() && is_lowercase_hex(random, 8) =>
             {
                 self.names(&format!("{cluster}/{chain}"), |file| take(&format!("{cluster}/{chain}/{file}")))
             }
@@ -160,8 +160,8 @@ impl DirectoryStorage {
         let path = self.root.join(directory);
         let entries =
             if path.is_symlink() { path.read_dir().map(Some) } else { unless_gone(path.read_dir()) };
-        for entry in entries.map_err(at(&path))?.into_iter().flatten() {
-            take(&entry.map_err(at(&path))?.file_name().to_string_lossy())?;
+        for entry in entries.map_err(error_at(&path))?.into_iter().flatten() {
+            take(&entry.map_err(error_at(&path))?.file_name().to_string_lossy())?;
         }
         Ok(())
     }
@@ -186,7 +186,7 @@ fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
 }
 
 /// Creates a directory and syncs its parent, unless it exists.
-fn make(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
+fn ensure_directory(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
@@ -197,7 +197,7 @@ fn make(directory: &Path, builder: &DirBuilder) -> io::Result<()> {
     }
 }
 
-fn is_number(name: &str, digits: usize) -> bool {
+fn is_lowercase_hex(name: &str, digits: usize) -> bool {
     name.len() == digits && name.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
 }
 
@@ -209,7 +209,7 @@ fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn at(path: &Path) -> impl Fn(io::Error) -> String {
+fn error_at(path: &Path) -> impl Fn(io::Error) -> String {
     move |error| format!("{path:?}: {}", explain(&error))
 }
 

@@ -61,7 +61,7 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The arguments are invalid, or the directory is unusable.
-    pub(crate) fn of(line: &CommandLine, flag: &str) -> Result<BackupStorage, CommandFailure> {
+    pub(crate) fn from_flag(line: &CommandLine, flag: &str) -> Result<BackupStorage, CommandFailure> {
         let given = line
             .value(flag)
             .filter(|storage| !storage.as_encoded_bytes().trim_ascii().is_empty())
@@ -77,7 +77,7 @@ impl BackupStorage {
                 .into());
             }
             None => {
-                let path = directory::meant(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
+                let path = directory::check_directory_argument(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
                 let opened = if flag == "to" {
                     DirectoryStorage::open_for_run(path)
                 } else {
@@ -102,14 +102,14 @@ impl BackupStorage {
     ///
     /// # Errors
     /// The listing is incomplete, so the objects already passed must be discarded.
-    pub(crate) fn each(
+    pub(crate) fn for_each_object(
         &self,
         cluster: Option<u64>,
         take: impl FnMut(BackupObject, u64),
     ) -> Result<(), String> {
         match &self.storage {
             AnyStorage::Directory(directory) => directory.each(cluster, take),
-            AnyStorage::Bucket(bucket) => self.wait(bucket.each(cluster, take)),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.each(cluster, take)),
         }
     }
 
@@ -122,7 +122,7 @@ impl BackupStorage {
     pub(crate) fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>, String> {
         match &self.storage {
             AnyStorage::Directory(directory) => directory.sizes(objects),
-            AnyStorage::Bucket(bucket) => self.wait(bucket.sizes(objects)),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.sizes(objects)),
         }
     }
 
@@ -130,7 +130,7 @@ impl BackupStorage {
     pub(crate) fn put(&self, object: &BackupObject, contents: Bytes) -> Result<(), String> {
         match &self.storage {
             AnyStorage::Directory(directory) => directory.put(object, &contents[..]),
-            AnyStorage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.put(object, contents.into())),
         }
     }
 
@@ -141,14 +141,14 @@ impl BackupStorage {
                 file.rewind().map_err(|error| explain(&error))?;
                 directory.put(object, file)
             }
-            AnyStorage::Bucket(bucket) => self.wait(bucket.put_file(object, file)),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.put_file(object, file)),
         }
     }
 
     /// Starts downloading a large object, and returns its length too.
-    pub(crate) fn open(&self, object: &BackupObject) -> Result<(ObjectDownload<'_>, u64), String> {
+    pub(crate) fn start_download(&self, object: &BackupObject) -> Result<(ObjectDownload<'_>, u64), String> {
         let path = path(object);
-        let found = self.wait(self.store().get(&path))?;
+        let found = self.run_blocking(self.store().get(&path))?;
         let (length, parts) = (found.meta.size, found.into_stream());
         Ok((
             ObjectDownload { storage: self, path, parts, part: Bytes::new(), received: 0, failure: None },
@@ -164,7 +164,7 @@ impl BackupStorage {
         let fetch = move |object| async move { self.store().get(&path(object)).await?.bytes().await };
         let mut fetched = stream::iter(objects).map(fetch).buffered(FETCHES);
         objects.iter().map(move |object| {
-            (object, self.wait(async { fetched.next().await.expect("each has a result") }))
+            (object, self.run_blocking(async { fetched.next().await.expect("each has a result") }))
         })
     }
 
@@ -173,7 +173,7 @@ impl BackupStorage {
     pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         match &self.storage {
             AnyStorage::Directory(directory) => directory.remove(objects),
-            AnyStorage::Bucket(bucket) => self.wait(bucket.remove(objects)),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.remove(objects)),
         }
     }
 
@@ -184,7 +184,7 @@ impl BackupStorage {
         }
     }
 
-    fn wait<T>(&self, work: impl Future<Output = object_store::Result<T>>) -> Result<T, String> {
+    fn run_blocking<T>(&self, work: impl Future<Output = object_store::Result<T>>) -> Result<T, String> {
         self.runtime.block_on(work).map_err(|error| explain(&error))
     }
 }
@@ -227,7 +227,7 @@ impl ObjectDownload<'_> {
 impl Read for ObjectDownload<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.part.is_empty() {
-            match self.storage.wait(self.next_part()) {
+            match self.storage.run_blocking(self.next_part()) {
                 Ok(Some(part)) => self.part = part,
                 Ok(None) => return Ok(0),
                 Err(why) => return Err(io::Error::other(self.failure.insert(why).clone())),

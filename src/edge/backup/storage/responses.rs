@@ -30,13 +30,13 @@ pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Resul
     let (head, body) = response.into_parts();
     let bytes = body.bytes().await?;
     let text = String::from_utf8_lossy(&bytes);
-    let cleaned = if status.is_success() { listing(&text).map_err(reject)? } else { rejection(&text) };
+    let cleaned = if status.is_success() { clean_listing(&text).map_err(reject)? } else { clean_error_body(&text) };
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
 /// Drops keys that the library mishandles: it fails a whole page on a key such as `logs//x`, and reads `x/` as `x`.
 /// No backup object has such a key. Fails if the page is truncated and has no continuation token.
-fn listing(page: &str) -> Result<String, &'static str> {
+fn clean_listing(page: &str) -> Result<String, &'static str> {
     if element(page, "IsTruncated") == Some("true")
         && element(page, "NextContinuationToken").is_none_or(str::is_empty)
     {
@@ -56,7 +56,7 @@ fn listing(page: &str) -> Result<String, &'static str> {
 
 /// Keeps only an error's code and message. Other elements echo the request, including its session token. A body
 /// without a code is returned unchanged.
-fn rejection(text: &str) -> String {
+fn clean_error_body(text: &str) -> String {
     let Some(code) = element(text, "Code") else { return text.to_owned() };
     let advice =
         if code == "AuthorizationHeaderMalformed" { " (set the region with AWS_REGION)" } else { "" };
@@ -80,8 +80,8 @@ mod tests {
             format!("<List><Name>b</Name>{}</List>", entries.concat())
         };
         let all = page(&["a//b", "a&amp;b/c", "/a", "a/", "a/../b", "a&#x1;", "a&#0;", "ä &#x2F;b", "a\n"]);
-        assert_eq!(listing(&all), Ok(page(&["a&amp;b/c", "ä &#x2F;b"])));
-        listing("<List><IsTruncated>true</IsTruncated><NextMarker>a</NextMarker></List>").unwrap_err();
+        assert_eq!(clean_listing(&all), Ok(page(&["a&amp;b/c", "ä &#x2F;b"])));
+        clean_listing("<List><IsTruncated>true</IsTruncated><NextMarker>a</NextMarker></List>").unwrap_err();
     }
 
     #[test]
@@ -93,8 +93,8 @@ mod tests {
         for round in 0..10_000 {
             let [before, after]: [String; 2] =
                 [(); 2].map(|()| (0..round % 9).map(|_| pieces[prng.below(11) as usize]).collect());
-            assert!(listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN), "{before} {after}");
-            assert!(rejection(&before).len() <= before.len(), "{before}");
+            assert!(clean_listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN), "{before} {after}");
+            assert!(clean_error_body(&before).len() <= before.len(), "{before}");
         }
     }
 }

@@ -64,11 +64,11 @@ impl BucketSettings {
         let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
         let given = flag.or_else(|| variables.into_iter().find_map(|name| Some((name, variable(name)?))));
         let storage = if let Some((setting, url)) = given {
-            let url = endpoint(setting, &url)?;
+            let url = parse_endpoint(setting, &url)?;
             builder = builder.with_config(Key::S3Endpoint, &url);
             url
         } else {
-            amazon(&builder, name)?
+            describe_amazon_endpoint(&builder, name)?
         };
         let description = match prefix.as_ref() {
             "" => format!("the bucket {name} at {storage}"),
@@ -90,7 +90,7 @@ fn region(builder: &AmazonS3Builder) -> Result<String, String> {
 }
 
 /// Describes Amazon's endpoint, after checking the settings that may become part of its host name.
-fn amazon(builder: &AmazonS3Builder, bucket: &str) -> Result<String, String> {
+fn describe_amazon_endpoint(builder: &AmazonS3Builder, bucket: &str) -> Result<String, String> {
     if !is_name(bucket, "-._") || !is_url(&format!("https://{bucket}.s3.amazonaws.com")) {
         return Err(
             "BUCKET is not a valid Amazon S3 bucket name; other storage needs --s3-endpoint".to_owned()
@@ -140,7 +140,7 @@ fn bucket_and_path(location: &str) -> Result<(&str, Path), String> {
 
 /// Validates a URL, and strips its user and password, which S3 does not use and every error would echo. `setting`
 /// names the flag or variable in the error.
-fn endpoint(setting: &str, text: &str) -> Result<String, String> {
+fn parse_endpoint(setting: &str, text: &str) -> Result<String, String> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.and_then(|mut url| {
         url.set_username("").and(url.set_password(None)).ok()?;
@@ -261,7 +261,7 @@ mod tests {
             ("bucket", "eu central", false),
         ] {
             assert_eq!(
-                amazon(&AmazonS3Builder::new().with_region(region), bucket).is_ok(),
+                describe_amazon_endpoint(&AmazonS3Builder::new().with_region(region), bucket).is_ok(),
                 is_valid,
                 "{bucket} {region}"
             );

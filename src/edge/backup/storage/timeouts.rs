@@ -58,14 +58,14 @@ impl AdaptiveTimeout {
     }
 
     /// The fixed timeout if there is one, or else the learnt one. Completing a multipart upload gets the longest.
-    pub(crate) fn with(&self, sort: &RequestClass) -> Duration {
+    pub(crate) fn for_class(&self, sort: &RequestClass) -> Duration {
         let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
     /// Records a request's longest idle period, whether a response or a timeout ended it. The next timeout is
     /// `GROWTH` times that period, but at least half of the previous timeout.
-    pub(crate) fn note(&self, sort: &RequestClass, silence: Duration) {
+    pub(crate) fn record_idle_period(&self, sort: &RequestClass, silence: Duration) {
         let mut learnt = self.learnt();
         let timeout = learnt.entry(sort.clone()).or_default();
         *timeout = silence.saturating_mul(GROWTH).max(*timeout / 2).clamp(SHORTEST, LONGEST);
@@ -86,9 +86,9 @@ mod tests {
             [1, 1 << 20].map(|bytes| RequestClass::of(&HttpRequest::new(vec![0; bytes].into())));
         let timeout = AdaptiveTimeout::new(None);
         let after = [10, 30, 90, 25, 25, 0, 0, 0].map(|silence| {
-            timeout.note(&long, Duration::from_secs(silence));
-            assert_eq!(timeout.with(&short), SHORTEST);
-            timeout.with(&long).as_secs()
+            timeout.record_idle_period(&long, Duration::from_secs(silence));
+            assert_eq!(timeout.for_class(&short), SHORTEST);
+            timeout.for_class(&long).as_secs()
         });
         assert_eq!(after, [30, 90, 120, 75, 75, 37, 18, 10]);
     }

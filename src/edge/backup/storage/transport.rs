@@ -84,11 +84,11 @@ impl HttpService for TransportService {
         let (link, sort) = (Arc::clone(&self.0), RequestClass::of(&request));
         let (turn, client) = link.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut exchange =
-            HttpExchange { timeout: link.timeout.with(&sort), link, sort, turn, silence: Duration::ZERO };
+            HttpExchange { timeout: link.timeout.for_class(&sort), link, sort, turn, silence: Duration::ZERO };
         let (head, body) = http::Response::from(exchange.send(&client, request).await?).into_parts();
         let frames = stream::try_unfold((exchange, body), |(mut exchange, mut body)| async move {
             let frame =
-                exchange.wait(body.frame()).await?.transpose().map_err(|error| exchange.broken(error))?;
+                exchange.wait(body.frame()).await?.transpose().map_err(|error| exchange.fail_over_with(error))?;
             Ok(frame.map(|frame| (frame, (exchange, body))))
         });
         let body = HttpResponseBody::new(StreamBody::new(frames));
@@ -115,16 +115,16 @@ impl HttpExchange {
         let body = body.as_bytes().cloned().map(Body::from).unwrap_or_else(|| {
             head.headers.insert(CONTENT_LENGTH, body.content_length().into());
             let (moved, parts) = (Arc::clone(&moved), body.into_data_stream());
-            let pieces = parts.map_ok(|part| stream::iter(pieces(part))).try_flatten();
+            let pieces = parts.map_ok(|part| stream::iter(split_into_pieces(part))).try_flatten();
             Body::wrap_stream(pieces.inspect_ok(move |_| moved.notify_one()))
         });
-        let request = http::Request::from_parts(head, body).try_into().map_err(|error| self.broken(error))?;
+        let request = http::Request::from_parts(head, body).try_into().map_err(|error| self.fail_over_with(error))?;
         let mut response = pin!(client.execute(request));
         loop {
             if let Either::Left((response, _)) =
                 self.wait(select(&mut response, pin!(moved.notified()))).await?
             {
-                return response.map_err(|error| self.broken(error));
+                return response.map_err(|error| self.fail_over_with(error));
             }
         }
     }
@@ -153,7 +153,7 @@ impl HttpExchange {
     }
 
     /// Fails over to the next address, and converts the error to one that the library retries.
-    fn broken(&self, error: reqwest::Error) -> HttpError {
+    fn fail_over_with(&self, error: reqwest::Error) -> HttpError {
         self.leave_address();
         // The library retries every request after this kind, which is safe for all of a backup's requests.
         HttpError::new(HttpErrorKind::Request, error.without_url())
@@ -174,11 +174,11 @@ impl HttpExchange {
 
 impl Drop for HttpExchange {
     fn drop(&mut self) {
-        self.link.timeout.note(&self.sort, self.silence);
+        self.link.timeout.record_idle_period(&self.sort, self.silence);
     }
 }
 
-fn pieces(mut part: Bytes) -> impl Iterator<Item = Result<Bytes, HttpError>> {
+fn split_into_pieces(mut part: Bytes) -> impl Iterator<Item = Result<Bytes, HttpError>> {
     std::iter::from_fn(move || (!part.is_empty()).then(|| Ok(part.split_to(part.len().min(PIECE_BYTES)))))
 }
 

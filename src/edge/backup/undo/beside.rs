@@ -7,7 +7,7 @@ use super::live::{KeyComparison, LiveCluster, NOW, unreadable};
 use super::note;
 use super::past::BackedUpState;
 use crate::commands::CommandFailure;
-use crate::kubernetes::{KubernetesResource, is_of_name};
+use crate::kubernetes::{KubernetesResource, is_name_byte};
 use crate::selection::KeySelection;
 use etchd_backup_core::changes::KeyValue;
 
@@ -28,10 +28,10 @@ pub(super) fn lines(
     // Keys with a lease are kube-apiserver's records about itself.
     let (pairs, ties): (Vec<&KeyValue>, Vec<&str>) = objects()
         .filter(|(pair, object)| object.namespace.is_none() && !object.is_namespace() && pair.lease == 0)
-        .filter_map(|(pair, object)| Some((pair, tie(&object, &pair.value, &selection.namespaces, &kinds)?)))
+        .filter_map(|(pair, object)| Some((pair, relation_to_namespaces(&object, &pair.value, &selection.namespaces, &kinds)?)))
         .unzip();
     let mut text = String::new();
-    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.outcomes(&pairs, NOW).map_err(unreadable)?)
+    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.compare_keys(&pairs, NOW).map_err(unreadable)?)
     {
         let outcome = match outcome {
             // Skip these, because every object of a cluster may be encrypted.
@@ -59,7 +59,7 @@ pub(super) fn lines(
 }
 
 /// Why an object may be related to one of the namespaces, which contain objects of these `kinds`.
-fn tie(
+fn relation_to_namespaces(
     object: &KubernetesResource<'_>,
     value: &[u8],
     namespaces: &[String],
@@ -82,6 +82,6 @@ fn tie(
 fn mentions(value: &[u8], word: &str) -> bool {
     value.windows(word.len() + 2).any(|window| {
         matches!(window, [before, middle @ .., after] if middle == word.as_bytes()
-            && (usize::from(*before) == word.len() || !is_of_name(*before) && !is_of_name(*after)))
+            && (usize::from(*before) == word.len() || !is_name_byte(*before) && !is_name_byte(*after)))
     })
 }

@@ -75,7 +75,7 @@ impl<'a> LiveCluster<'a> {
         // evidence, if the user may read them.
         for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {
             for revision in [past.start.revision, NOW] {
-                match live.page(range_of_prefix(prefix.to_vec()), revision) {
+                match live.read_page(range_of_prefix(prefix.to_vec()), revision) {
                     Ok(RangeResponse { header, .. }) => {
                         live.cluster = header.cluster_id;
                         live.revision = header.revision;
@@ -108,7 +108,7 @@ impl<'a> LiveCluster<'a> {
 
     /// How each of these sorted keys compares with the cluster at `revision`. With [`NOW`], pages may be read at
     /// different revisions.
-    pub(crate) fn outcomes(
+    pub(crate) fn compare_keys(
         &mut self,
         former: &[&KeyValue],
         revision: Revision,
@@ -125,7 +125,7 @@ impl<'a> LiveCluster<'a> {
             let requested =
                 &rest[..rest.partition_point(|pair| pair.key.starts_with(prefix)).min(PAGE_KEYS.into())];
             let end = [&requested[requested.len() - 1].key[..], &[0]].concat();
-            let page = self.page((first.key.to_vec(), end), revision)?;
+            let page = self.read_page((first.key.to_vec(), end), revision)?;
             let cut = if page.more { page.kvs.last() } else { None };
             outcomes.extend(
                 requested.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(|pair| {
@@ -143,7 +143,7 @@ impl<'a> LiveCluster<'a> {
     }
 
     /// Reads up to `PAGE_KEYS` keys of a range, and records the first that contradicts the backup's history.
-    fn page(
+    fn read_page(
         &mut self,
         (key, end): (Vec<u8>, Vec<u8>),
         revision: Revision,

@@ -61,7 +61,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     }
 
     if !options.is_agreed {
-        if let Err(error) = memory.keep(&past, live.revision)
+        if let Err(error) = memory.save(&past, live.revision)
             && options.overwrites
         {
             complain(&format!(

@@ -39,7 +39,7 @@ impl BackedUpState {
         let state = backup.state_at(options.start).map_err(CommandFailure::Work)?;
         let mut description = wrapped(&backup.describe(&state, options.start), 11);
         let start = RevisionKeys::of(state);
-        start.check(&options.selection).map_err(CommandFailure::Work)?;
+        start.check_selection(&options.selection).map_err(CommandFailure::Work)?;
         let end =
             options.end.map(|point| backup.state_at(point)).transpose().map_err(CommandFailure::Work)?;
         if let Some(end) = &end {
@@ -61,8 +61,8 @@ impl BackedUpState {
                 )));
             }
             description +=
-                &format!("until      revision {revision}, made by {}\n", backup.shown(end.chain, time));
-            description += &wrapped(&backup.unsure(end), 11);
+                &format!("until      revision {revision}, made by {}\n", backup.format_time(end.chain, time));
+            description += &wrapped(&backup.uncertainty_line(end), 11);
         }
         for prefix in options.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
             description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));
@@ -105,7 +105,7 @@ impl RevisionKeys {
     }
 
     /// Rejects a prefix or namespace without keys, which would otherwise look as if it had nothing to undo.
-    fn check(&self, selection: &KeySelection) -> Result<(), String> {
+    fn check_selection(&self, selection: &KeySelection) -> Result<(), String> {
         const ADVICE: &str =
             "check the spelling, and use etchd-backup log to find a revision before the delete";
         let lacks = |what: String| Err(format!("at revision {} the backup has no {what}", self.revision));

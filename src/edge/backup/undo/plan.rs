@@ -38,8 +38,8 @@ impl<'a> UndoPlan<'a> {
     ) -> Result<UndoPlan<'a>, CommandFailure> {
         let former: Vec<&KeyValue> =
             past.start.pairs.iter().filter(|pair| options.selection.has(&pair.key)).collect();
-        let outcomes = live.outcomes(&former, NOW).map_err(unreadable)?;
-        let previewed = match previewed_at.map(|revision| live.outcomes(&former, revision)).transpose() {
+        let outcomes = live.compare_keys(&former, NOW).map_err(unreadable)?;
+        let previewed = match previewed_at.map(|revision| live.compare_keys(&former, revision)).transpose() {
             Err(error) if has_code(&error, Code::OutOfRange) => {
                 return Err(outdated(
                     "nothing was written, because the cluster no longer has the revision of the preview",

@@ -14,7 +14,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::live::LiveCluster;
 use super::past::BackedUpState;
 use crate::commands::{CommandFailure, PROGRAM};
-use crate::reading::name;
+use crate::reading::chain_name;
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::{quoted, quoted_bytes};
@@ -52,7 +52,7 @@ pub(super) fn command(
     let has_one_chain = past.states().all(|state| state.chain == past.start.chain);
     if line.value("time").or(line.value("until")).is_some() && line.value("chain").is_none() && has_one_chain
     {
-        text += &format!(" --chain={}", name(past.start.chain));
+        text += &format!(" --chain={}", chain_name(past.start.chain));
     }
     text.extend(live.why_foreign().map(|_| " --other-cluster"));
     format!(
@@ -92,7 +92,7 @@ impl PreviewFile {
     }
 
     /// Records that a plan was shown while the cluster was at `revision`.
-    pub(crate) fn keep(&self, past: &BackedUpState, revision: Revision) -> io::Result<()> {
+    pub(crate) fn save(&self, past: &BackedUpState, revision: Revision) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
         fs::write(path, format!("{}{revision}\n", revisions(past)))

@@ -28,7 +28,7 @@ pub(super) fn write(connection: &mut AuthenticatedConnection, steps: &[KeyRestor
     let (mut written, mut rest, mut progress) =
         (UndoResult::default(), steps, ProgressDisplay::on_terminal(ProgressUnit::Keys));
     while !rest.is_empty() && written.failure.is_none() {
-        progress.note("writing keys", (steps.len() - rest.len()) as u64, steps.len() as u64);
+        progress.update("writing keys", (steps.len() - rest.len()) as u64, steps.len() as u64);
         let sizes = rest.iter().take(BATCH_MAX.0).scan(0, |bytes, (pair, _)| {
             // The key is sent twice, in the comparison and in the put.
             *bytes += 2 * pair.key.len() + pair.value.len();

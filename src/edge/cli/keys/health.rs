@@ -12,7 +12,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, PERMISSION_DENIED};
 use etchd_stdx::limits::keys::CONNECT_PAUSE_MILLISECONDS;
 use etchd_stdx::text::visible;
-use etchd_tool::command_line::{CommandLine, is_true};
+use etchd_tool::command_line::{CommandLine, parse_bool_flag};
 use etchd_tool::messages::{AlarmResponse, MemberListResponse, RangeResponse};
 use etchd_tool::output::{complain, print};
 use etchd_tool::remote::{CallError, RemoteServers, call, setting};
@@ -27,7 +27,7 @@ pub fn health(line: &CommandLine) -> Result<i32, String> {
     }
     let client = CommandClient::of(line)?;
     let servers = &client.servers;
-    if !is_true("cluster", &setting(line, "cluster")?)? {
+    if !parse_bool_flag("cluster", &setting(line, "cluster")?)? {
         return Ok(report(servers, &servers.endpoints));
     }
     Ok(client.send_request(Rpc::MemberList, &[], |list: MemberListResponse| {

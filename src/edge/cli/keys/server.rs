@@ -11,10 +11,10 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
 use etchd_stdx::limits::keys::{CONNECT_PAUSE_MILLISECONDS, RESPONSE_BYTES_MAX};
 use etchd_stdx::text::visible;
-use etchd_tool::command_line::{CommandLine, is_true};
+use etchd_tool::command_line::{CommandLine, parse_bool_flag};
 use etchd_tool::output::complain;
 use etchd_tool::remote::{
-    CallError, ConnectAttempt, RemoteServers, call, not_followed, setting, variable_of,
+    CallError, ConnectAttempt, RemoteServers, call, unsupported_variable_error, setting, variable_of,
 };
 
 /// The number of attempts while every server reports "connection refused", because the previous command may have
@@ -76,12 +76,12 @@ impl CommandClient {
                     .to_owned(),
             );
         }
-        if is_true("hex", &setting(line, "hex")?) != Ok(false) {
-            return Err(not_followed("hex"));
+        if parse_bool_flag("hex", &setting(line, "hex")?) != Ok(false) {
+            return Err(unsupported_variable_error("hex"));
         }
         // With this, etcdctl 3.5 uses the separate v2 keyspace.
         if setting(line, "api")? == "2" {
-            return Err(not_followed("api"));
+            return Err(unsupported_variable_error("api"));
         }
         let response_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(RESPONSE_BYTES_MAX);
         // As in etcdctl, every `--endpoints` flag counts. The last one is tried first.

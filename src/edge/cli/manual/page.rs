@@ -7,7 +7,7 @@ use etchd_member::config::commands::{COMMANDS, calls};
 use etchd_member::config::flags::{FLAGS, Flag, FlagSupport, HelpGroup};
 use etchd_member::config::options::EXAMPLES;
 use etchd_member::server::EXIT_LOG_FAILED;
-use etchd_tool::command::{HelpRow, example_lines, sign};
+use etchd_tool::command::{HelpRow, example_lines, value_separator};
 
 /// Renders the page as roff, with this date.
 pub(super) fn page(date: &str) -> String {
@@ -115,7 +115,7 @@ impl ManPage {
     /// An item for a flag or setting, headed by its name and its value's placeholder.
     fn word(&mut self, name: &str, value: &ValueHint, help: Vec<Inline>) {
         let value = value.shown();
-        let sign = sign(name, &value);
+        let sign = value_separator(name, &value);
         self.item([bold(name), roman(sign), italic(value)], help);
     }
 }

@@ -77,7 +77,7 @@ impl MigrationAdvice {
     pub(crate) fn new(facts: &ClusterSurvey, options: &MigrateOptions) -> MigrationAdvice {
         let steps = StepBuilder::new(facts, &options.etcdctl_flags);
         let (mut advice, awaited) =
-            if options.goes_back { back(facts, options, &steps) } else { forth(facts, options, &steps) };
+            if options.goes_back { advise_rollback(facts, options, &steps) } else { advise_migration(facts, options, &steps) };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, options.goes_back));
         advice.warnings.extend(warnings(facts, advice.stage, options.goes_back));
         // Once etcd and etchd voters are mixed, finishing the migration ends the risk soonest. A lone voter is
@@ -129,12 +129,12 @@ fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> 
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
 
-fn not_started(learner: &SurveyedMember) -> Option<String> {
+fn learner_wait_reason(learner: &SurveyedMember) -> Option<String> {
     Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
 }
 
 /// Returns the advice for migrating to etchd, and the learner that this step expects but is not yet a shadow.
-fn forth<'a>(
+fn advise_migration<'a>(
     facts: &'a ClusterSurvey,
     options: &MigrateOptions,
     steps: &StepBuilder<'_>,
@@ -165,7 +165,7 @@ fn forth<'a>(
                 return (
                     MigrationAdvice::at(
                         MigrationStage::CatchingUp,
-                        not_started(new),
+                        learner_wait_reason(new),
                         Some(steps.start_shadow(new)),
                     ),
                     Some(new),
@@ -202,7 +202,7 @@ fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String
 }
 
 /// Returns the advice for rolling back to etcd, and the learner that replaces a voter.
-fn back<'a>(
+fn advise_rollback<'a>(
     facts: &'a ClusterSurvey,
     options: &MigrateOptions,
     steps: &StepBuilder<'_>,
@@ -229,7 +229,7 @@ fn back<'a>(
             return (MigrationAdvice::at(stage, None, Some(steps.promote(new))), Some(new));
         }
         (_, _, Some(new)) if is_short => {
-            return (MigrationAdvice::at(stage, not_started(new), Some(steps.start_etcd(new))), Some(new));
+            return (MigrationAdvice::at(stage, learner_wait_reason(new), Some(steps.start_etcd(new))), Some(new));
         }
         _ if is_short => {
             let missing = format!(

@@ -267,7 +267,7 @@ pub(super) fn warnings(facts: &ClusterSurvey, stage: MigrationStage, goes_back: 
     if goes_back && stage == MigrationStage::Ready && facts.voters().count() > 1 {
         found.push(format!(
             "Use the latest etcd patch release. Releases before {} apply requests that etchd rejects.",
-            releases::fitting(facts)
+            releases::earliest_compatible(facts)
         ));
     }
     if let Some((shadow, _)) = facts.shadow()

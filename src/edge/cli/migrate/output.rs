@@ -20,7 +20,7 @@ const LOG_SPACE_BYTES: u64 = 128 << 20;
 
 /// The bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. Keys are
 /// included only once an etchd member has reported their number.
-fn needs(facts: &ClusterSurvey) -> (u64, u64) {
+fn memory_and_disk_needed(facts: &ClusterSurvey) -> (u64, u64) {
     let keys =
         facts.members.iter().filter_map(SurveyedMember::report).map(|report| report.keys).max().unwrap_or(0);
     (
@@ -30,8 +30,8 @@ fn needs(facts: &ClusterSurvey) -> (u64, u64) {
 }
 
 pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
-    let mut rows = vec![("cluster", cluster(facts))];
-    rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", shadow(facts, verdict))));
+    let mut rows = vec![("cluster", describe_cluster(facts))];
+    rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", describe_shadow(facts, verdict))));
     if matches!(
         advice.stage,
         MigrationStage::NoShadow
@@ -40,7 +40,7 @@ pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
             | MigrationStage::Ready
     ) && facts.voters().any(|voter| !voter.is_etchd())
     {
-        let (memory, disk) = needs(facts);
+        let (memory, disk) = memory_and_disk_needed(facts);
         let (memory, disk) = (bytes(memory as f64), bytes(disk as f64));
         rows.push((
             "needs",
@@ -56,14 +56,14 @@ pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     rows.extend(advice.wait.iter().map(|text| ("wait", text.clone())));
     rows.extend(advice.next.iter().map(|step| ("next", step.text.clone())));
     if advice.stage == MigrationStage::Done && advice.exit_code() == 0 {
-        rows.push(("done", done(facts).to_owned()));
+        rows.push(("done", completion_text(facts).to_owned()));
     }
     let row = |(label, text): &(&str, String)| wrapped(&format!("{label:<INDENT$}{text}\n"), INDENT);
     rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
 }
 
 /// What the members run, and for etchd how to roll back and what the cluster version means for that.
-fn done(facts: &ClusterSurvey) -> &'static str {
+fn completion_text(facts: &ClusterSurvey) -> &'static str {
     match facts
         .voters()
         // The maximum is `None` if no voter runs etchd, and `Some(true)` if any keeps the cluster version.
@@ -92,7 +92,7 @@ fn program(member: &SurveyedMember) -> Option<String> {
 }
 
 /// The number of voters that run each program, and the size of the data.
-fn cluster(facts: &ClusterSurvey) -> String {
+fn describe_cluster(facts: &ClusterSurvey) -> String {
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
     for voter in facts.voters() {
         *programs
@@ -109,7 +109,7 @@ fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
 }
 
-fn shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
+fn describe_shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
     let (equal, revisions) =
         (counted(verdict.equal, "comparison"), counted(verdict.equal_revisions, "revision"));
     let mut parts = vec![match verdict {
@@ -196,8 +196,8 @@ pub(super) fn json(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
         );
         object
     });
-    let (memory, disk) = needs(facts);
-    let next = |step: &MigrationStep| json!({"text": step.text, "actions": step.actions.iter().map(action).collect::<Vec<_>>()});
+    let (memory, disk) = memory_and_disk_needed(facts);
+    let next = |step: &MigrationStep| json!({"text": step.text, "actions": step.actions.iter().map(action_json).collect::<Vec<_>>()});
     let all = json!({
         "stage": advice.stage.name(),
         "members": facts.members.iter().map(member).collect::<Vec<_>>(),
@@ -211,7 +211,7 @@ pub(super) fn json(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     format!("{all}\n")
 }
 
-fn action(action: &StepAction) -> Value {
+fn action_json(action: &StepAction) -> Value {
     let (kind, words) = match &action.what {
         ActionKind::Run(words) => ("run", Some(words)),
         ActionKind::Start(words) => ("start", Some(words)),

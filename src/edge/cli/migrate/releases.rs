@@ -70,13 +70,13 @@ fn version_of(member: &SurveyedMember) -> Option<&str> {
 }
 
 /// The earliest releases that apply this cluster's requests as etchd does.
-pub(super) fn fitting(facts: &ClusterSurvey) -> String {
-    releases::fitting(facts.has_users)
+pub(super) fn earliest_compatible(facts: &ClusterSurvey) -> String {
+    releases::first_compatible_releases(facts.has_users)
 }
 
 /// Describes any requests that an etcd member would apply but etchd rejects.
 pub(super) fn other_rules(facts: &ClusterSurvey) -> Option<String> {
-    releases::other_rules(&facts.members.iter().filter_map(version_of).collect::<Vec<_>>(), facts.has_users)
+    releases::divergence_warning(&facts.members.iter().filter_map(version_of).collect::<Vec<_>>(), facts.has_users)
 }
 
 /// A warning for each known bug that affects an etcd member.

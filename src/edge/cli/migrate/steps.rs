@@ -56,7 +56,7 @@ impl<'a> StepBuilder<'a> {
                 "Add a shadow on a separate machine. PEER_URL is its peer URL, such as \
                  https://10.0.0.9:2380. {SHADOW_FLAGS}"
             ),
-            actions: vec![add, self.shadow_at(None, &[url.to_owned()])],
+            actions: vec![add, self.start_shadow_action(None, &[url.to_owned()])],
         }
     }
 
@@ -66,13 +66,13 @@ impl<'a> StepBuilder<'a> {
                 "If you added this learner as the shadow and have not started it, start it now. \
                 {SHADOW_FLAGS}"
             ),
-            actions: vec![self.shadow_at(Some(learner), &peer_urls(learner))],
+            actions: vec![self.start_shadow_action(Some(learner), &quoted_peer_urls(learner))],
         }
     }
 
     /// `learner` is the shadow's entry in the member list, if it has been added. `urls` are its shell-quoted peer
     /// URLs.
-    fn shadow_at(&self, learner: Option<&SurveyedMember>, urls: &[String]) -> StepAction {
+    fn start_shadow_action(&self, learner: Option<&SurveyedMember>, urls: &[String]) -> StepAction {
         let mut command = words("etchd $FLAGS --shadow --name=shadow --data-dir=shadow.etcd");
         command.extend(
             ["listen-client-urls", "advertise-client-urls"].map(|flag| format!("--{flag}=\"$CLIENT_URL\"")),
@@ -108,9 +108,9 @@ impl<'a> StepBuilder<'a> {
                 "Replace {}. FLAGS holds its etcd flags. Run the commands as the same user as etcd. If \
                  the check fails, start etcd again. Otherwise etchd imports the data, and keeps etcd's \
                  files alongside its own.",
-                self.described(voter)
+                self.name_and_role(voter)
             ),
-            actions: on(voter, whats),
+            actions: actions_on(voter, whats),
         }
     }
 
@@ -131,10 +131,10 @@ impl<'a> StepBuilder<'a> {
             text: format!(
                 "Roll back {}, to {}.{outage} FLAGS holds the member's original etcd flags. DATA_DIR is its \
                  data directory, and WAL_DIR is its --wal-dir or empty.{explanation}",
-                self.described(voter),
-                self.fitting_etcd(),
+                self.name_and_role(voter),
+                self.describe_matching_etcd(),
             ),
-            actions: on(
+            actions: actions_on(
                 voter,
                 [ActionKind::Stop, ActionKind::Run(words(&convert)), ActionKind::Start(words("etcd $FLAGS"))],
             ),
@@ -143,8 +143,8 @@ impl<'a> StepBuilder<'a> {
 
     /// Removes a voter, and adds it again as a learner that runs etcd with an empty data directory.
     pub(crate) fn replace_by_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
-        let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
-        let mut actions = on(voter, [ActionKind::Stop, ActionKind::Run(words(MOVE_DATA_AWAY))]);
+        let (name, urls) = (quoted(&voter.listed.name), quoted_peer_urls(voter));
+        let mut actions = actions_on(voter, [ActionKind::Stop, ActionKind::Run(words(MOVE_DATA_AWAY))]);
         // Stop first, which lets in-flight calls finish, whereas a removal aborts them. With two voters the
         // removal must come first, because it needs both for a quorum.
         let place = usize::from(self.facts.voters().count() > 2);
@@ -152,7 +152,7 @@ impl<'a> StepBuilder<'a> {
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
         add.extend([format!("--peer-urls={}", urls.join(",")), "--".to_owned(), name.clone()]);
         actions.push(StepAction { machine: None, what: ActionKind::Run(add) });
-        actions.extend(on(
+        actions.extend(actions_on(
             voter,
             [ActionKind::Start([words("etcd $FLAGS"), self.joining(Some(voter), &name, &urls)].concat())],
         ));
@@ -161,8 +161,8 @@ impl<'a> StepBuilder<'a> {
                 "Replace {}, with {}. FLAGS holds the member's original etcd flags, and DATA_DIR is its \
                  data directory. {FLAGS} If the member has a --wal-dir, empty that directory too. If \
                  etcdctl reports an unhealthy cluster, retry that command after five seconds.",
-                self.described(voter),
-                self.fitting_etcd(),
+                self.name_and_role(voter),
+                self.describe_matching_etcd(),
             ),
             actions,
         }
@@ -170,14 +170,14 @@ impl<'a> StepBuilder<'a> {
 
     pub(crate) fn start_etcd(&self, learner: &SurveyedMember) -> MigrationStep {
         let command =
-            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &peer_urls(learner))].concat();
+            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))].concat();
         MigrationStep {
             text: format!(
                 "If you have not done so, start {} with an empty data directory. NAME is the member's \
                  name, and FLAGS holds its original etcd flags. {FLAGS}",
-                self.fitting_etcd()
+                self.describe_matching_etcd()
             ),
-            actions: on(learner, [ActionKind::Start(command)]),
+            actions: actions_on(learner, [ActionKind::Start(command)]),
         }
     }
 
@@ -205,20 +205,20 @@ impl<'a> StepBuilder<'a> {
                  holds its flags.",
                 member.name()
             ),
-            actions: on(member, [ActionKind::Stop, ActionKind::Start(words("etcd $FLAGS"))]),
+            actions: actions_on(member, [ActionKind::Stop, ActionKind::Start(words("etcd $FLAGS"))]),
         }
     }
 
     /// Rolls back the only voter by saving a snapshot and restoring it with etcdutl.
     pub(crate) fn restore_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
-        let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
+        let (name, urls) = (quoted(&voter.listed.name), quoted_peer_urls(voter));
         // The index in the name keeps a failed save from restoring the file of an earlier attempt.
         let file = format!("back-{}.db", voter.status().map_or(0, |status| status.raft_index));
         let mut restore = words(&format!(
             "etcdutl snapshot restore {file} --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted"
         ));
         restore.push(format!("--name={name}"));
-        restore.push(format!("--initial-cluster={}", named(&name, &urls).collect::<Vec<_>>().join(",")));
+        restore.push(format!("--initial-cluster={}", initial_cluster_entries(&name, &urls).collect::<Vec<_>>().join(",")));
         restore.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
         // Move the old data only after a successful restore, or etcd would start empty.
         restore
@@ -236,13 +236,13 @@ impl<'a> StepBuilder<'a> {
                  snapshot will be lost. FLAGS holds the member's original etcd flags, and DATA_DIR is its \
                  data directory. If it has a --wal-dir, empty that directory and pass it to etcdutl too. \
                  Use etcdutl from the latest etcd release, because early 3.5 releases lack these flags.",
-                self.fitting_etcd()
+                self.describe_matching_etcd()
             ),
-            actions: on(voter, whats),
+            actions: actions_on(voter, whats),
         }
     }
 
-    fn described(&self, voter: &SurveyedMember) -> String {
+    fn name_and_role(&self, voter: &SurveyedMember) -> String {
         format!(
             "{}, which is {}",
             voter.name(),
@@ -250,7 +250,7 @@ impl<'a> StepBuilder<'a> {
         )
     }
 
-    fn fitting_etcd(&self) -> String {
+    fn describe_matching_etcd(&self) -> String {
         let of_version = |(major, minor)| format!("etcd {major}.{minor} (the cluster version)");
         self.facts
             .cluster_version()
@@ -266,8 +266,8 @@ impl<'a> StepBuilder<'a> {
             .iter()
             .filter(|member| former.is_none_or(|it| it.listed.id != member.listed.id));
         let mut all: Vec<String> = Vec::new();
-        others.for_each(|member| all.extend(named(&quoted(&member.listed.name), &peer_urls(member))));
-        all.extend(named(name, urls));
+        others.for_each(|member| all.extend(initial_cluster_entries(&quoted(&member.listed.name), &quoted_peer_urls(member))));
+        all.extend(initial_cluster_entries(name, urls));
         vec!["--initial-cluster-state=existing".to_owned(), format!("--initial-cluster={}", all.join(","))]
     }
 
@@ -296,7 +296,7 @@ impl<'a> StepBuilder<'a> {
 const MOVE_DATA_AWAY: &str = "mv -T --backup=numbered \"$DATA_DIR/member\" \"$DATA_DIR/member.old\"";
 
 /// Actions on a member's machine, which is identified by its peer URLs if the member has never run.
-fn on(member: &SurveyedMember, whats: impl IntoIterator<Item = ActionKind>) -> Vec<StepAction> {
+fn actions_on(member: &SurveyedMember, whats: impl IntoIterator<Item = ActionKind>) -> Vec<StepAction> {
     let name = || if member.has_run() { member.name() } else { visible(member.listed.peer_urls.join(",")) };
     whats.into_iter().map(|what| StepAction { machine: Some(name()), what }).collect()
 }
@@ -306,10 +306,10 @@ fn words(command: &str) -> Vec<String> {
     command.split(' ').map(str::to_owned).collect()
 }
 
-fn peer_urls(member: &SurveyedMember) -> Vec<String> {
+fn quoted_peer_urls(member: &SurveyedMember) -> Vec<String> {
     member.listed.peer_urls.iter().map(|url| quoted(url)).collect()
 }
 
-fn named<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> + 'a {
+fn initial_cluster_entries<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> + 'a {
     urls.iter().map(move |url| format!("{name}={url}"))
 }

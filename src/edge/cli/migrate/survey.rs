@@ -80,11 +80,11 @@ pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<Strin
         connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
         facts.leases = compare(|| {
             let theirs: LeaseLeasesResponse = call(&mut connection, Rpc::LeaseLeases, &[])?;
-            Ok((digest_of(theirs.leases.iter().map(|lease| lease.id)), report(&mut shadow)?.leases_digest))
+            Ok((digest_of(theirs.leases.iter().map(|lease| lease.id)), query_shadow_report(&mut shadow)?.leases_digest))
         });
         facts.users = compare(|| {
             let theirs: AuthStatusResponse = call(&mut connection, Rpc::AuthStatus, &[])?;
-            Ok((theirs.auth_revision, report(&mut shadow)?.auth_revision))
+            Ok((theirs.auth_revision, query_shadow_report(&mut shadow)?.auth_revision))
         });
     }
     Ok(facts)
@@ -146,7 +146,7 @@ impl SurveyClient<'_> {
             last = status();
         }
         let status = last?;
-        let report = match report(&mut connection) {
+        let report = match query_shadow_report(&mut connection) {
             Err(CallError::Unimplemented) => None,
             other => Some(other?),
         };
@@ -171,7 +171,7 @@ impl SurveyClient<'_> {
     }
 }
 
-fn report(connection: &mut AuthenticatedConnection) -> Result<ShadowReport, CallError> {
+fn query_shadow_report(connection: &mut AuthenticatedConnection) -> Result<ShadowReport, CallError> {
     call(connection, Rpc::ShadowReport, &[])
 }
 

@@ -108,7 +108,7 @@ fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep,
         ));
     };
     for other in others() {
-        check_other(other)?;
+        check_remaining_member(other)?;
     }
     let peer_urls = options.peer_urls.clone().unwrap_or_else(|| sorted(old.listed.peer_urls.clone()));
     check_urls_are_free(others(), &peer_urls)?;
@@ -159,7 +159,7 @@ fn find_voter<'a>(
 
 /// Every voter that stays must be healthy, so that the cluster has as much redundancy as is possible without
 /// the old member.
-fn check_other(member: &SurveyedMember) -> Result<(), ReplaceBlocker> {
+fn check_remaining_member(member: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let name = member.name();
     if !member.has_run() {
         return fatal(format!("member {name} was added but has not started. Start or remove it first."));

@@ -39,7 +39,7 @@ pub fn export(
 ) -> Result<ExportResult, String> {
     // Fail before reading the data, which can be slow.
     if fs::symlink_metadata(file).is_ok() {
-        return Err(exists(file));
+        return Err(already_exists_error(file));
     }
     let offline = OfflineDataDir::open(directory, log)?;
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -66,7 +66,7 @@ pub fn export(
     notes.extend(plan.notes);
     let view = View::at_rest(&mut contents.state, contents.last);
     let bytes = write(&view, file).map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => exists(file),
+        ErrorKind::AlreadyExists => already_exists_error(file),
         _ => format!("{} can't be written: {error}", file.display()),
     })?;
     let saved = format!(
@@ -82,7 +82,7 @@ pub fn export(
     Ok(ExportResult { report, is_whole: contents.lost.is_empty() })
 }
 
-fn exists(file: &Path) -> String {
+fn already_exists_error(file: &Path) -> String {
     format!("{} already exists and will not be overwritten", file.display())
 }
 
@@ -147,14 +147,14 @@ fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rescue::salvage::empty;
+    use crate::rescue::salvage::empty_applier;
     use etchd_platform::disk::ScratchDir;
 
     #[test]
     fn the_progress_ends_with_the_last_byte_before_the_checksum() {
         let scratch = ScratchDir::new("export-progress");
         let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
-        let (view, mut notes) = (View::at_rest(&mut empty(), Default::default()), Vec::new());
+        let (view, mut notes) = (View::at_rest(&mut empty_applier(), Default::default()), Vec::new());
         let bytes =
             fill(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
         let total = bytes - SHA256.output_len() as u64;

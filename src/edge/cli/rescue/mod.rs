@@ -24,7 +24,7 @@ use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_directory, share_lock,
-    two_states,
+    has_two_states,
 };
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
@@ -57,7 +57,7 @@ impl OfflineDataDir {
             });
         }
         let own_lock = keep_servers_out(&own, directory)?;
-        if two_states(directory) {
+        if has_two_states(directory) {
             return Err(DiskError::TwoStates(directory.to_owned()).to_string());
         }
         let received = ReceivedFiles::new(directory);
@@ -124,7 +124,7 @@ struct OfflineState {
 /// Runs `work`, and shows its progress in bytes on a terminal if it is slow.
 fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
     let mut progress = ProgressDisplay::on_terminal(ProgressUnit::Bytes);
-    let result = work(&mut |what, done, total| progress.note(what, done, total));
+    let result = work(&mut |what, done, total| progress.update(what, done, total));
     progress.end();
     result
 }

@@ -32,12 +32,12 @@ type DataLocation = (PathBuf, Option<PathBuf>);
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let result = recover(&places(line)?, &RecoverySafeguards::parse(line)?, line.is_set("yes")?);
+    let result = recover(&parse_locations(line)?, &RecoverySafeguards::parse(line)?, line.is_set("yes")?);
     Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
 }
 
 /// The directories on the command line, each with the `--wal-dir` that follows it.
-fn places(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
+fn parse_locations(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
     let mut directories: Vec<DataLocation> = Vec::new();
     for (flag, value) in &line.0 {
         match (*flag, directories.last_mut()) {
@@ -71,7 +71,7 @@ fn recover(
     let mut has_outdated_copy = false;
     for (directory, offline) in found {
         print(&format!("{}\n", directory.display()));
-        match look(&offline) {
+        match summarize_member(&offline) {
             Ok(MemberSummary { survivor, change, auth, is_outdated_copy }) => {
                 has_outdated_copy |= is_outdated_copy;
                 print(&describe(&survivor));
@@ -168,7 +168,7 @@ struct MemberSummary {
 }
 
 /// Reads the data of a member. Fails if it is corrupt, even if that could be repaired.
-fn look(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
+fn summarize_member(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
     let mut contents = read(&offline.data)?;
     if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
         return Err(format!("it is corrupt ({corruption})"));
@@ -247,7 +247,7 @@ fn leave_others(
     // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
     if directory.join(MEMBER).join(OWN).exists() {
         let relocated =
-            Relocation::begin(directory).and_then(|found| found.map(Relocation::carry_out).transpose());
+            Relocation::begin(directory).and_then(|found| found.map(Relocation::move_data).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
     let options = DiskOptions { data_dir: directory.to_owned(), wal_dir, syncs: SyncPolicy::On };
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn a_log_belongs_to_the_directory_before_it() {
         let parsed =
-            |line: &str| places(&etchd_member::config::commands::line_of(&format!("recover {line}"))?);
+            |line: &str| parse_locations(&etchd_member::config::commands::line_of(&format!("recover {line}"))?);
         let place = |directory: &str, log: Option<&str>| (directory.into(), log.map(PathBuf::from));
         let expected = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
         assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(expected));

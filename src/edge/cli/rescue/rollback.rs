@@ -15,7 +15,7 @@ use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::disk::{
     DataDirLayout, DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd,
-    has_former_layout, has_note, is_in_use, is_mirrored, is_rolling_back, own_directory,
+    has_former_layout, has_placeholder, is_in_use, is_mirrored, is_rolling_back, own_directory,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::etcd::rollback::{MinorVersion, RollbackData, RollbackError};
@@ -95,7 +95,7 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
             );
         }
         vec![("resumed", "an interrupted rollback".to_owned())]
-    } else if has_data_of_etcd(data_dir) && !has_note(data_dir) && is_missing(&own_directory(data_dir)) {
+    } else if has_data_of_etcd(data_dir) && !has_placeholder(data_dir) && is_missing(&own_directory(data_dir)) {
         verify(layout, target)?;
         directory.clean_up().map_err(disk_problem)?;
         return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
@@ -249,12 +249,12 @@ fn check_rules(
     let has_others = view.members.iter().any(|member| member.id != identity.member_id);
     let matters =
         has_others && (has_users || view.alarms.has(kind::NO_SPACE)) && !successor.allows_older_etcd;
-    let Some(rules) = releases::other_rules(&[release], has_users).filter(|_| matters) else { return Ok(()) };
+    let Some(rules) = releases::divergence_warning(&[release], has_users).filter(|_| matters) else { return Ok(()) };
     Err(if release.split('.').count() < 3 {
         format!(
             "cannot roll back: with authentication or a NOSPACE alarm, etcd releases before {} can diverge from the other \
              members. Nothing was changed.\nPass the full version to --to, with its patch number.",
-            releases::fitting(has_users)
+            releases::first_compatible_releases(has_users)
         )
     } else {
         format!(

@@ -18,7 +18,7 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    CheckpointReader, FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, SegmentEntry, in_order,
+    CheckpointReader, FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, SegmentEntry, select_segments,
     rebuild, repair,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
@@ -58,15 +58,15 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
     };
     let has_checkpoint = names.iter().any(|name| matches!(name, FileName::State(_)));
     let checkpoint = match manifest {
-        Some((number, manifest)) => findings.checkpoint(data, number, manifest, on_progress)?,
+        Some((number, manifest)) => findings.salvage_with_manifest(data, number, manifest, on_progress)?,
         None => {
             // A WAL that starts at index 1 needs no checkpoint.
             let log = wal::salvage(RecoveryStart::WHOLE, segments.clone(), None);
             if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
-                findings.files(data, &names, on_progress)?
+                findings.salvage_without_manifest(data, &names, on_progress)?
             } else {
                 SalvagedCheckpoint {
-                    state: empty(),
+                    state: empty_applier(),
                     applied: Some(Default::default()),
                     start: RecoveryStart::WHOLE,
                     lacks_state: false,
@@ -78,11 +78,11 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
     if log.entries.is_empty() && !has_checkpoint {
         return Err(format!("nothing can be read in {}", data.files().path().display()));
     }
-    Ok(findings.go_on(data, checkpoint, &log))
+    Ok(findings.replay_wal(data, checkpoint, &log))
 }
 
 /// The state before the first entry.
-pub(super) fn empty() -> Applier {
+pub(super) fn empty_applier() -> Applier {
     let marks =
         StoreMetadata { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
     let (store, replicated) =
@@ -100,7 +100,7 @@ impl SalvageFindings {
         decode: impl Fn(&[u8]) -> Result<T, FormatError>,
     ) -> Result<Option<(u64, T)>, String> {
         let path = data.files().path_of(name);
-        let Some(bytes) = readable(&path)? else { return Ok(None) };
+        let Some(bytes) = read_readable_blocks(&path)? else { return Ok(None) };
         let decoded = match decode(&bytes) {
             Err(FormatError::OtherVersion(version)) => {
                 return Err(format!(
@@ -117,7 +117,7 @@ impl SalvageFindings {
     }
 
     /// Reads the files that a manifest lists.
-    fn checkpoint(
+    fn salvage_with_manifest(
         &mut self,
         data: &DataDirectory,
         number: u64,
@@ -132,7 +132,7 @@ impl SalvageFindings {
             on_progress(SALVAGING, done, total);
             done = done.saturating_add(bytes);
             let path = data.files().path_of(FileName::Records(file));
-            let content = readable(&path)?;
+            let content = read_readable_blocks(&path)?;
             let salvaged = salvage_segment(
                 file,
                 content.as_deref().unwrap_or_default(),
@@ -143,10 +143,10 @@ impl SalvageFindings {
                 STORE_PAGES,
             );
             leave_in_file(data, FileName::Records(file), content.as_deref().unwrap_or_default(), &salvaged);
-            self.records(&path, &salvaged, content.is_none());
+            self.note_segment_findings(&path, &salvaged, content.is_none());
             kept.extend(salvaged.segment);
         }
-        let state = self.state(data, number)?;
+        let state = self.salvage_state_file(data, number)?;
         let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, kept, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
@@ -154,7 +154,7 @@ impl SalvageFindings {
     }
 
     /// Reads the files of a checkpoint without its manifest.
-    fn files(
+    fn salvage_without_manifest(
         &mut self,
         data: &DataDirectory,
         names: &[FileName],
@@ -173,7 +173,7 @@ impl SalvageFindings {
             on_progress(SALVAGING, done, total);
             done += size(name);
             let path = data.files().path_of(name);
-            let content = readable(&path)?.unwrap_or_default();
+            let content = read_readable_blocks(&path)?.unwrap_or_default();
             let salvaged = salvage_segment(
                 name.number(),
                 &content,
@@ -184,16 +184,16 @@ impl SalvageFindings {
                 STORE_PAGES,
             );
             leave_in_file(data, name, &content, &salvaged);
-            self.records(&path, &salvaged, false);
+            self.note_segment_findings(&path, &salvaged, false);
             found.extend(salvaged.segment.map(|segment| (name.number(), segment)));
         }
-        let segments = in_order(found);
+        let segments = select_segments(found);
         let revision = segments.last().map_or(1, |(image, _)| image.span()[1].0);
         let next_file = names.iter().map(|name| name.number()).max().unwrap_or(0) + 1;
         let marks =
             StoreMetadata { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
         let newest = names.iter().filter(|name| matches!(name, FileName::State(_))).max();
-        let state = newest.map_or(Ok(None), |name| self.state(data, name.number()))?;
+        let state = newest.map_or(Ok(None), |name| self.salvage_state_file(data, name.number()))?;
         let lacks_state = state.is_none();
         let (store, replicated) = rebuild(marks, segments, state, Clock.entropy_u64(), system::PAGES);
         let state = Applier::new(store, replicated, lease_ttl_min());
@@ -201,7 +201,7 @@ impl SalvageFindings {
     }
 
     /// Returns `None`, and records the loss, if the file is missing or beyond repair.
-    fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<ReplicatedState>, String> {
+    fn salvage_state_file(&mut self, data: &DataDirectory, number: u64) -> Result<Option<ReplicatedState>, String> {
         let name = FileName::State(number);
         let state = self.decode(data, name, ReplicatedState::decode)?.map(|(_, state)| state);
         if state.is_none() {
@@ -215,7 +215,7 @@ impl SalvageFindings {
     }
 
     /// Records the losses and repairs in one record segment.
-    fn records(&mut self, path: &Path, salvaged: &SalvagedSegment, is_missing: bool) {
+    fn note_segment_findings(&mut self, path: &Path, salvaged: &SalvagedSegment, is_missing: bool) {
         let path = path.display();
         if salvaged.repaired > 0 {
             self.repaired.push(flipped_bits(salvaged.repaired, &path));
@@ -240,7 +240,7 @@ impl SalvageFindings {
     }
 
     /// Replays the WAL on top of the checkpoint, and records its gaps and a missing end as losses.
-    fn go_on(
+    fn replay_wal(
         mut self,
         data: &DataDirectory,
         checkpoint: SalvagedCheckpoint,
@@ -313,13 +313,13 @@ fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
     }
     let mut segments = Vec::new();
     for (number, _) in log.segments().map_err(|error| error.to_string())? {
-        segments.extend(readable(&log.segment_path(number))?.map(|bytes| SegmentBlock { number, bytes }));
+        segments.extend(read_readable_blocks(&log.segment_path(number))?.map(|bytes| SegmentBlock { number, bytes }));
     }
     Ok(segments)
 }
 
 /// Reads a file, with zeros for blocks that fail with an I/O error. Returns `None` if the file is missing.
-fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
+fn read_readable_blocks(path: &Path) -> Result<Option<Vec<u8>>, String> {
     let by_blocks = || -> io::Result<Vec<u8>> {
         let file = File::open(path)?;
         let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| ErrorKind::FileTooLarge)?;

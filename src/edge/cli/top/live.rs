@@ -80,7 +80,7 @@ fn poll(
     requested: &Receiver<ReportWindow>,
     events: &Sender<ScreenEvent>,
 ) {
-    while events.send(ScreenEvent::Response(member, Box::new(probe.look(window)))).is_ok() {
+    while events.send(ScreenEvent::Response(member, Box::new(probe.sample(window)))).is_ok() {
         match requested.recv_timeout(REFRESH) {
             Ok(other) => window = other,
             Err(RecvTimeoutError::Timeout) => {}

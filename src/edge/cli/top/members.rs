@@ -29,11 +29,11 @@ impl TargetMember {
 
     /// A placeholder sample for when it has not responded.
     pub(super) fn placeholder(&self, failure: StatsFailure) -> MemberSample {
-        self.name(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
+        self.with_listed_identity(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
     }
 
     /// Replaces the sample's ID and name with those from the member list, if the target came from it.
-    fn name(&self, response: MemberSample) -> MemberSample {
+    fn with_listed_identity(&self, response: MemberSample) -> MemberSample {
         match self.listed.clone() {
             Some((id, name)) => MemberSample { id: Some(id), name: Some(name), ..response },
             None => response,
@@ -145,7 +145,7 @@ impl<'a> MemberPoller<'a> {
     }
 
     /// Fetches the member's statistics and state. If every endpoint fails, the sample has the first error.
-    pub(super) fn look(&mut self, window: ReportWindow) -> MemberSample {
+    pub(super) fn sample(&mut self, window: ReportWindow) -> MemberSample {
         let mut failed = None;
         for _ in 0..self.requesters.len() {
             let (endpoint, requester) = &mut self.requesters[0];
@@ -162,14 +162,14 @@ impl<'a> MemberPoller<'a> {
                     response = MemberSample::new(endpoint, Err(StatsFailure::Other(why.to_owned())), None);
                 }
                 (Some(_), _) if response.name.is_some() => return response,
-                (Some(_), _) => return self.target.name(response),
+                (Some(_), _) => return self.target.with_listed_identity(response),
             }
             failed.get_or_insert(response);
             self.requesters.rotate_left(1);
         }
         failed.map_or_else(
             || self.target.placeholder(StatsFailure::NotStarted),
-            |response| self.target.name(response),
+            |response| self.target.with_listed_identity(response),
         )
     }
 }

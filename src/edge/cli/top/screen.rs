@@ -43,9 +43,9 @@ pub(super) fn table(summary: &TopSummary<'_>, (width, height): (usize, usize)) -
         ReportWindow::Hour => "the last hour",
     };
     let mut lines = vec![format!("etchd top: {window}, sorted by {}", summary.choice.measure_name())];
-    members(summary, width, &mut lines);
-    notes(summary, width, &mut lines);
-    lines.push(largest(summary, width));
+    push_member_lines(summary, width, &mut lines);
+    push_notes(summary, width, &mut lines);
+    lines.push(largest_prefixes_line(summary, width));
     // Each of the two sections has a blank line and a heading. Clients get half of the remaining rows, or more if
     // the prefixes need fewer.
     let rows = height.saturating_sub(lines.len() + 4);
@@ -105,7 +105,7 @@ fn label(response: &MemberSample) -> (String, String) {
 }
 
 /// Adds a line for each member. A label wider than its column gets its own line, so that no condition is cut off.
-fn members(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
+fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
     let labels: Vec<_> = summary.members.iter().map(label).collect();
     let reports = summary.members.iter().flat_map(|response| &response.figures);
@@ -148,7 +148,7 @@ fn members(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
 }
 
 /// Explains, once each, the conditions that any member has.
-fn notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
+fn push_notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     for condition in MemberCondition::ALL {
         if summary.members.iter().flat_map(MemberSample::conditions).any(|had| had == condition) {
             lines.push(format!("{WARNING}{}: {}", condition.name(), condition.meaning()));
@@ -190,7 +190,7 @@ fn core_loads(report: &TopResponse, width: usize) -> String {
 }
 
 /// Lists as many of the largest prefixes as fit in `width`.
-fn largest(summary: &TopSummary<'_>, width: usize) -> String {
+fn largest_prefixes_line(summary: &TopSummary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();
     for (prefix, bytes) in largest {

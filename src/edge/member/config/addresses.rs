@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::error::ConfigFindings;
 use super::options::{ConfigNotice, FlagOptions};
-use super::security::{SecurityConfig, spoken};
+use super::security::{SecurityConfig, security_of_scheme};
 use super::{ConfigError, HostFacts};
 use etchd_clients::front::ListenerRole;
 use etchd_consensus::cluster::urls::{self, Url, UrlScheme};
@@ -104,7 +104,7 @@ impl AddressConfig {
     ) -> Result<Vec<(ListenTarget, tls::ListenerSecurity)>, ConfigError> {
         let targets = self.listen_peer_urls.iter().map(|url| {
             let url = urls::parse(url).map_err(|error| ConfigError(error.to_string()))?;
-            let how = spoken(url.scheme);
+            let how = security_of_scheme(url.scheme);
             if how == tls::ListenerSecurity::Tls && security.peers.is_none() {
                 return Err(ConfigError(format!(
                     "{} requires TLS: --peer-cert-file and --peer-key-file must both be present",
@@ -176,7 +176,7 @@ fn listeners(
     let mut listens: Vec<ListenerConfig> = Vec::new();
     for (url, serves) in urls.chain(metrics.iter().map(|url| (url, ListenerRole::Metrics))) {
         let (target, spoken) = match address_of(url) {
-            Ok(target) => (target, spoken(url.scheme)),
+            Ok(target) => (target, security_of_scheme(url.scheme)),
             Err(ConfigError(text)) => {
                 found.reject(text);
                 continue;

@@ -81,7 +81,7 @@ impl ClusterConfig {
 
 /// Reads the peer timeouts. As in etcd, values below the default are raised to it.
 fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeouts {
-    let mut read = |flag: &str, least: Duration| match options.positive(flag) {
+    let mut read = |flag: &str, least: Duration| match options.positive_duration(flag) {
         Some(timeout) if timeout >= least => timeout,
         _ => {
             notices.push(ConfigNotice::Adjusted(format!(
@@ -174,7 +174,7 @@ impl BootstrapConfig {
         let mut all: Vec<&str> = members.values().flatten().map(Url::as_str).collect();
         all.sort_unstable();
         if all.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(ConfigError(format!("initial cluster {} has duplicate url", pairs(&members))));
+            return Err(ConfigError(format!("initial cluster {} has duplicate url", format_initial_cluster(&members))));
         }
         let own = member_id(&texts(local), &self.token);
         let members: Vec<Member> = members
@@ -217,7 +217,7 @@ fn initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError
     Ok(members)
 }
 
-fn pairs(members: &BTreeMap<String, Vec<Url>>) -> String {
+fn format_initial_cluster(members: &BTreeMap<String, Vec<Url>>) -> String {
     let mut pairs: Vec<String> = members
         .iter()
         .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={}", url.as_str())))

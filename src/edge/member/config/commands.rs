@@ -8,7 +8,7 @@ use etchd_stdx::text::wrapped;
 use etchd_tool::command::HelpRow::{Repeatable, Text, Word};
 use etchd_tool::command::{
     CACERT, CERT, Command, DIAL_TIMEOUT, HelpRow, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, SEE_ETCDCTL,
-    SKIP_VERIFY, TIMEOUT, USER, filled,
+    SKIP_VERIFY, TIMEOUT, USER, wrap_indented,
 };
 
 const WRITE_OUT: HelpRow =
@@ -650,10 +650,10 @@ pub fn overview() -> String {
 pub fn usage() -> String {
     let mut page = "Usage:\n".to_owned();
     for (arguments, summary) in calls() {
-        write!(page, "\n  etchd {arguments}\n{}", filled(summary, 4)).expect("a String takes everything");
+        write!(page, "\n  etchd {arguments}\n{}", wrap_indented(summary, 4)).expect("a String takes everything");
     }
     page.push('\n');
-    page.push_str(&filled(
+    page.push_str(&wrap_indented(
         "Each subcommand has its own help, such as etchd import --help. Server flags can also be set as \
          environment variables, such as ETCD_DATA_DIR for --data-dir.",
         2,

@@ -136,7 +136,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ConfigFile, String> {
     let mut unknown = Vec::new();
     match document.root {
         Yaml::Null => {}
-        Yaml::Map(map) => section("", &map, &mut contents, &mut unknown)?,
+        Yaml::Map(map) => read_section("", &map, &mut contents, &mut unknown)?,
         other => {
             let found = found(&other, "struct");
             return Err(format!(
@@ -204,7 +204,7 @@ fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
 /// Reads one map of the file. `place` is its path, and is empty for the top level. Adds its settings and misplaced
 /// keys to `contents`, and the paths of unknown keys to `unknown`. Keys that start with `x-` are skipped. Fails on
 /// a wrong type, an unsupported Go field name, or two different CRL files for one flag.
-fn section(
+fn read_section(
     place: &str,
     map: &YamlMap,
     contents: &mut ConfigFile,
@@ -218,7 +218,7 @@ fn section(
         if is_nested(&deeper) {
             match value {
                 Yaml::Null => {}
-                Yaml::Map(map) => section(&deeper, map, contents, unknown)?,
+                Yaml::Map(map) => read_section(&deeper, map, contents, unknown)?,
                 other => {
                     return Err(mismatch(
                         other,
@@ -229,7 +229,7 @@ fn section(
                 }
             }
         } else if let Some(flag) = flag_at(place, &name) {
-            if let Some(text) = setting(&name, flag, value)? {
+            if let Some(text) = to_flag_text(&name, flag, value)? {
                 let earlier = contents.settings.iter().position(|(other, _)| other.name == flag.name);
                 if let Some((_, earlier)) = earlier.map(|index| contents.settings.remove(index))
                     && flag.name.ends_with("crl-file")
@@ -251,7 +251,7 @@ fn section(
             ));
         } else if !written.starts_with("x-") {
             for flag in meant_flags(place, &name) {
-                let text = setting(&name, flag, value).ok().flatten();
+                let text = to_flag_text(&name, flag, value).ok().flatten();
                 contents.misplaced.extend(text.map(|text| (path(), (flag, text))));
             }
             let is_near = |known: &str| strsim::osa_distance(known, &deeper.replace('_', "-")) <= 1;
@@ -260,7 +260,7 @@ fn section(
             {
                 let mut inner = ConfigFile::default();
                 // etcd ignores the map, so a wrong type in it is no error.
-                drop(section(meant, map, &mut inner, &mut Vec::new()));
+                drop(read_section(meant, map, &mut inner, &mut Vec::new()));
                 contents.misplaced.extend(inner.settings.into_iter().map(|setting| (path(), setting)));
             }
             unknown.push(path());
@@ -270,7 +270,7 @@ fn section(
 }
 
 /// Converts a value to command-line syntax. Returns `None` for a null value.
-fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<String>, String> {
+fn to_flag_text(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<String>, String> {
     let text = match (flag.kind, value) {
         (_, Yaml::Null) => return Ok(None),
         (FlagKind::Bool, Yaml::String(word)) if YES.contains(&word.as_str()) => "true".to_owned(),

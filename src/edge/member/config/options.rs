@@ -20,7 +20,7 @@ use etchd_platform::log::{self, ROUTINE};
 use etchd_platform::net::reason;
 use etchd_stdx::text::{visible, wrapped};
 use etchd_tool::command::examples_section;
-use etchd_tool::command_line::is_key_itself;
+use etchd_tool::command_line::looks_like_private_key;
 
 /// A parsed flag value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -241,7 +241,7 @@ impl FlagOptions {
     }
 
     /// The value of a duration flag, if it is positive.
-    pub fn positive(&self, name: &str) -> Option<Duration> {
+    pub fn positive_duration(&self, name: &str) -> Option<Duration> {
         let nanoseconds = u64::try_from(self.nanoseconds(name)).ok()?;
         (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))
     }
@@ -717,7 +717,7 @@ pub(crate) fn is_password(flag: &str, value: &str) -> bool {
 /// startup fails only if the file is needed.
 fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
-    if names_key && is_key_itself(text.as_ref()) { "(key contents instead of a file name)" } else { text }
+    if names_key && looks_like_private_key(text.as_ref()) { "(key contents instead of a file name)" } else { text }
 }
 
 fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {

@@ -98,8 +98,8 @@ impl RequestConfig {
         let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
         RequestConfig {
             limits: RequestLimits {
-                txn_ops_max: saturate(options.uint("max-txn-ops")),
-                request_bytes_max: saturate(request_bytes).min(REQUEST_BYTES_MAX),
+                txn_ops_max: saturating_usize(options.uint("max-txn-ops")),
+                request_bytes_max: saturating_usize(request_bytes).min(REQUEST_BYTES_MAX),
                 concurrent_streams_max: access::concurrent_streams_max(options, &mut found.notices),
             },
             keepalive: keepalive(options),
@@ -111,7 +111,7 @@ impl RequestConfig {
                 .filter(|role| !role.is_empty())
                 .map(Arc::from),
             // As in etcd, zero stands for the default here.
-            slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
+            slow_request: options.positive_duration("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
             has_priorities: options.gate("PriorityRequest"),
             cancels_denied_watches: options.bool("cancel-denied-watches"),
@@ -179,11 +179,11 @@ impl RequestConfig {
 
 /// Reads the keepalive flags. Unless both the interval and the timeout are positive, both get gRPC's defaults.
 fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
-    let pings = options.positive("grpc-keepalive-interval").zip(options.positive("grpc-keepalive-timeout"));
+    let pings = options.positive_duration("grpc-keepalive-interval").zip(options.positive_duration("grpc-keepalive-timeout"));
     let (ping_after, ping_timeout) = pings.unwrap_or((GRPC_PING_AFTER, GRPC_PING_TIMEOUT));
     KeepaliveConfig {
         client_ping_interval_min: options
-            .positive("grpc-keepalive-min-time")
+            .positive_duration("grpc-keepalive-min-time")
             .unwrap_or(GRPC_PING_INTERVAL_MIN),
         ping_after,
         ping_timeout,
@@ -193,7 +193,7 @@ fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
 /// Reads `--watch-progress-notify-interval`. Zero or less means the default, and a value below the minimum is
 /// raised with a notice.
 fn progress_interval(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Duration {
-    match options.positive("watch-progress-notify-interval") {
+    match options.positive_duration("watch-progress-notify-interval") {
         None => PROGRESS_INTERVAL_DEFAULT,
         Some(interval) if interval < PROGRESS_INTERVAL_MIN => {
             notices.push(ConfigNotice::Adjusted(
@@ -205,6 +205,6 @@ fn progress_interval(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> 
     }
 }
 
-pub(super) fn saturate(number: u64) -> usize {
+pub(super) fn saturating_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

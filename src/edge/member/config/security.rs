@@ -133,7 +133,7 @@ impl TlsFlagNames {
         if options.bool(&name("auto-tls")) {
             if is_empty {
                 // As in etcd, no other setting is used in this case.
-                return self.generated(options, data_dir, urls, common).map(Some);
+                return self.auto_tls_config(options, data_dir, urls, common).map(Some);
             }
             notices.push(ConfigNotice::Adjusted(format!("ignoring {kind} auto TLS since certs given")));
         }
@@ -204,7 +204,7 @@ impl TlsFlagNames {
 
     /// The settings for a self-signed certificate in the data directory, valid for the hosts of `urls`. Nothing is
     /// generated yet.
-    fn generated(
+    fn auto_tls_config(
         &self,
         options: &FlagOptions,
         data_dir: &Path,
@@ -225,7 +225,7 @@ impl TlsFlagNames {
 }
 
 /// Whether a URL needs TLS.
-pub fn spoken(scheme: UrlScheme) -> tls::ListenerSecurity {
+pub fn security_of_scheme(scheme: UrlScheme) -> tls::ListenerSecurity {
     if scheme.is_secure() { tls::ListenerSecurity::Tls } else { tls::ListenerSecurity::Plain }
 }
 

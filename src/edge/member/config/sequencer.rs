@@ -104,7 +104,7 @@ impl SequencerSettings {
             quota_bytes: quota(options, &mut found.notices),
             auto_compaction,
             corruption_checks: corruption_checks(options, found),
-            slow_apply: options.positive("warning-apply-duration").unwrap_or_default(),
+            slow_apply: options.positive_duration("warning-apply-duration").unwrap_or_default(),
         }
     }
 
@@ -273,7 +273,7 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
 fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<Duration> {
     /// With a lower limit, the learner would spend all its time checking that it is up to date.
     const LEAST: Duration = Duration::from_millis(100);
-    let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
+    let limit = options.positive_duration("learner-max-age").unwrap_or(Duration::MAX);
     if limit < LEAST || options.nanoseconds("learner-max-age") < 0 {
         found.reject("--learner-max-age must be 0 or at least 100ms");
     }
@@ -303,12 +303,12 @@ fn shadow(options: &FlagOptions, found: &mut ConfigFindings) -> Option<(Duration
         ));
     }
     // Waiting half the interval gets a compaction compared within the full interval.
-    let delay = options.positive("compact-hash-check-time")?.max(Duration::from_millis(2)) / 2;
-    Some((delay, options.positive("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
+    let delay = options.positive_duration("compact-hash-check-time")?.max(Duration::from_millis(2)) / 2;
+    Some((delay, options.positive_duration("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
 }
 
 fn corruption_checks(options: &FlagOptions, found: &mut ConfigFindings) -> CorruptionChecks {
-    let interval = options.positive("compact-hash-check-time");
+    let interval = options.positive_duration("compact-hash-check-time");
     if interval.is_none() {
         let nanoseconds = options.nanoseconds("compact-hash-check-time");
         let shown = if nanoseconds == 0 { "0s".to_owned() } else { format!("{nanoseconds}ns") };
@@ -316,7 +316,7 @@ fn corruption_checks(options: &FlagOptions, found: &mut ConfigFindings) -> Corru
     }
     CorruptionChecks {
         at_start: options.is_on("InitialCorruptCheck", "experimental-initial-corrupt-check"),
-        present: options.positive("corrupt-check-time"),
+        present: options.positive_duration("corrupt-check-time"),
         compactions: interval
             .filter(|_| options.is_on("CompactHashCheck", "experimental-compact-hash-check-enabled")),
     }

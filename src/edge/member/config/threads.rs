@@ -3,7 +3,7 @@
 use super::HostFacts;
 use super::error::ConfigFindings;
 use super::options::FlagOptions;
-use super::requests::saturate;
+use super::requests::saturating_usize;
 use etchd_platform::reactor::pick::ReactorPreference;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARDS_MAX};
@@ -53,7 +53,7 @@ impl ThreadConfig {
         host: &HostFacts<'_>,
         found: &mut ConfigFindings,
     ) -> ThreadConfig {
-        let (shards, shards_reason) = match saturate(options.uint("shards")) {
+        let (shards, shards_reason) = match saturating_usize(options.uint("shards")) {
             0 => default_shards(host, options.uint("memory-bytes")),
             some => (some, "set by --shards"),
         };
@@ -99,7 +99,7 @@ fn default_shards(host: &HostFacts<'_>, chosen_bytes: u64) -> (usize, &'static s
     let bounds = [
         (host.cores, "one per core"),
         (DEFAULT_SHARDS_MAX, "the maximum without --shards"),
-        (saturate(limit / MEMORY_BYTES_PER_SHARD).max(1), "one per 32 MiB of the memory limit"),
+        (saturating_usize(limit / MEMORY_BYTES_PER_SHARD).max(1), "one per 32 MiB of the memory limit"),
     ];
     bounds.into_iter().min_by_key(|(shards, _)| *shards).expect("there are three")
 }

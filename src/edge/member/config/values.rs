@@ -58,15 +58,15 @@ pub fn parse_bool(text: &str) -> Result<bool, ValueError> {
 /// Parses an unsigned number. It is decimal, or begins with `0x`, `0o` (or only a zero) or `0b`, and can have
 /// underscores between digits.
 pub fn parse_uint(text: &str) -> Result<u64, ValueError> {
-    Ok(digits(text)?)
+    Ok(parse_go_unsigned(text)?)
 }
 
 /// Parses a signed number in the notations of [`parse_uint`].
 pub fn parse_int(text: &str) -> Result<i64, ValueError> {
     let (negative, magnitude) = match text.as_bytes().first() {
-        Some(b'-') => (true, digits(&text[1..])?),
-        Some(b'+') => (false, digits(&text[1..])?),
-        _ => (false, digits(text)?),
+        Some(b'-') => (true, parse_go_unsigned(&text[1..])?),
+        Some(b'+') => (false, parse_go_unsigned(&text[1..])?),
+        _ => (false, parse_go_unsigned(text)?),
     };
     let signed = if negative { -i128::from(magnitude) } else { i128::from(magnitude) };
     i64::try_from(signed).map_err(|_| ValueError::range())
@@ -74,7 +74,7 @@ pub fn parse_int(text: &str) -> Result<i64, ValueError> {
 
 /// Parses an unsigned 32-bit number. etcd's error messages differ for this type.
 pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
-    digits(text).and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range)).map_err(|error| {
+    parse_go_unsigned(text).and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range)).map_err(|error| {
         let reason = match error {
             NumberError::Syntax => "invalid syntax",
             NumberError::Range => "value out of range",
@@ -86,7 +86,7 @@ pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
 /// Parses a size in bytes: a number as for [`parse_uint`], or a decimal one with a unit. As in GNU tools, `8G`,
 /// `8Gi` and `8GiB` use powers of 1,024, and `8GB` uses powers of 1,000.
 pub fn parse_size(text: &str) -> Result<u64, ValueError> {
-    match digits(text) {
+    match parse_go_unsigned(text) {
         Err(NumberError::Syntax) => {}
         plain => return Ok(plain?),
     }
@@ -118,7 +118,7 @@ pub fn parse_signed_size(text: &str) -> Result<i64, ValueError> {
     i64::try_from(parse_size(text)?).map_err(|_| ValueError::range())
 }
 
-fn digits(text: &str) -> Result<u64, NumberError> {
+fn parse_go_unsigned(text: &str) -> Result<u64, NumberError> {
     let lower = text.to_ascii_lowercase();
     let (radix, body) = match lower.as_bytes() {
         [b'0', b'x', ..] => (16, &lower[2..]),

@@ -84,7 +84,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
                 {
                     value.pop();
                 }
-                loader.take(event)?;
+                loader.handle_event(event)?;
             }
         }
     }
@@ -187,13 +187,13 @@ struct YamlLoader {
 
 impl YamlLoader {
     /// Adds a parser event to the tree. An alias is expanded to a copy of its anchor's value.
-    fn take(&mut self, event: EventData) -> Result<(), String> {
+    fn handle_event(&mut self, event: EventData) -> Result<(), String> {
         match event {
             EventData::SequenceStart { anchor, .. } => {
-                self.start(CollectionItems::Sequence(Vec::new()), anchor)
+                self.open_collection(CollectionItems::Sequence(Vec::new()), anchor)
             }
             EventData::MappingStart { anchor, .. } => {
-                self.start(CollectionItems::Mapping(YamlMap::new(), None), anchor)
+                self.open_collection(CollectionItems::Mapping(YamlMap::new(), None), anchor)
             }
             EventData::SequenceEnd | EventData::MappingEnd => {
                 let OpenCollection { items, anchor, size } =
@@ -235,7 +235,7 @@ impl YamlLoader {
         }
     }
 
-    fn start(&mut self, items: CollectionItems, anchor: Option<String>) -> Result<(), String> {
+    fn open_collection(&mut self, items: CollectionItems, anchor: Option<String>) -> Result<(), String> {
         if self.open.len() == DEPTH_MAX {
             return Err(format!("exceeded max depth of {DEPTH_MAX}"));
         }

@@ -31,16 +31,16 @@ pub(super) fn join(service: &DiscoveryService, own: &BootstrapConfig) -> Result<
     let mut client = DiscoveryClient::new(service)?;
     let (mut has_come, mut known) = (false, None);
     loop {
-        let size = client.send_request(RANGE, &registry.request_size(), |response| {
+        let size = client.send_request(RANGE, &registry.size_request(), |response| {
             registry::read_entries(response).ok()
         })?;
-        let size = registry::size(&size).map_err(|error| no_size(&registry, error))?;
-        let entries = client.send_request(RANGE, &registry.query_members(), |response| {
+        let size = registry::size(&size).map_err(|error| size_error(&registry, error))?;
+        let entries = client.send_request(RANGE, &registry.members_request(), |response| {
             registry::read_entries(response).ok()
         })?;
         let found = match registry.registration_state(entries, size) {
             RegistrationState::Complete(members) => return Ok(members),
-            RegistrationState::Full => return Err(full()),
+            RegistrationState::Full => return Err(cluster_full_error()),
             RegistrationState::Ambiguous(name) => {
                 let advice = "give each member a unique --name, and use a new --discovery-token".to_owned();
                 return Err(rejected(&format!("two members are named {name:?}"), advice));
@@ -68,7 +68,7 @@ fn rejected(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }
 
-fn no_size(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
+fn size_error(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
     let why = match error {
         SizeError::Missing => "discovery: size key not found",
         SizeError::Bad => "discovery: size key is bad",
@@ -80,7 +80,7 @@ fn no_size(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
     rejected(why, advice)
 }
 
-fn full() -> StartError {
+fn cluster_full_error() -> StartError {
     rejected(
         "discovery: cluster is full",
         "do not reuse a --discovery-token: each new cluster needs its own; to add a member to an existing cluster, use \
@@ -153,7 +153,7 @@ impl DiscoveryClient<'_> {
         let mut reasons = Vec::new();
         for endpoint in &self.service.endpoints {
             let opened =
-                AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
+                AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(classify_open_error);
             let response = opened.and_then(|mut connection| {
                 let response = connection.call(path, request).map_err(RequestError::Transient)?;
                 self.connection = Some(connection);
@@ -168,7 +168,7 @@ impl DiscoveryClient<'_> {
     }
 }
 
-fn not_open(error: OpenError) -> RequestError {
+fn classify_open_error(error: OpenError) -> RequestError {
     match error {
         OpenError::Failed(why) | OpenError::Tls(_, why) => RequestError::Transient(why),
         OpenError::LoginRejected(why) => {

@@ -29,7 +29,7 @@ pub(super) struct CopyExpiry {
     pub(super) compacted: Revision,
 }
 
-fn unix_seconds(later: Duration) -> i64 {
+fn unix_seconds_in(later: Duration) -> i64 {
     i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
 }
 
@@ -45,7 +45,7 @@ impl CopyExpiry {
             return None;
         }
         let recorded = note.read().ok().flatten().and_then(|text| two_numbers(&text));
-        let (revision, due) = recorded.unwrap_or((revision, unix_seconds(KEPT_FOR)));
+        let (revision, due) = recorded.unwrap_or((revision, unix_seconds_in(KEPT_FOR)));
         let expiry =
             CopyExpiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
         if recorded.is_none() {
@@ -71,7 +71,7 @@ impl CopyExpiry {
     }
 
     pub(super) fn is_due(&self) -> bool {
-        self.compacted >= self.revision && unix_seconds(Duration::ZERO) >= self.due
+        self.compacted >= self.revision && unix_seconds_in(Duration::ZERO) >= self.due
     }
 
     /// Deletes all old copies. One that can't be deleted, or has v2 keys that must be kept, only causes a warning.

@@ -23,13 +23,13 @@ fn read(file: &NoteFile) -> (u64, u64) {
     found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
 }
 
-fn limit(bytes: u64) -> Option<u64> {
+fn decode_quota(bytes: u64) -> Option<u64> {
     Some(bytes).filter(|bytes| *bytes != UNLIMITED)
 }
 
 /// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
 pub fn of_last_start(data_dir: &Path) -> Option<u64> {
-    limit(read(&NoteKind::Quota.file(data_dir)).0)
+    decode_quota(read(&NoteKind::Quota.file(data_dir)).0)
 }
 
 impl QuotaNote {
@@ -41,15 +41,15 @@ impl QuotaNote {
     /// The quota to start with. A quota raised at runtime is kept as long as the flag is unchanged.
     pub(crate) fn at_start(&self) -> Option<u64> {
         let (of_flag, in_effect) = read(&self.file);
-        limit(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
+        decode_quota(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
     }
 
     /// The quota to serve with, given the data size after WAL replay. A raised quota is kept from 90% of the flag's
     /// value, because the next few writes could otherwise raise the alarm. The result is recorded.
     pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
         let is_needed = data_bytes >= self.of_flag / 10 * 9;
-        let quota = if is_needed { self.at_start() } else { limit(self.of_flag) };
-        if quota != limit(self.of_flag) {
+        let quota = if is_needed { self.at_start() } else { decode_quota(self.of_flag) };
+        if quota != decode_quota(self.of_flag) {
             tracing::warn!(
                 quota_size_bytes = quota,
                 flag_bytes = self.of_flag,

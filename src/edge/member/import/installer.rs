@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::received::{LockedFiles, check_records, import_of};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
-use crate::recovery::{DataStore, recover_error};
+use crate::recovery::{RecoveryDirectory, recover_error};
 use etchd_platform::disk::{DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, while_loading};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};

@@ -70,9 +70,9 @@ pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(),
     take_over::take_over(config)?;
     let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
     let relocated = if relocation.is_long() && !is_listening {
-        while_unready(config, "the data is being moved", || relocation.carry_out())?
+        while_unready(config, "the data is being moved", || relocation.move_data())?
     } else {
-        relocation.carry_out()
+        relocation.move_data()
     };
     match relocated.map_err(data_error)? {
         RelocationOutcome::Moved => tracing::warn!(
@@ -201,7 +201,7 @@ fn import_to(
     opened: &OpenedSource,
 ) -> Result<String, ImportFailure> {
     let import = begin_import(request, opened)?;
-    let state = source::state(&request.source, import.transaction_id())?;
+    let state = source::fingerprint(&request.source, import.transaction_id())?;
     let origin = ImportOrigin { path: &request.source, state: &state, bytes: opened.bytes() };
     target.fill(import, origin)
 }

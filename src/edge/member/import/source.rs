@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{CORRUPTION_ADVICE, ImportFailure, failed};
-use etchd_platform::disk::{default_wal_dir, has_note, own_directory, snap_dir};
+use etchd_platform::disk::{default_wal_dir, has_placeholder, own_directory, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
@@ -58,7 +58,7 @@ impl MemberFiles {
 }
 
 /// Returns a fingerprint of the source's state, which differs whenever the content does.
-pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
+pub(super) fn fingerprint(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
     let file = if path.is_file() { path.to_owned() } else { database_of(path) };
     let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
     let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
@@ -69,11 +69,11 @@ pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String
     ))
 }
 
-/// Returns the current [`state`] of a data directory.
-pub(super) fn state_of_member(data_dir: &Path) -> Result<String, ImportFailure> {
+/// Returns the current [`fingerprint`] of a data directory.
+pub(super) fn fingerprint_of_member(data_dir: &Path) -> Result<String, ImportFailure> {
     let file = map(&database_of(data_dir))?;
     let database = BoltDatabase::open(&file).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
-    state(data_dir, database.transaction_id())
+    fingerprint(data_dir, database.transaction_id())
 }
 
 fn database_of(data_dir: &Path) -> PathBuf {
@@ -101,7 +101,7 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<OpenedSource, Impo
             "Run this command as the server's user or as root.",
         )
     })?;
-    if !is_there || has_note(path) {
+    if !is_there || has_placeholder(path) {
         let advice = match own_directory(path).exists() {
             true => "This is already an etchd data directory: start etchd with it.",
             false => "Specify etcd's --data-dir or a snapshot file.",
@@ -124,7 +124,7 @@ pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Import
     let names = names(snap)?;
     // The newest snapshots come first, because their names begin with the term.
     let snapshots: Vec<(u64, &String)> =
-        names.iter().rev().filter_map(|name| Some((cut_of(name)?, name))).collect();
+        names.iter().rev().filter_map(|name| Some((snapshot_index_of(name)?, name))).collect();
     let received = names.iter().filter_map(|name| Some((hex16(name.strip_suffix(".snap.db")?)?, name)));
     let received = received.map(|(index, name)| Ok((LogIndex(index), map(&snap.join(name))?)));
     let read = |name: &String| fs::read(snap.join(name)).map_err(failed("read", &snap.join(name)));
@@ -155,7 +155,7 @@ fn packer_of(file: &[u8]) -> Option<&'static str> {
 }
 
 /// Returns the index in the name of a Raft snapshot, `TERM-INDEX.snap`.
-fn cut_of(name: &str) -> Option<u64> {
+fn snapshot_index_of(name: &str) -> Option<u64> {
     let (term, index) = name.strip_suffix(".snap")?.split_once('-')?;
     hex16(term).and(hex16(index))
 }

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::recovery::{self, DataStore, RecoverError};
+use crate::recovery::{self, RecoveryDirectory, RecoverError};
 use etchd_consensus::wal::{self, NoLog, WalIdentity, WalWriter};
 use etchd_sequencer::etcd::import::{self, EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::InstallMark;
@@ -35,7 +35,7 @@ pub trait CheckpointFiles {
 }
 
 /// A data directory that an import fills or replaces.
-pub trait ImportStore: DataStore {
+pub trait ImportStore: RecoveryDirectory {
     /// Removes a file.
     fn remove(&self, name: FileName) -> Result<(), Self::Error>;
 
@@ -165,7 +165,7 @@ pub fn write_segments<S: CheckpointFiles>(
     }
 }
 
-fn single(name: FileName, bytes: Vec<u8>) -> SyncBatch {
+fn single_file_batch(name: FileName, bytes: Vec<u8>) -> SyncBatch {
     vec![(name, FileContent::Encoded(Box::new(|| bytes)))]
 }
 
@@ -173,7 +173,7 @@ fn single(name: FileName, bytes: Vec<u8>) -> SyncBatch {
 ///
 /// # Errors
 /// The store failed, or a file is corrupt.
-pub fn load<S: DataStore>(
+pub fn load<S: RecoveryDirectory>(
     store: &S,
     hash_seed: u64,
     fits: impl FnOnce(u64, u64) -> bool,
@@ -185,7 +185,7 @@ pub fn load<S: DataStore>(
 ///
 /// # Errors
 /// A segment is invalid.
-pub fn load_images<S: DataStore>(
+pub fn load_images<S: RecoveryDirectory>(
     ImportedState { manifest, replicated, .. }: &ImportedState,
     images: Vec<Arc<AppendBuf>>,
     hash_seed: u64,
@@ -198,7 +198,7 @@ pub fn load_images<S: DataStore>(
 /// # Errors
 /// The store failed.
 pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &ImportedState) -> Result<(), S::Error> {
-    store.write(single(STATE, imported.replicated.encode()))?;
+    store.write(single_file_batch(STATE, imported.replicated.encode()))?;
     write_manifest(store, &imported.manifest)
 }
 
@@ -222,7 +222,7 @@ pub fn create_log<S: ImportStore>(
 ///
 /// # Errors
 /// The store failed, or the manifest is corrupt.
-pub fn position<S: DataStore>(store: &S) -> Result<Option<(Term, LogIndex)>, StepError<S::Error>> {
+pub fn position<S: RecoveryDirectory>(store: &S) -> Result<Option<(Term, LogIndex)>, StepError<S::Error>> {
     if !store.names().map_err(StepError::Store)?.contains(&MANIFEST) {
         return Ok(None);
     }
@@ -262,7 +262,7 @@ pub fn remove_records<S: ImportStore>(store: &S) -> Result<(), S::Error> {
 /// Atomically replaces the manifest, after making every file that it lists durable.
 fn write_manifest<S: CheckpointFiles>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
-    store.write(single(unfinished, manifest.encode()))?;
+    store.write(single_file_batch(unfinished, manifest.encode()))?;
     store.sync_names()?;
     store.rename(unfinished, MANIFEST)?;
     store.sync_names()

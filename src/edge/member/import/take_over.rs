@@ -29,9 +29,9 @@ use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::disk::{
     DataDirLayout, DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
-    has_database_of_etcd, has_former_layout, has_note, has_segments, home, is_mirrored, is_rolling_back,
-    lock_for_take_over, move_directory, outdated_wal, outlives_placeholder, overwritten_by_older_copy,
-    own_directory, remove_if_there, retire_etcd_files, snap_dir, sync_parent, two_states, wals_of_etcd,
+    has_database_of_etcd, has_former_layout, has_placeholder, has_segments, home, is_mirrored, is_rolling_back,
+    lock_for_take_over, move_directory, outdated_wal, is_placeholder_deleted_after_serving, overwritten_by_older_copy,
+    own_directory, remove_if_there, retire_etcd_files, snap_dir, sync_parent, has_two_states, wals_of_etcd,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
@@ -91,7 +91,7 @@ pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
         while_unready(config, "the etcd data is being imported", || {
             check(&opened, StartFlags::of(config))?;
             check_peers(config, &opened)?;
-            let kept = import(config, &opened).and_then(|()| finish());
+            let kept = import_to_staging(config, &opened).and_then(|()| finish());
             if kept.is_err() && has_database_of_etcd(data_dir) {
                 // etcd can still start, and may need the space.
                 drop(remove_if_there(&staged(data_dir)));
@@ -158,7 +158,7 @@ impl StartFlags {
         }
     }
 
-    fn request(self, data_dir: &Path) -> ImportRequest {
+    fn import_request(self, data_dir: &Path) -> ImportRequest {
         ImportRequest {
             source: data_dir.to_owned(),
             log: None,
@@ -175,13 +175,13 @@ impl StartFlags {
 /// Returns why startup would reject this directory instead of taking it over or loading it.
 pub(super) fn rejection(layout: &DataDirLayout, flags: StartFlags) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
-    if two_states(data_dir) {
+    if has_two_states(data_dir) {
         return Some(ImportFailure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
     }
     let read_all = || {
         let opened = open(layout)?;
         check(&opened, flags)?;
-        let mut import = begin_import(&flags.request(data_dir), &opened)?;
+        let mut import = begin_import(&flags.import_request(data_dir), &opened)?;
         while import.next_segment().map_err(rejected(data_dir))?.is_some() {}
         Ok(())
     };
@@ -247,7 +247,7 @@ pub(super) fn check_memory(
         "Nothing was changed, so etcd can start here again. {}, or use etcd to shrink the data",
         crate::shortage::advice()
     );
-    Err(ImportFailure::new(after.shortage("the etcd data"), &advice))
+    Err(ImportFailure::new(after.shortage_message("the etcd data"), &advice))
 }
 
 /// Detects missing data, and files that were copied next to etchd's or over them. Returns why startup must fail,
@@ -271,10 +271,10 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
         return partial_change(layout);
     }
     // A release that imported into the old layout was killed before it had moved all of etcd's files.
-    let is_partly_moved = has_note(data_dir) || !snap_dir(data_dir).exists();
+    let is_partly_moved = has_placeholder(data_dir) || !snap_dir(data_dir).exists();
     if let Some(imported) = imported_state(data_dir)
         && has_former_layout(data_dir)
-        && (Some(imported) == source::state_of_member(data_dir).ok() || is_partly_moved)
+        && (Some(imported) == source::fingerprint_of_member(data_dir).ok() || is_partly_moved)
     {
         return None;
     }
@@ -302,7 +302,7 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
 /// Returns why a directory without etchd's data must not become a new member.
 fn missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
-    if has_note(data_dir) {
+    if has_placeholder(data_dir) {
         return Some(ImportFailure::new(
             format!(
                 "{} marks this as an etchd data directory, but {} is missing",
@@ -346,7 +346,7 @@ fn partial_change(layout: &DataDirLayout) -> Option<ImportFailure> {
              the copy again. If the cluster has other members, replace this member instead",
         ));
     }
-    outlives_placeholder(data_dir).then(|| {
+    is_placeholder_deleted_after_serving(data_dir).then(|| {
         let (database, own) = (snap_dir(data_dir).join("db"), own_directory(data_dir));
         let what = format!("{} was deleted, but {} still has this member's data", database.display(), own.display());
         let advice = format!(
@@ -383,7 +383,7 @@ fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> 
 
 /// Converts etcd's data into the staging directory, replacing any complete data of an earlier attempt. etcd's files
 /// are not touched.
-fn import(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFailure> {
+fn import_to_staging(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFailure> {
     let (data_dir, flags) = (&config.storage.layout.data_dir, StartFlags::of(config));
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
     if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
@@ -398,7 +398,7 @@ fn import(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFail
     // etcd may have run since an earlier attempt staged its data.
     remove_if_there(&staged(data_dir)).map_err(failed("remove", &staged(data_dir)))?;
     let target = ImportTarget::in_place(&config.storage.layout);
-    let report = import_to(&target, &flags.request(data_dir), opened)?;
+    let report = import_to(&target, &flags.import_request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())
 }

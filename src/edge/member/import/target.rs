@@ -135,7 +135,7 @@ impl ImportTarget {
             data.note_imported_log().map_err(disk_failed)?;
         }
         data.note_checked_members().map_err(disk_failed)?;
-        self.name()?;
+        self.rename_into_place()?;
         Ok(format!("{} is {filled}", self.shown.display()))
     }
 
@@ -213,7 +213,7 @@ impl ImportTarget {
 
     /// Renames the data into place. The file that identifies the source stays, because the source may be moved
     /// only after this.
-    fn name(&self) -> Result<(), ImportFailure> {
+    fn rename_into_place(&self) -> Result<(), ImportFailure> {
         let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
         if is_own_link(&name) {
             fs::remove_file(&name).map_err(failed("remove", &name))?;

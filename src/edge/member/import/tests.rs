@@ -13,7 +13,7 @@ use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirectory, DiskError, DiskOptions, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir,
-    SnapshotInstall, SyncPolicy, UNFINISHED_IMPORT, has_note, retire_etcd_files,
+    SnapshotInstall, SyncPolicy, UNFINISHED_IMPORT, has_placeholder, retire_etcd_files,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::BoltDatabase;
@@ -87,7 +87,7 @@ fn a_server_finds_what_was_imported() {
     fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["member"]);
-    assert!(has_note(&request.data_dir), "no etcd starts there");
+    assert!(has_placeholder(&request.data_dir), "no etcd starts there");
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.contains("is not empty"), "{text}");
@@ -135,7 +135,7 @@ fn a_killed_import_goes_on() {
     let unfinished = new.join(MEMBER).join(UNFINISHED_IMPORT);
     let database =
         BoltDatabase::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
-    let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let state = source::fingerprint(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
     let kill = |named: usize, state: &str| {
         fs::rename(new.join("member/etchd"), new.join("made")).expect("renames");
         fs::remove_dir_all(new.join(MEMBER)).expect("removes the note");
@@ -234,9 +234,9 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let kept = retire_etcd_files(&layout, false).expect("moves").join(MEMBER);
     assert_eq!((rejection(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
     let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
-    assert_eq!(relocation.carry_out().expect("moves"), RelocationOutcome::Moved);
+    assert_eq!(relocation.move_data().expect("moves"), RelocationOutcome::Moved);
     drop(open(&data_dir).expect("opens"));
-    assert!(rejection().is_none() && has_note(&data_dir));
+    assert!(rejection().is_none() && has_placeholder(&data_dir));
     let own = member.join(OWN);
     fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
     assert!(rejection().is_some_and(|text| text.contains("is missing")));
@@ -302,7 +302,7 @@ impl Receiving {
     }
 
     fn run(&mut self, job: ReceiveJob) {
-        self.incoming.carry_out(job, &JobThrottle::default()).expect("there is room");
+        self.incoming.run_job(job, &JobThrottle::default()).expect("there is room");
     }
 
     fn files(&self) -> received::LockedFiles<'_> {

@@ -90,7 +90,7 @@ pub(super) fn copy<'a, T>(
     let mut progress = ProgressDisplay::of(ProgressUnit::Bytes);
     let mut note = |import: &EtcdImport<'_>| {
         let (done, total) = import.progress();
-        progress.note("importing", done, total);
+        progress.update("importing", done, total);
     };
     note(&import);
     let (is_kept, mut kept) = (segments == SegmentPolicy::Kept, Vec::new());

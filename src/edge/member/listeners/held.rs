@@ -38,7 +38,7 @@ pub(super) fn take(address: &ListenAddress) -> Option<Listener> {
 }
 
 /// Passes listeners to systemd, right before the process exits.
-pub(crate) fn transfer(listeners: impl Iterator<Item = Listener>) {
+pub(crate) fn pass_to_systemd(listeners: impl Iterator<Item = Listener>) {
     for listener in listeners {
         match systemd::hold(listener.socket()) {
             // Dropping it would remove the file of a unix socket.

@@ -178,7 +178,7 @@ fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, Star
         config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
     tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
-    generate(clients)?;
+    generate_certificate(clients)?;
     tls::TlsServer::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
 }
 
@@ -186,7 +186,7 @@ fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, Star
 fn tls_members(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
     tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;
-    generate(peers)?;
+    generate_certificate(peers)?;
     tls::PeerTls::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
 }
 
@@ -208,7 +208,7 @@ fn unusable_files(what: String) -> StartError {
 }
 
 /// Generates a self-signed certificate, if auto TLS is enabled.
-fn generate(tls: &TlsConfig) -> Result<(), StartError> {
+fn generate_certificate(tls: &TlsConfig) -> Result<(), StartError> {
     let Some(GeneratedCertificate { hosts, years }) = &tls.generated else { return Ok(()) };
     let TlsSettings { certificate, key, .. } = &tls.settings;
     let directory = certificate.parent().unwrap_or(certificate).to_owned();

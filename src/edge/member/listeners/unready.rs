@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::ClientListeners;
 use crate::config::ServerConfig;
 use crate::start::{CLIENT_ADDRESS, StartError};
-use crate::status::http::{self, HttpStep, decide, fields};
+use crate::status::http::{self, HttpStep, route, fields};
 use crate::status::metrics::ProcessStats;
 use etchd_clients::front::{self, HttpAccessPolicy, ListenerRole, RemotePeer};
 use etchd_clients::gateway;
@@ -92,7 +92,7 @@ impl StandIn {
                 let address = listener.address().to_string();
                 StartError::Address { address, flags: CLIENT_ADDRESS, error }
             };
-            let socket = listener.another().map_err(unusable)?;
+            let socket = listener.duplicate().map_err(unusable)?;
             socket.set_nonblocking(true).map_err(unusable)?;
             listeners.push((place, socket, listen.serves));
         }
@@ -180,7 +180,7 @@ impl EarlyClients {
     /// Adds a client of the listener with this index. Beyond `UNREADY_CLIENTS_MAX` clients, the oldest is dropped.
     fn accept(&mut self, socket: OwnedFd, listener: usize, serves: ListenerRole, now: Monotonic) {
         let session = Session::new(
-            serves.session(session::SessionConfig::new(front::resolve), &RemotePeer::default()),
+            serves.session(session::SessionConfig::new(front::resolve_rpc_path), &RemotePeer::default()),
             now,
         );
         let is_open = !self.secure.is_secure(listener);
@@ -224,13 +224,13 @@ impl EarlyClients {
             }
         }
         self.secure.turn(now);
-        self.carry_out(now);
+        self.handle_tls_events(now);
         for key in &keys {
             if self.send(*key, why, now).is_err() {
                 self.remove(*key);
             }
         }
-        self.carry_out(now);
+        self.handle_tls_events(now);
     }
 
     /// Reads once without blocking, and passes the bytes to TLS or the session. End of file is an error.
@@ -253,7 +253,7 @@ impl EarlyClients {
     }
 
     /// Handles the events of the TLS connections.
-    fn carry_out(&mut self, now: Monotonic) {
+    fn handle_tls_events(&mut self, now: Monotonic) {
         while let Some(event) = self.secure.poll() {
             let (tls::TlsEvent::Accepted { key, .. }
             | tls::TlsEvent::Received(key, _)
@@ -360,7 +360,7 @@ impl EarlyClient {
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
                         HttpStep::Response(http::gateway_error(Code::Unavailable, &unavailable()))
                     }
-                    Ok(()) => decide(
+                    Ok(()) => route(
                         &request,
                         self.serves,
                         &http::MemberStatus { is_repairing, ..Default::default() },

@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use super::{
-    DataDirContent, DataStore, RecoverError, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore,
+    DataDirContent, RecoveryDirectory, RecoverError, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore,
     create, recover_or_repair,
 };
 use crate::config::ServerConfig;
@@ -58,7 +58,7 @@ pub fn data_error(error: DiskError) -> StartError {
     }
 }
 
-impl DataStore for DataDirectory {
+impl RecoveryDirectory for DataDirectory {
     type Error = DiskError;
 
     const PAGES: PageSource = STORE_PAGES;
@@ -107,7 +107,7 @@ impl DataStore for DataDirectory {
     }
 
     fn settle_segments(&self) -> Result<(), DiskError> {
-        self.log().settle()
+        self.log().sync_and_evict()
     }
 
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
@@ -195,7 +195,7 @@ pub fn open(
     // After a wait for the peers, the files are read from the start again.
     let progress = Mutex::new(ProgressDisplay::of(ProgressUnit::Bytes));
     let progress = || progress.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut on_progress = |what, done, total| progress().note(what, done, total);
+    let mut on_progress = |what, done, total| progress().update(what, done, total);
     let found = recover_or_repair(wal_config, data, &mut seeds, &mut on_progress, |diagnosis| {
         *progress() = ProgressDisplay::of(ProgressUnit::Bytes);
         decide(diagnosis)
@@ -231,7 +231,7 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
         return Ok(());
     }
     let what =
-        MemoryUse { used, ..memory }.shortage(&format!("the data in {}", data.files().path().display()));
+        MemoryUse { used, ..memory }.shortage_message(&format!("the data in {}", data.files().path().display()));
     Err(StartError::Other { what, advice: crate::shortage::advice().to_owned() })
 }
 

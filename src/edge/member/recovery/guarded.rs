@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 
 use super::directory::KEY_BYTES_MIN;
 use super::repair::diagnose;
-use super::{DataStore, OnProgress, RecoverError, read, read_within_memory};
+use super::{RecoveryDirectory, OnProgress, RecoverError, read, read_within_memory};
 use etchd_consensus::wal::{self, RecoveryOutcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;
@@ -64,7 +64,7 @@ fn spare_bytes() -> u64 {
 struct MemoryGuardedStore<'a>(&'a DataDirectory);
 
 impl MemoryGuardedStore<'_> {
-    fn require(&self, bytes: u64) -> Result<(), DiskError> {
+    fn require_spare_memory(&self, bytes: u64) -> Result<(), DiskError> {
         if bytes <= spare_bytes() { Ok(()) } else { self.fail("read", ErrorKind::OutOfMemory) }
     }
 
@@ -78,7 +78,7 @@ fn file_bytes(path: &std::path::Path) -> u64 {
     path.metadata().map_or(0, |metadata| metadata.len())
 }
 
-impl DataStore for MemoryGuardedStore<'_> {
+impl RecoveryDirectory for MemoryGuardedStore<'_> {
     type Error = DiskError;
 
     const PAGES: PageSource = DataDirectory::PAGES;
@@ -91,16 +91,16 @@ impl DataStore for MemoryGuardedStore<'_> {
     }
 
     fn read(&self, name: FileName) -> Result<Vec<u8>, DiskError> {
-        self.require(file_bytes(&self.0.files().path_of(name)).saturating_mul(DECODED_FACTOR))?;
+        self.require_spare_memory(file_bytes(&self.0.files().path_of(name)).saturating_mul(DECODED_FACTOR))?;
         self.0.read(name)
     }
 
     fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
-        self.require(file_bytes(&self.0.log().segment_path(number)))?;
+        self.require_spare_memory(file_bytes(&self.0.log().segment_path(number)))?;
         let image = self.0.read_segment(number)?;
         // Recovery copies the entries. The unused end of a new segment is zeros.
         let written = image.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        self.require(written as u64).map(|()| image)
+        self.require_spare_memory(written as u64).map(|()| image)
     }
 
     fn read_segments(
@@ -114,7 +114,7 @@ impl DataStore for MemoryGuardedStore<'_> {
         // Long keys are copied, and short ones have a fixed overhead.
         let overhead =
             restore.keys().saturating_mul(KEY_BYTES_MIN).min(bytes.saturating_mul(KEY_OVERHEAD_FACTOR));
-        self.require(bytes.saturating_add(overhead).saturating_add(index))?;
+        self.require_spare_memory(bytes.saturating_add(overhead).saturating_add(index))?;
         self.0.read_segments(restore, on_read)
     }
 

@@ -37,7 +37,7 @@ use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
 /// The data directory operations that recovery needs. All are synchronous.
-pub trait DataStore {
+pub trait RecoveryDirectory {
     /// Why a call failed.
     type Error: Send;
 
@@ -169,7 +169,7 @@ pub enum DataDirContent {
 ///
 /// # Errors
 /// A segment is corrupt.
-pub fn restore_images<S: DataStore>(
+pub fn restore_images<S: RecoveryDirectory>(
     images: Vec<Arc<AppendBuf>>,
     manifest: &(FileName, Vec<u8>),
     state: &[u8],
@@ -187,7 +187,7 @@ pub fn restore_images<S: DataStore>(
 ///
 /// # Errors
 /// An I/O error, or a corrupt file.
-pub fn read_checkpoint<S: DataStore>(
+pub fn read_checkpoint<S: RecoveryDirectory>(
     store: &S,
     manifest: FileName,
     hash_seed: u64,
@@ -202,7 +202,7 @@ pub fn read_checkpoint<S: DataStore>(
 }
 
 /// Reads a checkpoint's manifest and state file, but not its records.
-fn read_manifest<S: DataStore>(
+fn read_manifest<S: RecoveryDirectory>(
     store: &S,
     manifest: FileName,
     hash_seed: u64,
@@ -219,7 +219,7 @@ pub type OnProgress<'a> = &'a mut (dyn FnMut(&'static str, u64, u64) + Send);
 ///
 /// # Errors
 /// An I/O error, or the reason why the data cannot be used.
-pub fn read<S: DataStore>(
+pub fn read<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
@@ -230,7 +230,7 @@ pub fn read<S: DataStore>(
 }
 
 /// Only a server may use the data of a member under repair, because only it respects the repair's `VoteFloor`.
-fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> {
+fn reject_repair<S: RecoveryDirectory>(store: &S) -> Result<(), RecoverError<S::Error>> {
     let markers = store.repair_markers().map_err(RecoverError::Store)?;
     if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
 }
@@ -239,7 +239,7 @@ fn reject_repair<S: DataStore>(store: &S) -> Result<(), RecoverError<S::Error>> 
 ///
 /// # Errors
 /// As for [`read`].
-pub fn read_within_memory<S: DataStore>(
+pub fn read_within_memory<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
@@ -251,7 +251,7 @@ pub fn read_within_memory<S: DataStore>(
 
 /// Reads the newest checkpoint and the WAL after it, and checks that they match. If `memory` may not fit both the
 /// checkpoint and the WAL, entries that the checkpoint covers are dropped.
-fn read_with<S: DataStore>(
+fn read_with<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     memory: Option<MemoryUse>,
@@ -305,7 +305,7 @@ fn replay_budget(memory: Option<MemoryUse>) -> u64 {
 }
 
 /// Reads the WAL from `start`. Without `payloads`, all entries are kept in memory.
-fn read_log<S: DataStore>(
+fn read_log<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     start: RecoveryStart,
@@ -367,7 +367,7 @@ fn fits_checkpoint<E>(
 ///
 /// # Errors
 /// An I/O error, or the reason why the data cannot be used. Nothing was changed then.
-pub fn recover<S: DataStore>(
+pub fn recover<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     hash_seed: u64,
@@ -379,7 +379,7 @@ pub fn recover<S: DataStore>(
 
 /// Prepares the recovered WAL for its next write, in a fresh segment or, on a full disk, in the last one. Without a
 /// WAL, nothing is written.
-fn resume<S: DataStore>(
+fn resume<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     restored: RestoredState,
@@ -393,7 +393,7 @@ fn resume<S: DataStore>(
     if let Some(warning) = recovered.verdict.warning() {
         tracing::warn!("{warning}");
     }
-    let (mut recovered, writer) = match make_fresh(store, &recovered.fresh) {
+    let (mut recovered, writer) = match create_fresh_segment(store, &recovered.fresh) {
         Err(error) if S::is_full(&error) => {
             // The WAL is read again, and two copies may not fit in memory.
             drop(recovered);
@@ -447,7 +447,7 @@ fn after_checkpoint(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term
 }
 
 /// Continues in the last segment because the disk is full, so that the server can start and data can be deleted.
-fn resume_in_place<S: DataStore>(
+fn resume_in_place<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     restored: &RestoredState,
@@ -465,7 +465,7 @@ fn resume_in_place<S: DataStore>(
 }
 
 /// Decodes the manifest and the state of a checkpoint.
-fn begin_restore<S: DataStore>(
+fn begin_restore<S: RecoveryDirectory>(
     (name, manifest): &(FileName, Vec<u8>),
     state: &[u8],
     hash_seed: u64,
@@ -476,7 +476,7 @@ fn begin_restore<S: DataStore>(
 }
 
 /// Reads the records of a checkpoint, and builds the state. `names` lists all files in the directory.
-fn load<S: DataStore>(
+fn load<S: RecoveryDirectory>(
     store: &S,
     mut restore: CheckpointReader,
     names: &[FileName],
@@ -502,7 +502,7 @@ fn load<S: DataStore>(
 ///
 /// # Errors
 /// An I/O error.
-pub fn create<S: DataStore>(
+pub fn create<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     none: &NoLog,
@@ -527,7 +527,7 @@ pub fn create<S: DataStore>(
 ///
 /// # Errors
 /// An I/O error.
-pub fn create_after<S: DataStore>(
+pub fn create_after<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     salt: u64,
@@ -541,23 +541,23 @@ pub fn create_after<S: DataStore>(
 }
 
 /// Creates and fills the fresh segment, which must precede any other WAL write.
-pub(crate) fn write_fresh<S: DataStore>(
+pub(crate) fn write_fresh<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     fresh: &FreshSegment,
     resume: ResumePoint,
 ) -> Result<WalWriter, S::Error> {
-    make_fresh(store, fresh)?;
+    create_fresh_segment(store, fresh)?;
     fill_fresh(store, fresh)?;
     Ok(WalWriter::resume(config, resume))
 }
 
-fn make_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
+fn create_fresh_segment<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     make_segment(store, fresh.number, fresh.segment_bytes, fresh.recycled)
 }
 
 /// Creates a segment, by recycling an obsolete one if there is one.
-fn make_segment<S: DataStore>(
+fn make_segment<S: RecoveryDirectory>(
     store: &S,
     number: u64,
     bytes: u64,
@@ -570,7 +570,7 @@ fn make_segment<S: DataStore>(
 }
 
 /// Writes the batches before the header, so that a segment with a valid header is complete.
-fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
+fn fill_fresh<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     store.write_synced(fresh.number, wal::SEGMENT_HEADER_BYTES as u64, &fresh.batches)?;
     store.write_synced(fresh.number, 0, &fresh.header)
 }

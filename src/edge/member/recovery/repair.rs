@@ -8,7 +8,7 @@
 //! repair resumes after a crash at any step. The server and the simulator use the same steps.
 
 use super::payloads::PayloadPolicy;
-use super::{DataDirContent, DataStore, OnProgress, RecoverError, create, read_log, read_with, resume};
+use super::{DataDirContent, RecoveryDirectory, OnProgress, RecoverError, create, read_log, read_with, resume};
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::VoteFloor;
 use etchd_consensus::repair::{RepairMarker, RepairStage};
@@ -19,7 +19,7 @@ use etchd_stdx::types::LogIndex;
 use etchd_store::files::FileName;
 
 /// The data directory operations that a repair needs. Each is idempotent, and durable when it returns.
-pub trait RepairStore: DataStore {
+pub trait RepairStore: RecoveryDirectory {
     /// True if a file is missing, or the disk failed to read it.
     fn is_unreadable(error: &Self::Error) -> bool;
 
@@ -108,7 +108,7 @@ pub fn recover_or_repair<S: RepairStore>(
             _ => diagnose(config, store, &error, marker.as_ref()).map_err(RecoverError::Store)?,
         };
         match diagnosis.map_or(RepairDecision::Stop, |diagnosis| decide(&diagnosis)) {
-            RepairDecision::Repair(marker) => discard(store, marker).map_err(RecoverError::Store)?,
+            RepairDecision::Repair(marker) => set_data_aside(store, marker).map_err(RecoverError::Store)?,
             RepairDecision::Recheck => {}
             RepairDecision::Stop => return Err(error),
         }
@@ -116,7 +116,7 @@ pub fn recover_or_repair<S: RepairStore>(
 }
 
 /// Moves the corrupt data away. The marker is written before and after, so that a crash can resume either stage.
-fn discard<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Error> {
+fn set_data_aside<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(), S::Error> {
     store.write_marker(&marker)?;
     store.set_aside(&marker)?;
     store.write_marker(&RepairMarker { stage: RepairStage::CreatingWal, ..marker })
@@ -175,7 +175,7 @@ pub(super) fn diagnose<S: RepairStore>(
     let (mut segments, mut remains) = (store.segments()?, IntactWalState::default());
     segments.sort_unstable();
     for (number, _) in segments {
-        remains.add(&config, number, store.read_segment(number).ok().as_deref());
+        remains.add_segment(&config, number, store.read_segment(number).ok().as_deref());
     }
     let identities =
         [manifest.as_ref().map(|it| it.identity), remains.identity, earlier.map(|it| it.identity)];
@@ -215,7 +215,7 @@ pub(super) fn diagnose<S: RepairStore>(
 }
 
 /// The [`VoteFloor`] of a WAL that recovery accepts. Unlike [`IntactWalState`], recovery tolerates a torn last write.
-fn floor_of_whole_wal<S: DataStore>(
+fn floor_of_whole_wal<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     manifest: &Manifest,

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use super::{DataStore, RecoveredData, make_segment};
+use super::{RecoveryDirectory, RecoveredData, make_segment};
 use etchd_consensus::raft::PersistTicket;
 use etchd_consensus::wal::WalWriter;
 use etchd_platform::disk::{DataDirectory, DiskError, JobThrottle};
@@ -39,7 +39,7 @@ pub fn replace_state(
     assert_eq!(log.before, applied, "the new segment has no entries");
     // An interrupted checkpoint may have left files to remove.
     run_jobs(data, &mut checkpointer)?;
-    let (kv, replicated) = (state.store_mut().cut(), state.replicated());
+    let (kv, replicated) = (state.store_mut().seal_for_checkpoint(), state.replicated());
     checkpointer.begin(StateSnapshot { identity, applied, kv, replicated, log });
     run_jobs(data, &mut checkpointer)?;
 

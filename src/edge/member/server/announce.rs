@@ -18,7 +18,7 @@ use etchd_tool::output::quoted;
 pub(crate) fn start(config: &ServerConfig) {
     tracing::info!(
         etcd_version = etchd_consensus::cluster::ETCD_VERSION,
-        git_sha = super::program::build(),
+        git_sha = super::program::build_id(),
         etchd_version = env!("CARGO_PKG_VERSION"),
         name = %config.cluster.name,
         data_dir = %config.storage.layout.data_dir.display(),
@@ -62,7 +62,7 @@ pub(crate) fn listening(config: &ServerConfig, member_id: u64, monitoring: &[Str
 }
 
 /// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
-pub(crate) fn differences(config: &ServerConfig, own: &Member) {
+pub(crate) fn warn_if_other_member(config: &ServerConfig, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
     // The default means that the operator has not specified a peer URL.
@@ -162,10 +162,10 @@ pub(crate) fn ready(config: &ServerConfig, addresses: &[String]) {
             tracing::info!(traffic, address = %address, "serving client traffic securely");
         }
     }
-    tracing::info!(target: ROUTINE, "data is in {}", data_dir(config));
+    tracing::info!(target: ROUTINE, "data is in {}", absolute_data_dir(config));
 }
 
-fn data_dir(config: &ServerConfig) -> String {
+fn absolute_data_dir(config: &ServerConfig) -> String {
     let given = &config.storage.layout.data_dir;
     std::path::absolute(given).as_ref().unwrap_or(given).display().to_string()
 }
@@ -206,7 +206,7 @@ pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new:
         ("clients", bound.clients),
         ("members", bound.peers),
         ("metrics", bound.monitoring),
-        ("data", &[data_dir(config)]),
+        ("data", &[absolute_data_dir(config)]),
         ("try", &tries),
         ("stop", &[format!("Ctrl-C, or kill {}", std::process::id())]),
     ] {
@@ -238,7 +238,7 @@ fn client_options(config: &ServerConfig, listen: &ListenerConfig, address: &str)
     }
     let settings = &config.security.clients.as_ref()?.settings;
     let host = address.parse::<SocketAddr>().ok()?.ip();
-    let authority = tls::proves_itself(&settings.certificate, host) && !settings.requires_client_cert();
+    let authority = tls::is_own_ca_for(&settings.certificate, host) && !settings.requires_client_cert();
     let certificate = std::path::absolute(&settings.certificate).ok()?;
     authority.then(|| {
         format!("--endpoints=https://{address} --cacert={}", quoted(&certificate.display().to_string()))

@@ -48,7 +48,7 @@ impl CheckReport {
     }
 
     /// Adds a success as a line under `subject`, and a failure as a problem.
-    fn evaluate(&mut self, subject: &'static str, result: Result<String, String>) {
+    fn add_result(&mut self, subject: &'static str, result: Result<String, String>) {
         match result {
             Ok(text) => self.add(subject, text),
             Err(problem) => self.problems.push(problem),
@@ -58,7 +58,7 @@ impl CheckReport {
 
 /// Runs all checks, and prints the report. The exit code is 0 if there is no problem.
 pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFormat) -> ProcessExit {
-    let report = evaluate(config);
+    let report = run_checks(config);
     let text = match form {
         CheckFormat::Json => json_of(options, config, &report),
         CheckFormat::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
@@ -72,8 +72,8 @@ pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFor
 
 /// Checks the data, the members, memory, TLS, the addresses and the log files. It first applies the memory flags to
 /// this process, as startup does.
-fn evaluate(config: &ServerConfig) -> CheckReport {
-    config.storage.memory_bytes.into_iter().for_each(memory::choose);
+fn run_checks(config: &ServerConfig) -> CheckReport {
+    config.storage.memory_bytes.into_iter().for_each(memory::set_memory_bytes);
     if config.storage.memory_lock {
         mapped::turn_off();
     }
@@ -94,7 +94,7 @@ fn evaluate(config: &ServerConfig) -> CheckReport {
         report
             .add("server", "a running server is using this data directory; stop it before you start another");
     }
-    listeners::check_files(config, &mut |result| report.evaluate("certificate", result));
+    listeners::check_files(config, &mut |result| report.add_result("certificate", result));
     // These are only warnings: like etcd, the server starts despite them.
     for text in tls::warnings(super::used_certificates(config)) {
         report.add(WARNING, text);
@@ -102,13 +102,13 @@ fn evaluate(config: &ServerConfig) -> CheckReport {
     check_tls(config, data, &mut report);
     listeners::check_addresses(config, &mut |result| match result {
         Err(text) if is_running => report.add("address", text),
-        result => report.evaluate("address", result),
+        result => report.add_result("address", result),
     });
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
         let result = system::may_write(if path.exists() { path } else { dir_of(path) });
         let error = |error| format!("cannot write the log to {}: {error}", path.display());
-        report.evaluate("log", result.map(|()| path.display().to_string()).map_err(error));
+        report.add_result("log", result.map(|()| path.display().to_string()).map_err(error));
     }
     report
 }
@@ -172,7 +172,7 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
                 usize::from(scope != ProblemScope::Startup && data != StartupAction::Takeover);
         }
     }
-    for text in tls_preflight::warnings(config) {
+    for text in tls_preflight::unusable_ca_warnings(config) {
         report.add(WARNING, text);
     }
 }
@@ -235,7 +235,7 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
         );
     }
     for place in std::iter::once(directory.as_path()).chain(log) {
-        report.evaluate("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
+        report.add_result("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
     }
     data
 }
@@ -306,7 +306,7 @@ mod tests {
             directory = scratch.0.display()
         );
         let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-        let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
+        let report = run_checks(&from_arguments(&flags).expect("the flags are right"));
         assert_eq!(report.problems, [""; 0]);
         let warnings: Vec<&String> =
             report.lines.iter().filter(|(subject, _)| *subject == WARNING).map(|(_, text)| text).collect();
@@ -325,7 +325,7 @@ mod tests {
                  --listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
+            let report = run_checks(&from_arguments(&flags).expect("the flags are right"));
             report.lines.iter().filter(|(subject, _)| *subject == WARNING).count()
         };
         let old = import::tests::member(&scratch);
@@ -343,7 +343,7 @@ mod tests {
                  --advertise-client-urls=http://127.0.0.1:0 {more}"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            evaluate(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
+            run_checks(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
         };
         assert_eq!(problems(""), "");
         assert!(
@@ -375,7 +375,7 @@ mod tests {
                  --advertise-client-urls={client} {more}"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-            let report = evaluate(&from_arguments(&flags).expect("the flags are right"));
+            let report = run_checks(&from_arguments(&flags).expect("the flags are right"));
             assert!(report.lines.iter().any(|(_, text)| text.ends_with("startup creates a new member")));
             report.problems.join("; ")
         };

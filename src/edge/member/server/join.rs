@@ -97,7 +97,7 @@ fn check_new(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<()
     let found =
         urls_of_others(bootstrap).iter().find_map(|url| request_members(url, secure, SHORT_TIMEOUT).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
-        return Err(bootstrapped(
+        return Err(already_bootstrapped_error(
             bootstrap.member_id,
             "this member has lost its data: run `etchd member replace`, and start it with the settings that \
              this prints",
@@ -125,7 +125,7 @@ fn check_return(
     let until = Clock.now() + election * ELECTIONS_AWAITED;
     while !urls_of_others(found).iter().any(leads) {
         if Clock.now() > until {
-            return Err(bootstrapped(
+            return Err(already_bootstrapped_error(
                 found.member_id,
                 "this member has lost its data, and the other members have no leader without it: start the members \
                  that are down. If they are also lost, run `etchd recover` for the steps to recover from a surviving \
@@ -147,7 +147,7 @@ fn has_started(member_id: u64, members: &[Member]) -> bool {
     members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
 
-fn bootstrapped(member_id: u64, advice: &str) -> StartError {
+fn already_bootstrapped_error(member_id: u64, advice: &str) -> StartError {
     rejected(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 

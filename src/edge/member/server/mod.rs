@@ -163,7 +163,7 @@ fn choose_io_and_serve(
     match serve_by::<RingReactor>(ReactorKind::Uring, process, &mut listeners) {
         // Resource limits may allow the probe's ring, but not one per core or everything registered with them.
         Err(StartError::SetUp(_, error)) if preference == ReactorPreference::Auto => {
-            tracing::warn!("{}", pick::falls_back(&error));
+            tracing::warn!("{}", pick::fallback_warning(&error));
             serve_by::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners)
         }
         other => other,
@@ -298,7 +298,7 @@ fn leaves_others(config: &ServerConfig, log: &RecoveredData) -> bool {
 }
 
 /// An unlocked handle to the data directory, for use after the first core has taken the locked one.
-fn files(config: &ServerConfig) -> DataDirectory {
+fn unlocked_data_dir(config: &ServerConfig) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
@@ -330,7 +330,7 @@ fn start_raft(
         log.check_own_membership()?;
     }
     let is_forced = leaves_others(config, log);
-    let doubts_members = log.may_have_wrong_members() && !is_forced && !files(config).has_checked_members();
+    let doubts_members = log.may_have_wrong_members() && !is_forced && !unlocked_data_dir(config).has_checked_members();
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
@@ -358,7 +358,7 @@ fn start_raft(
 }
 
 /// Sets up the peer connections. A single member needs them too, because another one may join.
-fn links(
+fn set_up_peer_links(
     config: &ServerConfig,
     log: &RecoveredData,
     marker: Option<&RepairMarker>,
@@ -416,7 +416,7 @@ fn run_member<I: HostIo>(
         Some(silent) => silent,
         None => (bind_peers(&config)?, Duration::ZERO),
     };
-    let links = links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
+    let links = set_up_peer_links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
     let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
     let begins_cluster = !has_data
         && marker.is_none()
@@ -459,14 +459,14 @@ fn run_member<I: HostIo>(
     }
     core.sequencer().node.set_policy(node::ClusterPolicy {
         is_forced: config.cluster.force_new_cluster,
-        is_restored: forced::settle_restored(&config, &files(&config)),
+        is_restored: forced::settle_restored(&config, &unlocked_data_dir(&config)),
         self_repair: config.sequencer.self_repair && !process.config.cluster.force_new_cluster,
         has_suspect_wal_end,
         ..config.sequencer.policy(has_data, leaves_others)
     });
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
-    core.sequencer().directories = (&files(&config)).into();
+    core.sequencer().directories = (&unlocked_data_dir(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
     let peer_addresses = addresses(&peer_listeners);
     core.io().listen(peer_listeners);
@@ -484,7 +484,7 @@ fn run_member<I: HostIo>(
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
-        let data = files(&config);
+        let data = unlocked_data_dir(&config);
         drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
     }
     if process.config.cluster.force_new_cluster {
@@ -528,7 +528,7 @@ fn run_member<I: HostIo>(
         && core.sequencer().node.status().stops_alone()
     {
         // Skip the peer listeners, which come first.
-        listeners::held::transfer(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
+        listeners::held::pass_to_systemd(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
     Ok(ended(&config, stopped, core))
 }
@@ -542,14 +542,14 @@ fn become_ready<I: HostIo>(
 ) -> Result<Option<LoopExit>, StartError> {
     let mut busy = true;
     let mut progress = ProgressDisplay::of(ProgressUnit::Entries);
-    let (first, _) = core.sequencer().node.status().replayed();
+    let (first, _) = core.sequencer().node.status().applied_and_committed();
     let mut is_compared = false;
     while !core.sequencer().node.status().is_ready() {
         let status = core.sequencer().node.status();
         if status.is_publishing() && !is_compared {
             is_compared = true;
             let own = status.members().iter().find(|member| member.id == identity.member_id);
-            own.into_iter().for_each(|own| announce::differences(config, own));
+            own.into_iter().for_each(|own| announce::warn_if_other_member(config, own));
         }
         if status.has_other_data() {
             return Err(StartError::Other {
@@ -559,27 +559,27 @@ fn become_ready<I: HostIo>(
                     .to_owned(),
             });
         }
-        let (applied, committed) = status.replayed();
+        let (applied, committed) = status.applied_and_committed();
         if first < applied && applied < committed {
-            progress.note("replaying the WAL", applied, committed);
+            progress.update("replaying the WAL", applied, committed);
         } else if applied < committed {
-            progress.wait("waiting for a peer to send the data that this member is missing");
+            progress.show_waiting("waiting for a peer to send the data that this member is missing");
         } else if status.repair().is_some_and(|repair| repair.floor().is_none()) {
-            progress.wait("waiting for all other voters to report their terms, which this member has lost");
+            progress.show_waiting("waiting for all other voters to report their terms, which this member has lost");
         } else if status.repair().is_some() && !status.has_leader() {
             progress
-                .wait("waiting for a leader that has every entry which this member had before its repair");
+                .show_waiting("waiting for a leader that has every entry which this member had before its repair");
         } else if status.doubts_members() {
-            progress.wait(
+            progress.show_waiting(
                 "waiting for half of the voters and all learners but one to confirm the member list, because an \
                  earlier release wrote this data: start those members, or remove any that are permanently lost",
             );
         } else if status.has_leader() {
-            progress.wait("waiting for the cluster to record this member's client URLs");
+            progress.show_waiting("waiting for the cluster to record this member's client URLs");
         } else if status.members().len() == 1 {
-            progress.wait("listening for an existing leader before this member elects itself");
+            progress.show_waiting("listening for an existing leader before this member elects itself");
         } else {
-            progress.wait("waiting for a quorum of the cluster's members to elect a leader");
+            progress.show_waiting("waiting for a quorum of the cluster's members to elect a leader");
         }
         busy = match core.turn(busy) {
             Ok(busy) => busy,
@@ -628,7 +628,7 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
 /// restarts the process where possible.
 fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
-        if let Err(error) = repair::request(config, &files(config), &marker) {
+        if let Err(error) = repair::request(config, &unlocked_data_dir(config), &marker) {
             return StopReason::Failed { what: error.to_string(), advice: error.advice() };
         }
         restart::set_has_peers(true);
@@ -662,7 +662,7 @@ fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoo
 
 /// Applies `--memory-bytes` and `--memory-mlock` to the process.
 fn set_up_memory(config: &ServerConfig) {
-    config.storage.memory_bytes.into_iter().for_each(memory::choose);
+    config.storage.memory_bytes.into_iter().for_each(memory::set_memory_bytes);
     mapped::prepare();
     match config.storage.memory_lock.then(system::lock_memory) {
         None => {}

@@ -42,7 +42,7 @@ pub(super) fn name() -> &'static str {
 }
 
 /// The version of etchd and its commit, such as `etchd-0.5.0-1a2b3c4d5`.
-pub(super) fn build() -> String {
+pub(super) fn build_id() -> String {
     format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), COMMIT.get().unwrap_or(&"unknown"))
 }
 
@@ -54,7 +54,7 @@ pub fn run(
     serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
 ) -> i32 {
     COMMIT.get_or_init(|| commit);
-    system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
+    system::set_mmap_threshold(MAPPED_BLOCK_BYTES_MIN);
     let environment = std::env::vars_os().collect();
     let exit = run_with(arguments, environment, serve);
     // Log lines that an output does not accept now are lost.
@@ -81,7 +81,7 @@ pub fn run_with(
         arguments.into_iter().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
         Ok(arguments) => arguments,
-        Err(argument) => return usage(&format!("argument {argument:?} is not UTF-8")),
+        Err(argument) => return usage_error(&format!("argument {argument:?} is not UTF-8")),
     };
     // A variable whose name is not UTF-8 cannot belong to a flag.
     let environment: Vec<(String, String)> = environment
@@ -100,15 +100,15 @@ pub fn run_with(
     match command {
         Ok(RequestedCommand::Version) => print(&version()),
         Ok(RequestedCommand::Help) => print(&format!("{}{}", commands::usage(), options::help())),
-        Err(OptionsError::Usage(text)) => usage(&text),
+        Err(OptionsError::Usage(text)) => usage_error(&text),
         Err(OptionsError::Rejected(texts, notices)) => {
             log::set_up_early();
             notices.iter().for_each(ConfigNotice::log);
-            reject(texts.iter(), None)
+            reject_flags(texts.iter(), None)
         }
         Err(OptionsError::Word { text, hint }) => {
             log::set_up_early();
-            reject([text].iter(), Some(&hint))
+            reject_flags([text].iter(), Some(&hint))
         }
         Err(OptionsError::Conflict { variable, notices }) => {
             log::set_up_early();
@@ -151,7 +151,7 @@ fn configure(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Result<S
         Err(errors) => {
             log::set_up_early();
             notices.iter().for_each(ConfigNotice::log);
-            Err(reject(errors.iter(), None))
+            Err(reject_flags(errors.iter(), None))
         }
     }
 }
@@ -171,7 +171,7 @@ fn start(
     if let Err(error) = log::set_up(&config.log) {
         log::set_up_early();
         notices.iter().for_each(ConfigNotice::log);
-        return reject([error].iter(), None);
+        return reject_flags([error].iter(), None);
     }
     notices.iter().for_each(ConfigNotice::log);
     announce::start(&config);
@@ -205,7 +205,7 @@ pub(crate) fn announce_to_init() {
 }
 
 /// Logs each configuration error, and returns exit code 1.
-fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> ProcessExit {
+fn reject_flags(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> ProcessExit {
     for error in texts {
         if log::is_for_people() {
             tracing::error!(what_to_do, "{error}");
@@ -217,7 +217,7 @@ fn reject(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Optio
 }
 
 /// Reports a usage error. The flags are not listed, because they would push the error off the screen.
-fn usage(text: &str) -> ProcessExit {
+fn usage_error(text: &str) -> ProcessExit {
     let text = format!("{text}\nUsage: etchd [flags]; etchd --help lists the flags and the commands.\n");
     print_error(&if log::is_for_people() { wrapped(&format!("error: {text}"), 2) } else { text });
     ProcessExit::Code(2)
@@ -240,7 +240,7 @@ pub(super) fn print(text: &str) -> ProcessExit {
 fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (etchd, Rust)\nGo OS/Arch: linux/{}\n",
-        build(),
+        build_id(),
         if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
     )
 }

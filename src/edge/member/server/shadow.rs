@@ -15,7 +15,7 @@ use etchd_state::shadow::ShadowVerdict;
 /// The verdict can't be read.
 pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, ShadowVerdict)>, StartError> {
     let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
-    let verdict = read(&NoteKind::Verdict.file(&config.storage.layout.data_dir))?;
+    let verdict = read_verdict(&NoteKind::Verdict.file(&config.storage.layout.data_dir))?;
     tracing::info!(
         "this member is a shadow: it compares its data with the other members' data and changes nothing"
     );
@@ -30,8 +30,8 @@ pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, Shado
 }
 
 /// Reads the stored verdict. A missing file gives an empty verdict.
-fn read(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
-    let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(ShadowVerdict::default()) };
+fn read_verdict(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
+    let Some(text) = file.read().map_err(to_start_error("read", file))? else { return Ok(ShadowVerdict::default()) };
     ShadowVerdict::parse(&text).ok_or_else(|| StartError::Other {
         what: format!(
             "the shadow's verdict file {:?} is corrupt or was written by a later release",
@@ -42,7 +42,7 @@ fn read(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
     })
 }
 
-fn failed(doing: &'static str, file: &NoteFile) -> impl FnOnce(io::Error) -> StartError {
+fn to_start_error(doing: &'static str, file: &NoteFile) -> impl FnOnce(io::Error) -> StartError {
     let path = file.path().to_owned();
     move |error| StartError::Data { doing, path, error }
 }

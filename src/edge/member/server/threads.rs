@@ -36,9 +36,9 @@ enum CoreSetupError {
 }
 
 /// A guard that aborts the process if its thread panics.
-struct EndsWithItsThread;
+struct AbortOnPanic;
 
-impl Drop for EndsWithItsThread {
+impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if thread::panicking() {
             std::process::abort();
@@ -109,7 +109,7 @@ fn run_core<I: HostIo>(
     say: &mpsc::Sender<CoreSetup>,
     received: &mpsc::Receiver<(CoreParts<OwnedFd>, Vec<Waker>)>,
 ) {
-    let _ends = EndsWithItsThread;
+    let _ends = AbortOnPanic;
     let io = match set_up::<I>(cpu, receive_buffers) {
         Ok(io) => io,
         Err(failed) => return say.send(CoreSetup::No(failed)).expect("the first core waits"),

@@ -6,7 +6,7 @@ use super::control::{self, CounterCollector};
 use super::first::{ExternalPredicate, FirstCore};
 use super::http::HttpRequests;
 use super::placement::{self, FIRST, ShardPicker};
-use super::reports::ForeignClients;
+use super::reports::UnexpectedTlsWarning;
 use super::{CoreRole, PeerLinks, SequencerDriver, Shard, ShardSlot};
 use crate::recovery::RecoveredData;
 use crate::status::metrics::FeatureMetric;
@@ -94,7 +94,7 @@ pub fn assemble<S: Send>(
         front.shards = serving;
         front.connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX) / serving;
         let (front, http) = (ClientFrontend::new(front), HttpRequests::default());
-        let foreign = ForeignClients::default();
+        let foreign = UnexpectedTlsWarning::default();
         shards.push(Shard {
             front,
             views,
@@ -109,7 +109,7 @@ pub fn assemble<S: Send>(
             memory: wiring.measures_memory.then(MemoryGauge::default),
         });
     }
-    let (lines, channels): (_, Vec<_>) = (1..cores).map(|_| control::line()).unzip();
+    let (lines, channels): (_, Vec<_>) = (1..cores).map(|_| control::control_line()).unzip();
     let first = FirstCore {
         sequencer: SequencerDriver::new(
             node,

@@ -76,7 +76,7 @@ pub(crate) struct CoreChannel<S> {
 }
 
 /// Creates both ends of a line.
-pub(crate) fn line<S: Send>() -> (CoreChannel<S>, ControlChannel<S>) {
+pub(crate) fn control_line<S: Send>() -> (CoreChannel<S>, ControlChannel<S>) {
     let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
     let (to_first, from_other) = mailbox(RESERVED);
     let line = CoreChannel { sender: to_other, receiver: from_other, owes: false, last: None };
@@ -95,7 +95,7 @@ impl<S> CoreChannel<S> {
     }
 
     /// Returns a stopped core's final counters, or requests the counters from a running core.
-    fn send_request(&mut self) -> Option<&ShardCounts> {
+    fn final_counts_or_request(&mut self) -> Option<&ShardCounts> {
         if self.last.is_none() {
             self.owes = true;
             self.send(ToOther::Report);
@@ -131,7 +131,7 @@ pub(crate) struct CounterCollector {
 
 impl CounterCollector {
     /// Records that a core wants metrics.
-    pub(crate) fn want(&mut self, core: usize) {
+    pub(crate) fn queue_request(&mut self, core: usize) {
         self.requested.push(core);
     }
 
@@ -147,7 +147,7 @@ impl CounterCollector {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);
         let mut sum = own;
-        let requested = lines.iter_mut().map(|line| line.send_request().map(|last| sum.add(last)).is_none());
+        let requested = lines.iter_mut().map(|line| line.final_counts_or_request().map(|last| sum.add(last)).is_none());
         let requested: Vec<bool> = requested.collect();
         self.missing = requested.iter().filter(|requested| **requested).count();
         self.sum = Some(sum);
@@ -162,7 +162,7 @@ impl CounterCollector {
     }
 
     /// Records that another core has stopped. Its final counters serve as the reply to any outstanding request.
-    pub(crate) fn drained<S>(&mut self, line: &mut CoreChannel<S>, last: Box<ShardCounts>) {
+    pub(crate) fn handle_drained<S>(&mut self, line: &mut CoreChannel<S>, last: Box<ShardCounts>) {
         if line.owes {
             self.add(line, &last);
         }
@@ -186,11 +186,11 @@ mod tests {
     fn a_request_during_a_round_waits_for_the_next() {
         let mut gathering = CounterCollector::default();
         assert!(!gathering.is_due() && gathering.finish().is_none());
-        gathering.want(1);
+        gathering.queue_request(1);
         assert!(gathering.is_due());
         let mut lines = lines(2);
         assert_eq!(gathering.begin(ShardCounts::none(), &mut lines), [true, true]);
-        gathering.want(0);
+        gathering.queue_request(0);
         assert!(!gathering.is_due(), "one round at a time");
         gathering.add(&mut lines[1], &ShardCounts::none());
         assert!(gathering.finish().is_none(), "one core is missing");
@@ -210,24 +210,24 @@ mod tests {
             counts
         };
         let (mut gathering, mut lines) = (CounterCollector::default(), lines(3));
-        gathering.drained(&mut lines[0], Box::new(counts()));
-        gathering.want(0);
+        gathering.handle_drained(&mut lines[0], Box::new(counts()));
+        gathering.queue_request(0);
         assert_eq!(gathering.begin(counts(), &mut lines), [false, true, true]);
         gathering.add(&mut lines[1], &counts());
         assert!(gathering.finish().is_none());
         // This core stops before it has read the request.
-        gathering.drained(&mut lines[2], Box::new(counts()));
+        gathering.handle_drained(&mut lines[2], Box::new(counts()));
         assert_eq!(gathering.finish().map(|(sum, _)| sum.held_bytes), Some(4 * 7));
         assert!(lines[0].is_drained() && !lines[1].is_drained() && lines[2].is_drained());
     }
 
     fn lines(others: usize) -> Vec<CoreChannel<u32>> {
-        (0..others).map(|_| line().0).collect()
+        (0..others).map(|_| control_line().0).collect()
     }
 
     #[test]
     fn a_full_line_turns_connections_away_and_takes_the_rest() {
-        let (mut line, _other) = line::<u32>();
+        let (mut line, _other) = control_line::<u32>();
         let taken = (0..10_000).take_while(|number| line.send_connection(*number, 0)).count();
         assert_eq!(taken, limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX);
         line.send(ToOther::Report);

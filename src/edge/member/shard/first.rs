@@ -44,7 +44,7 @@ pub struct FirstCore<S> {
 
 impl<S> FirstCore<S> {
     /// Assigns a new client to a shard, or rejects it. Returns the socket if this core is to serve it.
-    pub(super) fn place(
+    pub(super) fn assign_client(
         &mut self,
         socket: S,
         listener: usize,
@@ -55,19 +55,19 @@ impl<S> FirstCore<S> {
         match self.acceptor.choose(links, now)? {
             FIRST => return Some(socket),
             core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,
-            core => self.acceptor.take_back(core),
+            core => self.acceptor.undo_choice(core),
         }
         None
     }
 
     /// Handles the messages of other cores.
-    pub(super) fn receive(&mut self) {
+    pub(super) fn receive_control_messages(&mut self) {
         for (line, core) in self.lines.iter_mut().zip(1..) {
             while let Some(message) = line.receive() {
                 match message {
                     ToFirst::Counts(counts) => self.gathering.add(line, &counts),
-                    ToFirst::WantMetrics => self.gathering.want(core),
-                    ToFirst::Drained(last) => self.gathering.drained(line, last),
+                    ToFirst::WantMetrics => self.gathering.queue_request(core),
+                    ToFirst::Drained(last) => self.gathering.handle_drained(line, last),
                 }
             }
         }
@@ -91,7 +91,7 @@ impl<S> FirstCore<S> {
             to_wake[1..].iter_mut().zip(requested).for_each(|(wake, requested)| *wake |= requested);
         }
         let (sum, cores) = self.gathering.finish()?;
-        let sources = Arc::new(self.sources(sum));
+        let sources = Arc::new(self.metric_sources(sum));
         for core in cores.iter().filter(|core| **core != FIRST) {
             self.lines[core - 1].send(ToOther::Metrics(Arc::clone(&sources)));
             to_wake[*core] = true;
@@ -111,7 +111,7 @@ impl<S> FirstCore<S> {
     }
 
     /// Copies the data for a scrape. `shards` is the sum of all cores' counters.
-    pub(super) fn sources(&mut self, shards: ShardCounts) -> MetricSources {
+    pub(super) fn metric_sources(&mut self, shards: ShardCounts) -> MetricSources {
         let SequencerDriver { node, links, disk, .. } = &self.sequencer;
         let view = self.views.enter().load().clone();
         MetricSources {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::reports;
 use super::scrape::{PendingScrape, ScrapeFormat, accepts_gzip};
 use crate::status::debug;
-use crate::status::http::{self, EndpointResponse, HealthCounters, HttpStep, WaitingRequest, decide, fields};
+use crate::status::http::{self, EndpointResponse, HealthCounters, HttpStep, WaitingRequest, route, fields};
 use crate::status::metrics::{MetricSources, ShardCounts};
 use etchd_clients::front::{AllowedOrigin, ClientFrontend, HttpOrigin, ListenerRole, NotServed};
 use etchd_platform::io::Waker;
@@ -59,7 +59,7 @@ impl HttpRequests {
             }
             let requester = PendingHttpRequest { from, origin };
             let step = match served {
-                Ok(()) => respond(&request, from.serves, view),
+                Ok(()) => route_request(&request, from.serves, view),
                 Err(reason) => {
                     if let NotServed::Host(host) = &reason {
                         reports::log_unknown_host(host, now);
@@ -79,7 +79,7 @@ impl HttpRequests {
                     match ProfileRecording::begin(time, move || waker.iter().for_each(Waker::wake)) {
                         Ok(recording) => self.profiles.push((requester, recording)),
                         Err(error) => {
-                            self.send(front, &requester, now, &debug::profile(Err(error.to_string())));
+                            self.send(front, &requester, now, &debug::profile_response(Err(error.to_string())));
                         }
                     }
                 }
@@ -97,7 +97,7 @@ impl HttpRequests {
             }
         }
         if !self.profiles.is_empty() {
-            self.give_profiles(front, now);
+            self.send_finished_profiles(front, now);
         }
         if let Some(responses) = self.scrape.as_ref().and_then(PendingScrape::poll) {
             self.scrape = None;
@@ -115,13 +115,13 @@ impl HttpRequests {
 
     /// Sends the finished profiles, and ends those whose clients have disconnected. As in Go, a client that has
     /// only half-closed the connection gets what was recorded until then.
-    fn give_profiles(&mut self, front: &mut ClientFrontend, now: Monotonic) {
+    fn send_finished_profiles(&mut self, front: &mut ClientFrontend, now: Monotonic) {
         self.profiles.retain_mut(|(requester, recording)| {
             if !front.is_awaited(requester.from) {
                 recording.end_early();
             }
             let Some(result) = recording.poll() else { return true };
-            send(front, requester, now, &debug::profile(result));
+            send(front, requester, now, &debug::profile_response(result));
             false
         });
     }
@@ -139,14 +139,14 @@ impl HttpRequests {
     }
 
     /// True if requests are waiting for metrics, and no gathering round is in progress for this core.
-    pub(super) fn has_want(&self) -> bool {
+    pub(super) fn needs_metrics_round(&self) -> bool {
         self.requested.is_empty() && !self.wanting.is_empty()
     }
 
     /// Assigns waiting requests to a new gathering round, if one is due. Returns true if so, and
     /// [`HttpRequests::render`] must then follow.
-    pub(super) fn take_want(&mut self) -> bool {
-        let is_due = self.has_want();
+    pub(super) fn begin_metrics_round(&mut self) -> bool {
+        let is_due = self.needs_metrics_round();
         if is_due {
             // Only requests that get the same text share a round.
             let may_see_usage = self.wanting[0].0.from.may_see_usage;
@@ -191,7 +191,7 @@ impl HttpRequests {
 }
 
 /// Routes a request with the member status that `view` shows.
-fn respond(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep {
+fn route_request(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep {
     let status = http::MemberStatus {
         cluster_version: view.cluster_version.as_deref().map(str::to_owned),
         // Only their kinds are used.
@@ -207,7 +207,7 @@ fn respond(request: &HttpRequest, serves: ListenerRole, view: &View) -> HttpStep
         is_superseded: view.is_superseded,
         is_repairing: view.is_repairing,
     };
-    decide(request, serves, &status)
+    route(request, serves, &status)
 }
 
 fn send(front: &mut ClientFrontend, to: &PendingHttpRequest, now: Monotonic, response: &EndpointResponse) {

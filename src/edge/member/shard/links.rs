@@ -122,16 +122,16 @@ impl PeerLinks {
             return self.accepted.accept(conn.0, listener, io.peer_address(conn), now);
         }
         let connection = self.peers.handle_accepted(now);
-        self.name(conn, connection);
+        self.register_socket(conn, connection);
     }
 
     /// Handles the events of incoming TLS connections.
-    fn carry_out_accepted(&mut self, io: &mut impl Io, now: Monotonic) {
+    fn handle_incoming_tls_events(&mut self, io: &mut impl Io, now: Monotonic) {
         while let Some(event) = self.accepted.poll() {
             match event {
                 TlsEvent::Accepted { key, .. } => {
                     let connection = self.peers.handle_accepted(now);
-                    self.name(ConnId(key), connection);
+                    self.register_socket(ConnId(key), connection);
                 }
                 TlsEvent::Received(key, plain) => {
                     if let Some(connection) = self.names.get(&key) {
@@ -155,7 +155,7 @@ impl PeerLinks {
         }
     }
 
-    fn name(&mut self, conn: ConnId, connection: ConnectionId) {
+    fn register_socket(&mut self, conn: ConnId, connection: ConnectionId) {
         self.sockets.insert(connection, conn);
         self.names.insert(conn.0, connection);
     }
@@ -165,7 +165,7 @@ impl PeerLinks {
     pub(super) fn receive(&mut self, io: &mut impl Io, conn: ConnId, bytes: &mut [u8], now: Monotonic) {
         if self.accepted.has(conn.0) {
             self.accepted.receive(conn.0, bytes);
-            return self.carry_out_accepted(io, now);
+            return self.handle_incoming_tls_events(io, now);
         }
         if self.rejected.contains(&conn.0) {
             return;
@@ -194,7 +194,7 @@ impl PeerLinks {
                 self.reachability.ended(connection, &error, &self.members, now);
                 let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
                 // Rate-limit the warning, because the connection is retried several times a second.
-                if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
+                if let Some(repeated) = self.failures.admit(format!("{remote_addr} {error}"), now) {
                     let repeated = (repeated > 0).then_some(repeated);
                     tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "TLS connection to a peer failed");
                 }
@@ -212,10 +212,10 @@ impl PeerLinks {
 
     /// Handles a completed send: sends the next TLS records, closes a connection that has sent its alert, and
     /// notifies `peers` once its own write is complete.
-    pub(super) fn sent(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
+    pub(super) fn handle_sent(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         if self.accepted.has(conn.0) {
             self.accepted.sent(conn.0);
-            return self.carry_out_accepted(io, now);
+            return self.handle_incoming_tls_events(io, now);
         }
         if self.rejected.contains(&conn.0) {
             return self.fail(io, conn, now);
@@ -232,14 +232,14 @@ impl PeerLinks {
     }
 
     /// Closes a socket that has reached EOF or, with `is_broken`, has failed.
-    pub(super) fn closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
+    pub(super) fn handle_socket_closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
         // `peers` knows an incoming TLS connection only after its handshake.
         if !self.accepted.has(conn.0)
             || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)
         {
             self.fail(io, conn, now);
         }
-        self.carry_out_accepted(io, now);
+        self.handle_incoming_tls_events(io, now);
     }
 
     /// Closes a socket, and notifies `peers` of a failed dial if its handshake was unfinished, or else of the
@@ -297,7 +297,7 @@ impl PeerLinks {
     }
 
     /// Handles the result of a connection attempt.
-    pub(super) fn dialled<I: Io>(
+    pub(super) fn handle_dialled<I: Io>(
         &mut self,
         io: &mut I,
         token: u64,
@@ -310,7 +310,7 @@ impl PeerLinks {
         match result {
             Ok(socket) => {
                 let conn = io.adopt(socket);
-                self.name(conn, connection);
+                self.register_socket(conn, connection);
                 if !urls::is_secure(&url) {
                     self.dials.remove(&connection);
                     return self.peers.handle_connected(now, connection);
@@ -344,7 +344,7 @@ impl PeerLinks {
     }
 
     /// Handles the end of a step in storing a received snapshot.
-    pub(super) fn received(
+    pub(super) fn handle_snapshot_stored(
         &mut self,
         node: &mut SequencerNode,
         result: Result<(), FileError>,
@@ -398,10 +398,10 @@ impl PeerLinks {
         }
         let is_busy = self.snapshots.turn(io, &mut self.peers, node, now);
         self.accepted.turn(now);
-        self.carry_out_accepted(io, now);
+        self.handle_incoming_tls_events(io, now);
         self.peers.handle_timeout(now);
-        let has_updates = self.carry_out(io, node, now)?;
-        self.carry_out_accepted(io, now);
+        let has_updates = self.run_peer_effects(io, node, now)?;
+        self.handle_incoming_tls_events(io, now);
         if let Some(job) = self.snapshots.receiver.poll_job() {
             io.file_job(JobToken::Received, FileJob::Receive(job));
         }
@@ -457,7 +457,7 @@ impl PeerLinks {
     }
 
     /// Executes the effects of `peers`, and logs its events. Returns true if that gives the node work.
-    fn carry_out(
+    fn run_peer_effects(
         &mut self,
         io: &mut impl Io,
         node: &mut SequencerNode,
@@ -551,7 +551,7 @@ impl PeerLinks {
             }
         }
         while let Some(events) = self.peers.poll_peer_event() {
-            reports::log_link(&events, &self.identity, now);
+            reports::log_peer_event(&events, &self.identity, now);
         }
         Ok(has_updates)
     }

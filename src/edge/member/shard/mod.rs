@@ -61,7 +61,7 @@ use self::control::{ControlChannel, CoreChannel, StopMode, ToFirst, ToOther};
 use self::http::HttpRequests;
 use self::load::CoreLoad;
 use self::placement::FIRST;
-use self::reports::ForeignClients;
+use self::reports::UnexpectedTlsWarning;
 use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{ClientFrontend, ConnectionAction, RemotePeer, RequestRecords};
@@ -100,7 +100,7 @@ pub struct Shard {
     /// The number of connections that were ever adopted.
     adopted: u64,
     http: HttpRequests,
-    foreign: ForeignClients,
+    foreign: UnexpectedTlsWarning,
     /// Measures the memory, as [`CoreWiring::measures_memory`](assemble::CoreWiring::measures_memory) says.
     memory: Option<MemoryGauge>,
 }
@@ -223,7 +223,7 @@ impl<I: Io> EventLoop<I> {
     #[cfg(any(test, feature = "testing"))]
     pub fn metrics(&mut self) -> String {
         let counts = counts(self.shard.as_ref(), &self.turn_seconds);
-        crate::status::metrics::render(&self.role.first().sources(counts), None)
+        crate::status::metrics::render(&self.role.first().metric_sources(counts), None)
     }
 
     /// Runs until a stop is requested or the member fails.
@@ -248,14 +248,14 @@ impl<I: Io> EventLoop<I> {
         let mut completions = std::mem::take(&mut self.completions);
         let due = timeout.map(|timeout| self.io.now() + timeout);
         if self.polls {
-            poll(&mut self.io, due, &mut completions);
+            busy_poll(&mut self.io, due, &mut completions);
         } else {
             self.io.wait(timeout, &mut completions);
         }
         let now = self.io.now();
         let is_due = due.is_some_and(|due| due <= now) || self.load.is_due(now) || self.stop_by.is_some();
         let mut agenda =
-            if is_due { TurnAgenda::ALL } else { TurnAgenda::of(&completions, |conn| self.is_links(conn)) };
+            if is_due { TurnAgenda::ALL } else { TurnAgenda::of(&completions, |conn| self.is_peer_connection(conn)) };
         if agenda.shard {
             self.read_machine(now);
         }
@@ -296,22 +296,22 @@ impl<I: Io> EventLoop<I> {
         if agenda.shard {
             busy |= self.end_turn_of_shard(now);
         }
-        if self.is_drained(now) {
+        if self.advance_shutdown(now) {
             return Err(LoopExit::Requested);
         }
         busy |= self.end_turn_of_first()?;
         self.wake_others();
         if !busy {
-            self.note_timeouts(agenda, now);
+            self.update_deadlines(agenda, now);
         }
         self.turn_seconds.observe_duration(self.io.since_wait());
         Ok(busy)
     }
 
-    /// Lets the front sample the clocks and the memory left for responses. See [`ClientFrontend::read_machine`].
+    /// Lets the front sample the clocks and the memory left for responses. See [`ClientFrontend::sample_machine_state`].
     fn read_machine(&mut self, now: Monotonic) {
         let (Some(shard), io) = (&mut self.shard, &self.io) else { return };
-        shard.front.read_machine(
+        shard.front.sample_machine_state(
             || io.unix_time().as_secs(),
             || io.cpu_time(),
             || io.run_queue_waits(),
@@ -324,16 +324,16 @@ impl<I: Io> EventLoop<I> {
     /// ready.
     fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
-        let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
+        let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.needs_metrics_round());
         self.pass_requests();
         if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
             busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
-            busy |= self.is_reading();
+            busy |= self.has_long_reads();
         } else {
-            busy |= self.read();
+            busy |= self.continue_long_reads();
             busy |= self.submit_sends(0);
         }
-        self.pass_fetches();
+        self.submit_fetches();
         self.announce_connections();
         busy
     }
@@ -351,7 +351,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// Updates the deadlines of the parts that ran in this turn.
-    fn note_timeouts(&mut self, agenda: TurnAgenda, now: Monotonic) {
+    fn update_deadlines(&mut self, agenda: TurnAgenda, now: Monotonic) {
         if agenda.shard {
             let front = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
             self.shard_due = [front, self.secure.next_timeout()].into_iter().flatten().min();
@@ -376,17 +376,17 @@ impl<I: Io> EventLoop<I> {
     fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
         match completion {
             Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
-            Completion::Received { conn, mut bytes } if self.is_links(conn) => {
+            Completion::Received { conn, mut bytes } if self.is_peer_connection(conn) => {
                 self.with_links(|links, io| links.receive(io, conn, &mut bytes, now));
             }
-            Completion::Closed { conn, cause } if self.is_links(conn) => {
-                self.with_links(|links, io| links.closed(io, conn, cause.is_break(), now));
+            Completion::Closed { conn, cause } if self.is_peer_connection(conn) => {
+                self.with_links(|links, io| links.handle_socket_closed(io, conn, cause.is_break(), now));
             }
-            Completion::Sent { conn } if self.is_links(conn) => {
-                self.with_links(|links, io| links.sent(io, conn, now))
+            Completion::Sent { conn } if self.is_peer_connection(conn) => {
+                self.with_links(|links, io| links.handle_sent(io, conn, now))
             }
             Completion::Dialled { token, result } => {
-                self.with_links(|links, io| links.dialled(io, token, result, now));
+                self.with_links(|links, io| links.handle_dialled(io, token, result, now));
             }
             // A core without clients gets these for a peer connection that was just closed.
             Completion::Received { .. } | Completion::Closed { .. } | Completion::Sent { .. }
@@ -395,22 +395,22 @@ impl<I: Io> EventLoop<I> {
                 self.receive_secure(conn, bytes, now);
             }
             Completion::Received { conn, bytes } => {
-                self.serving().with_front(|front, view| front.handle_bytes(conn.0, &bytes, view, now));
+                self.serving_shard().with_front(|front, view| front.handle_bytes(conn.0, &bytes, view, now));
             }
             Completion::Closed { conn, cause } => {
                 let at_once = cause.is_break();
                 if self.secure.has(conn.0) {
                     self.close_secure(conn, at_once, now);
-                } else if self.serving().handle_closed(conn, at_once, now) {
+                } else if self.serving_shard().handle_closed(conn, at_once, now) {
                     self.io.close(conn);
                 }
             }
             Completion::Sent { conn } if self.secure.has(conn.0) => {
                 self.secure.sent(conn.0);
-                self.carry_out(now);
+                self.handle_tls_events(now);
             }
             Completion::Sent { conn } => {
-                self.serving().with_front(|front, view| front.handle_sent(conn.0, view, now));
+                self.serving_shard().with_front(|front, view| front.handle_sent(conn.0, view, now));
             }
             Completion::LogWritten { token, buffer } => self.sequencer().log_written(token, &buffer, now),
             Completion::LogFailed { token, error } => self.sequencer().log_failed(token, error)?,
@@ -422,7 +422,7 @@ impl<I: Io> EventLoop<I> {
                 let done = |front: &mut ClientFrontend, view: &View| {
                     front.handle_credential_done(token, result, view, now);
                 };
-                self.serving().with_front(done);
+                self.serving_shard().with_front(done);
             }
             Completion::Woken => {
                 if let (CoreRole::First(first), None) = (&mut self.role, self.stop_by)
@@ -443,7 +443,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// True for connections to and from other members.
-    fn is_links(&self, conn: ConnId) -> bool {
+    fn is_peer_connection(&self, conn: ConnId) -> bool {
         matches!(&self.role, CoreRole::First(first) if first.sequencer.links.as_ref().is_some_and(|links| links.has(conn)))
     }
 
@@ -452,7 +452,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// This core's shard. Panics if the core serves no clients.
-    fn serving(&mut self) -> &mut Shard {
+    fn serving_shard(&mut self) -> &mut Shard {
         self.shard.as_mut().expect("only a serving core has connections")
     }
 
@@ -462,7 +462,7 @@ impl<I: Io> EventLoop<I> {
         let Some(listener) = listener.checked_sub(first.peer_listeners) else {
             return first.sequencer.links().accept(&mut self.io, socket, listener, now);
         };
-        if let Some(socket) = first.place(socket, listener, &mut self.to_wake, now) {
+        if let Some(socket) = first.assign_client(socket, listener, &mut self.to_wake, now) {
             self.adopt(socket, listener, now);
         }
     }
@@ -470,17 +470,17 @@ impl<I: Io> EventLoop<I> {
     /// Starts serving a client on this core. With TLS, the front sees the client only after the handshake.
     fn adopt(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let conn = self.io.adopt(socket);
-        self.serving().adopted += 1;
+        self.serving_shard().adopted += 1;
         if self.secure.is_secure(listener) {
             let client = self.io.peer_address(conn);
             return self.secure.accept(conn.0, listener, client, now);
         }
-        let peer = self.peer(conn, None, false);
-        self.serving().front.handle_accepted(conn.0, listener, peer, now);
+        let peer = self.remote_peer(conn, None, false);
+        self.serving_shard().front.handle_accepted(conn.0, listener, peer, now);
     }
 
     /// What the front has to know about a client.
-    fn peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> RemotePeer {
+    fn remote_peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> RemotePeer {
         let server = if traces::is_started() { self.io.local_address(conn) } else { None };
         let is_local = self.io.is_local(conn);
         RemotePeer {
@@ -508,7 +508,7 @@ impl<I: Io> EventLoop<I> {
     fn take_messages(&mut self, now: Monotonic) {
         loop {
             let message = match &mut self.role {
-                CoreRole::First(first) => return first.receive(),
+                CoreRole::First(first) => return first.receive_control_messages(),
                 CoreRole::Other(channel) => channel.receiver.receive(),
             };
             match message {
@@ -518,7 +518,7 @@ impl<I: Io> EventLoop<I> {
                     let counts = counts(self.shard.as_ref(), &self.turn_seconds);
                     self.send_to_first(ToFirst::Counts(Box::new(counts)));
                 }
-                Some(ToOther::Metrics(sources)) => self.serving().http.render(sources, now),
+                Some(ToOther::Metrics(sources)) => self.serving_shard().http.render(sources, now),
                 Some(ToOther::Stop(stop)) => self.begin_to_stop(now, stop),
             }
         }
@@ -555,7 +555,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    fn pass_fetches(&mut self) {
+    fn submit_fetches(&mut self) {
         while let Some(fetch) = self.shard.as_mut().and_then(|shard| shard.front.poll_fetch()) {
             self.io.fetch(fetch);
         }
@@ -577,7 +577,7 @@ impl<I: Io> EventLoop<I> {
         let Some(shard) = &mut self.shard else { return false };
         let is_interested = shard.front.follows_revisions();
         shard.slot.announce_interest(is_interested);
-        let busy = shard.drain(now);
+        let busy = shard.run_turn(now);
         // If the first watcher arrived in this turn, it arrived after the interest was announced. Another
         // turn is needed then.
         busy || (!is_interested && shard.front.follows_revisions())
@@ -598,33 +598,33 @@ impl<I: Io> EventLoop<I> {
 
     /// Metrics are sums over all cores. A core requests them from the first core, which queries the others.
     fn gather_metrics(&mut self, now: Monotonic) {
-        let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
+        let wants = self.shard.as_mut().is_some_and(|shard| shard.http.begin_metrics_round());
         let CoreRole::First(first) = &mut self.role else {
             return if wants {
                 self.send_to_first(ToFirst::WantMetrics)
             };
         };
         if wants {
-            first.gathering.want(FIRST);
+            first.gathering.queue_request(FIRST);
         }
         let own = || counts(self.shard.as_ref(), &self.turn_seconds);
         if let Some(sources) = first.gather_metrics(own, &mut self.to_wake) {
-            self.serving().http.render(sources, now);
+            self.serving_shard().http.render(sources, now);
         }
     }
 
-    fn is_reading(&self) -> bool {
+    fn has_long_reads(&self) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.front.is_reading())
     }
 
     /// Continues long reads after sending the short responses. Returns true if some are unfinished.
-    fn read(&mut self) -> bool {
-        if !self.is_reading() {
+    fn continue_long_reads(&mut self) -> bool {
+        if !self.has_long_reads() {
             return false;
         }
         self.submit_sends(0);
         self.io.submit();
-        let shard = self.serving();
+        let shard = self.serving_shard();
         shard.with_front(ClientFrontend::read);
         shard.front.is_reading()
     }
@@ -649,7 +649,7 @@ impl<I: Io> EventLoop<I> {
                     self.transmit.clear();
                 }
                 ConnectionAction::Send(conn) => {
-                    fill(&mut self.pieces, &mut self.transmit);
+                    move_into_pieces(&mut self.pieces, &mut self.transmit);
                     self.io.send(ConnId(conn), &mut self.pieces);
                 }
                 ConnectionAction::Close(conn) if self.secure.has(conn) => self.secure.end(conn),
@@ -670,7 +670,7 @@ impl<I: Io> EventLoop<I> {
     /// Advances a shutdown, and returns true once the clients are gone or the grace period is over. Within that
     /// period, the first core also waits for the node and its last WAL write. Other cores send their final
     /// counters.
-    fn is_drained(&mut self, now: Monotonic) -> bool {
+    fn advance_shutdown(&mut self, now: Monotonic) -> bool {
         let Some(by) = self.stop_by else { return false };
         let (is_late, has_clients) = (now >= by, self.has_clients());
         match &mut self.role {
@@ -681,7 +681,7 @@ impl<I: Io> EventLoop<I> {
                 }
                 first.sequencer.node.handle_event(NodeEvent::Stopped, now);
                 // A final write proves to the next startup that the WAL is complete.
-                if !is_late && first.sequencer.proves_end(&mut self.io, now, &mut self.to_wake) {
+                if !is_late && first.sequencer.write_end_proof(&mut self.io, now, &mut self.to_wake) {
                     return false;
                 }
             }
@@ -730,7 +730,7 @@ impl Shard {
 
     /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do. Also
     /// exports the spans and log lines of requests, and updates the shard's slot.
-    fn drain(&mut self, now: Monotonic) -> bool {
+    fn run_turn(&mut self, now: Monotonic) -> bool {
         let views = self.views.enter();
         let front = &mut self.front;
         front.set_time(now);
@@ -746,7 +746,7 @@ impl Shard {
         while let Some(warning) = front.poll_warning() {
             reports::log_warning(&warning, now);
         }
-        self.foreign.notify(front.counters().bounds_reached()[ClientLimit::Tls as usize], now);
+        self.foreign.warn_if_due(front.counters().bounds_reached()[ClientLimit::Tls as usize], now);
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {
@@ -760,7 +760,7 @@ impl Shard {
 }
 
 /// Busy-polls until there is a completion or `due` is reached, which avoids the CPU's wakeup latency.
-fn poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Completion<I::Socket>>) {
+fn busy_poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Completion<I::Socket>>) {
     loop {
         io.wait(Some(Duration::ZERO), completions);
         if !completions.is_empty() || due.is_some_and(|due| due <= io.now()) {
@@ -791,7 +791,7 @@ impl AsRef<[u8]> for SharedRange {
 }
 
 /// Moves a session's output into the pieces of a send, and leaves `transmit` empty.
-fn fill(pieces: &mut SendPieces, transmit: &mut Transmit) {
+fn move_into_pieces(pieces: &mut SendPieces, transmit: &mut Transmit) {
     let (copied, parts) = transmit.take();
     let copied = Bytes::from(copied);
     for part in parts {

@@ -104,7 +104,7 @@ impl ShardPicker {
     }
 
     /// Undoes [`ShardPicker::choose`] for a connection that did not reach its shard.
-    pub(crate) fn take_back(&mut self, core: usize) {
+    pub(crate) fn undo_choice(&mut self, core: usize) {
         self.shards[core].as_mut().expect("it was chosen").given -= 1;
     }
 }
@@ -152,7 +152,7 @@ mod tests {
         slots[0].announce_connections(1, 2);
         assert_eq!(acceptor.choose(0, Monotonic(0)), Some(0));
         assert_eq!(acceptor.choose(0, Monotonic(0)), None);
-        acceptor.take_back(0);
+        acceptor.undo_choice(0);
         assert_eq!(acceptor.choose(0, Monotonic(0)), Some(0));
     }
 

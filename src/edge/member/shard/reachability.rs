@@ -49,7 +49,7 @@ impl PeerReachability {
         let owner = |url: &String| members.iter().find(|member| member.peer_urls.contains(url));
         self.failing.retain(|url, _| owner(url).is_some());
         if let Some(member) = owner(&url)
-            && self.is_warning_due(&url, now)
+            && self.record_failure(&url, now)
         {
             tracing::warn!(
                 remote_peer_id = %format_args!("{:x}", member.id),
@@ -61,7 +61,7 @@ impl PeerReachability {
     }
 
     /// Records a failure of the URL. Returns true after [`GRACE`], and then at most once per [`INTERVAL`].
-    fn is_warning_due(&mut self, url: &str, now: Monotonic) -> bool {
+    fn record_failure(&mut self, url: &str, now: Monotonic) -> bool {
         let warn_at = self.failing.entry(url.to_owned()).or_insert(now + GRACE);
         let is_due = *warn_at <= now;
         if is_due {
@@ -79,7 +79,7 @@ mod tests {
     fn warnings_are_delayed_and_rate_limited_until_a_response() {
         let mut state = PeerReachability::default();
         let warnings = |state: &mut PeerReachability, from: u64| {
-            let is_due = |at: &u64| state.is_warning_due("a", Monotonic(0) + Duration::from_secs(*at));
+            let is_due = |at: &u64| state.record_failure("a", Monotonic(0) + Duration::from_secs(*at));
             Vec::from_iter((from..from + 25).filter(is_due))
         };
         assert_eq!(warnings(&mut state, 0), [6, 16]);

@@ -24,7 +24,7 @@ use etchd_stdx::types::Term;
 use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
-pub(super) fn log_link(events: &PeerEvent, own: &WalIdentity, now: Monotonic) {
+pub(super) fn log_peer_event(events: &PeerEvent, own: &WalIdentity, now: Monotonic) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match events {
         PeerEvent::Heard(member) => {
@@ -60,7 +60,7 @@ pub(super) fn log_link(events: &PeerEvent, own: &WalIdentity, now: Monotonic) {
         ),
         PeerEvent::Client => {
             static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
-            if REPEATS.count(String::new(), now).is_some() {
+            if REPEATS.admit(String::new(), now).is_some() {
                 tracing::warn!(
                     what_to_do = "point the client at one of --advertise-client-urls",
                     "rejected a gRPC client at the peer port, where only etcd 3.5 and earlier serve clients"
@@ -148,7 +148,7 @@ fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
 }
 
 /// Logs a report. `compacting` is the duration of the last compaction so far.
-pub(super) fn log(
+pub(super) fn log_node_report(
     report: &NodeReport,
     own: &WalIdentity,
     directories: &DiskDirectories,
@@ -221,15 +221,15 @@ pub(super) fn log(
             target: ROUTINE,
             cluster_id = cluster,
             local_member_id = own,
-            cluster_version = minor(to),
+            cluster_version = without_patch(to),
             "set initial cluster version"
         ),
         NodeReport::ClusterVersion { from: Some(from), to } => {
             tracing::info!(
                 cluster_id = cluster,
                 local_member_id = own,
-                from = minor(from),
-                to = minor(to),
+                from = without_patch(from),
+                to = without_patch(to),
                 "updated cluster version"
             );
             if major_minor(from) < major_minor(to) {
@@ -237,7 +237,7 @@ pub(super) fn log(
                     what_to_do = "to roll back to an older etcd, downgrade one minor version at a time: run `etcdctl \
                                   downgrade enable`, then replace every member with an etcd member of that version",
                     "the cluster version was raised: etcd servers older than {} can no longer be members",
-                    minor(to)
+                    without_patch(to)
                 );
             }
         }
@@ -443,7 +443,7 @@ pub(super) fn log(
 }
 
 /// The version without its patch number, as etcd logs it.
-fn minor(version: &str) -> &str {
+fn without_patch(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
@@ -503,7 +503,7 @@ pub(super) fn log_warning(warning: &ClientWarning, now: Monotonic) {
             "stopped watches whose user lacks the read permission; they are canceled unless it is granted again in time"
         ),
         ClientWarning::Aborted { address } => {
-            let Some(repeated) = REPEATS.count(String::new(), now) else { return };
+            let Some(repeated) = REPEATS.admit(String::new(), now) else { return };
             tracing::warn!(
                 remote = address.as_deref(),
                 repeated = (repeated > 0).then_some(repeated),
@@ -527,22 +527,22 @@ pub(super) fn log_slow_sync(took: Duration) -> bool {
 /// hosts share that limit.
 pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
     static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
-    let Some(repeated) = REPEATS.count(String::new(), now) else { return };
+    let Some(repeated) = REPEATS.admit(String::new(), now) else { return };
     let repeated = (repeated > 0).then_some(repeated);
     tracing::warn!(host, repeated, "rejecting HTTP request to prevent DNS rebinding attacks");
 }
 
 /// Rate-limits the warning about clients that send TLS to a plaintext listener.
 #[derive(Default)]
-pub(super) struct ForeignClients {
+pub(super) struct UnexpectedTlsWarning {
     reported: u64,
     reported_at: Option<Monotonic>,
 }
 
-impl ForeignClients {
+impl UnexpectedTlsWarning {
     /// Logs the number of new such clients, at most every 10 seconds, because they keep retrying. `clients` is the
     /// total since startup.
-    pub(super) fn notify(&mut self, clients: u64, now: Monotonic) {
+    pub(super) fn warn_if_due(&mut self, clients: u64, now: Monotonic) {
         const INTERVAL: Duration = Duration::from_secs(10);
         if clients == self.reported || self.reported_at.is_some_and(|at| now.since(at) < INTERVAL) {
             return;
@@ -582,7 +582,7 @@ impl LeaderlessSince {
     }
 
     /// Logs a warning if there has been no leader for a while. Returns true if it did.
-    pub(super) fn notify(&mut self, now: Monotonic) -> bool {
+    pub(super) fn warn_if_overdue(&mut self, now: Monotonic) -> bool {
         let overdue = self.0.take_if(|(since, _)| now.since(*since) >= Self::LEADER_TRANSFER);
         let Some((_, term)) = overdue else { return false };
         tracing::warn!(
@@ -605,12 +605,12 @@ mod tests {
             |leader: Option<u64>| NodeReport::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
         let mut leaderless = LeaderlessSince::default();
         leaderless.note(&changed(None), at(0));
-        assert!(!leaderless.notify(at(3)));
+        assert!(!leaderless.warn_if_overdue(at(3)));
         leaderless.note(&changed(Some(1)), at(3));
-        assert!(!leaderless.notify(at(1_000)), "the next one leads");
+        assert!(!leaderless.warn_if_overdue(at(1_000)), "the next one leads");
         leaderless.note(&changed(None), at(2_000));
-        assert!(leaderless.notify(at(2_100)), "nobody does");
-        assert!(!leaderless.notify(at(2_200)), "once");
+        assert!(leaderless.warn_if_overdue(at(2_100)), "nobody does");
+        assert!(!leaderless.warn_if_overdue(at(2_200)), "once");
     }
 
     #[test]

@@ -46,8 +46,8 @@ impl PendingScrape {
             let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
             let response = |form| match form {
                 ScrapeFormat::Metrics => http::metrics(text.clone()),
-                ScrapeFormat::CompressedMetrics => http::compressed_metrics(compress(&text)),
-                ScrapeFormat::Vars => debug::vars(debug::render(process.as_ref(), &sources.raft)),
+                ScrapeFormat::CompressedMetrics => http::compressed_metrics(gzip_fast(&text)),
+                ScrapeFormat::Vars => debug::vars_response(debug::render(process.as_ref(), &sources.raft)),
             };
             // This fails only if the loop has ended.
             if give.send(forms.into_iter().map(|form| (form, response(form))).collect()).is_ok() {
@@ -63,7 +63,7 @@ impl PendingScrape {
     }
 }
 
-fn compress(text: &[u8]) -> Bytes {
+fn gzip_fast(text: &[u8]) -> Bytes {
     // The fastest level's output is about an eighth larger than the default level's, in a third of the time.
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(text).and_then(|()| encoder.finish()).expect("memory takes all").into()
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn a_compressed_text_is_gzip() {
         let text: Vec<u8> = (0..100_000).map(|nth| b'a' + (nth % 7) as u8).collect();
-        let (compressed, mut inflated) = (compress(&text), Vec::new());
+        let (compressed, mut inflated) = (gzip_fast(&text), Vec::new());
         GzDecoder::new(&compressed[..]).read_to_end(&mut inflated).expect("it is gzip");
         assert!(inflated == text && compressed.len() < text.len() / 10);
     }

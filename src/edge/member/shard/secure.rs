@@ -10,45 +10,45 @@ impl<I: Io> EventLoop<I> {
     pub(super) fn receive_secure(&mut self, conn: ConnId, mut bytes: ReceivedBytes, now: Monotonic) {
         self.secure.receive(conn.0, &mut bytes);
         drop(bytes);
-        self.carry_out(now);
+        self.handle_tls_events(now);
     }
 
     /// Handles the closing of a TLS connection's socket. `at_once` is true if it broke, and false if the client
     /// only closed its half.
     pub(super) fn close_secure(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
-        if self.secure.ended(conn.0, at_once) && self.serving().handle_closed(conn, at_once, now) {
+        if self.secure.ended(conn.0, at_once) && self.serving_shard().handle_closed(conn, at_once, now) {
             self.secure.end(conn.0);
         }
-        self.carry_out(now);
+        self.handle_tls_events(now);
     }
 
     /// Continues handshakes, and ends those that take too long.
     pub(super) fn turn_secure(&mut self, now: Monotonic) {
         self.secure.turn(now);
-        self.carry_out(now);
+        self.handle_tls_events(now);
     }
 
     /// Handles the events of connections with TLS.
-    pub(super) fn carry_out(&mut self, now: Monotonic) {
+    pub(super) fn handle_tls_events(&mut self, now: Monotonic) {
         while let Some(event) = self.secure.poll() {
             match event {
                 TlsEvent::Accepted { key, listener, common_name } => {
                     // On a listener that accepts both, the TLS layer has already dropped a plaintext client.
                     let is_encrypted = self.secure.has(key);
-                    let peer = self.peer(ConnId(key), common_name, is_encrypted);
-                    self.serving().front.handle_accepted(key, listener, peer, now);
+                    let peer = self.remote_peer(ConnId(key), common_name, is_encrypted);
+                    self.serving_shard().front.handle_accepted(key, listener, peer, now);
                 }
                 TlsEvent::Received(key, plain) => {
-                    self.serving().with_front(|front, view| front.handle_bytes(key, &plain, view, now));
+                    self.serving_shard().with_front(|front, view| front.handle_bytes(key, &plain, view, now));
                     self.secure.recycle(plain);
                 }
                 TlsEvent::Ended(key, at_once) => {
-                    if self.serving().handle_closed(ConnId(key), at_once, now) {
+                    if self.serving_shard().handle_closed(ConnId(key), at_once, now) {
                         self.secure.end(key);
                     }
                 }
                 TlsEvent::Sent(key) => {
-                    self.serving().with_front(|front, view| front.handle_sent(key, view, now));
+                    self.serving_shard().with_front(|front, view| front.handle_sent(key, view, now));
                 }
                 TlsEvent::Send(key, records) => {
                     self.pieces.push(records.into());

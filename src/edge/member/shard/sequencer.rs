@@ -148,7 +148,7 @@ impl SequencerDriver {
         }
         self.turn_links(io, now);
         let mut busy = self.turn_node(now);
-        let has_replied = self.carry_out(io, to_wake);
+        let has_replied = self.run_node_effects(io, to_wake);
         self.owes_commits = has_replied && self.links.as_ref().is_some_and(PeerLinks::has_only_commits);
         if !self.owes_commits {
             busy |= self.turn_links(io, now);
@@ -173,13 +173,13 @@ impl SequencerDriver {
                 } else {
                     Duration::from_nanos(limits::slice::CLEAN_INTERVAL_NANOSECONDS)
                 };
-                self.carry_out(io, to_wake);
+                self.run_node_effects(io, to_wake);
                 self.next_slice = Some(now + pause);
             }
         }
         self.publisher.collect();
         self.wake_shards(slots, to_wake);
-        self.leaderless.notify(now);
+        self.leaderless.warn_if_overdue(now);
         busy
     }
 
@@ -232,7 +232,7 @@ impl SequencerDriver {
     }
 
     /// Carries out the effects of the node. Returns true if replies were among them.
-    fn carry_out(&mut self, io: &mut impl Io, to_wake: &mut [bool]) -> bool {
+    fn run_node_effects(&mut self, io: &mut impl Io, to_wake: &mut [bool]) -> bool {
         let mut has_replied = false;
         while let Some(effect) = self.node.poll_effect() {
             match effect {
@@ -256,7 +256,7 @@ impl SequencerDriver {
                     if compact_revision != self.compacted.0 {
                         self.compacted = (compact_revision, self.publisher.epoch());
                         self.compacted_at = io.now();
-                        self.notify(MemberEvent::Compacted(compact_revision));
+                        self.notify_housekeeping(MemberEvent::Compacted(compact_revision));
                     }
                 }
                 NodeEffect::Report(report) => {
@@ -271,21 +271,21 @@ impl SequencerDriver {
                         self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     match &report {
-                        NodeReport::RestoredClusterGrew => self.notify(MemberEvent::RestoredClusterGrew),
+                        NodeReport::RestoredClusterGrew => self.notify_housekeeping(MemberEvent::RestoredClusterGrew),
                         NodeReport::Scrubbed { .. } => self.disk.last_scrub_time = io.unix_time().as_secs(),
                         NodeReport::Repaired { .. } | NodeReport::FileReplaced(_) => {
-                            self.notify(MemberEvent::Repaired)
+                            self.notify_housekeeping(MemberEvent::Repaired)
                         }
-                        NodeReport::Defragmenting => self.notify(MemberEvent::Defragmenting),
+                        NodeReport::Defragmenting => self.notify_housekeeping(MemberEvent::Defragmenting),
                         NodeReport::SettingsChanged(change)
                             if change.before.quota_bytes != change.after.quota_bytes =>
                         {
-                            self.notify(MemberEvent::QuotaChanged(change.after.quota_bytes));
+                            self.notify_housekeeping(MemberEvent::QuotaChanged(change.after.quota_bytes));
                         }
                         _ => {}
                     }
                     self.leaderless.note(&report, io.now());
-                    reports::log(&report, &self.node.identity(), &self.directories, compacting);
+                    reports::log_node_report(&report, &self.node.identity(), &self.directories, compacting);
                 }
                 NodeEffect::Send(message) => self.links().send(message),
                 NodeEffect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
@@ -323,7 +323,7 @@ impl SequencerDriver {
         has_replied
     }
 
-    fn notify(&mut self, event: MemberEvent) {
+    fn notify_housekeeping(&mut self, event: MemberEvent) {
         self.housekeeping.iter_mut().for_each(|housekeeping| housekeeping.handle(event));
     }
 
@@ -332,9 +332,9 @@ impl SequencerDriver {
     }
 
     /// Marks the WAL as complete; see [`SequencerNode::prove_end`]. Returns true while that write is in progress.
-    pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
+    pub(super) fn write_end_proof(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.prove_end();
-        self.carry_out(io, to_wake);
+        self.run_node_effects(io, to_wake);
         self.begin_write(io, now);
         is_writing
     }
@@ -382,7 +382,7 @@ impl SequencerDriver {
     ) -> Result<(), LoopExit> {
         if token == JobToken::Received {
             let links = self.links.as_mut().expect("they have asked for it");
-            return links.received(&mut self.node, result, now).map_err(LoopExit::InstallFailed);
+            return links.handle_snapshot_stored(&mut self.node, result, now).map_err(LoopExit::InstallFailed);
         }
         let result = match result {
             Ok(()) => Ok(()),

@@ -78,7 +78,7 @@ impl SnapshotTransfers {
             }
             SnapshotEvent::Ends(connection) if comes_by(connection) => {
                 // The term and vote are filled in by `accept`, once Raft has accepted the snapshot.
-                self.receiver.end(&self.mark(node.identity(), HardState::default()));
+                self.receiver.end(&self.install_mark(node.identity(), HardState::default()));
             }
             SnapshotEvent::Lost(connection) if comes_by(connection) => {
                 self.incoming = None;
@@ -97,11 +97,11 @@ impl SnapshotTransfers {
 
     /// Commits this member to the received snapshot, which Raft has accepted.
     pub(super) fn accept(&mut self, identity: WalIdentity, hard_state: HardState) {
-        self.receiver.accept(&self.mark(identity, hard_state));
+        self.receiver.accept(&self.install_mark(identity, hard_state));
     }
 
     /// The marker that is stored with the incoming snapshot.
-    fn mark(&self, identity: WalIdentity, HardState { term, vote, .. }: HardState) -> InstallMark {
+    fn install_mark(&self, identity: WalIdentity, HardState { term, vote, .. }: HardState) -> InstallMark {
         InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
@@ -185,7 +185,7 @@ impl SnapshotTransfers {
             }
         };
         if let Err(error) = &taken
-            && let Some(repeated) = self.failures.count(error.clone(), now)
+            && let Some(repeated) = self.failures.admit(error.clone(), now)
         {
             let repeated = (repeated > 0).then_some(repeated);
             tracing::error!(error, repeated, "failed to receive a snapshot from a peer");
@@ -292,7 +292,7 @@ impl OutgoingSnapshot {
             );
         }
         if let Some(fetch) = work.take_fetch() {
-            self.wait = fetch.wait();
+            self.wait = fetch.waiter();
             io.fetch(fetch);
         }
         true

@@ -37,7 +37,7 @@ the result with <code>go tool pprof</code>.</li>
 ";
 
 /// Routes a request under `/debug/`. Returns `None` for an unknown path.
-pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<HttpStep> {
+pub(super) fn route_debug(method: &str, path: &str, query: &str) -> Option<HttpStep> {
     if path == "/debug/vars" {
         return Some(if method == "GET" {
             HttpStep::NeedsVars
@@ -61,7 +61,7 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<HttpStep> 
             let html = ("Content-Type", "text/html; charset=utf-8");
             Some(HttpStep::Response(EndpointResponse::new(200, vec![html], INDEX)))
         }
-        "profile" => match seconds(query) {
+        "profile" => match profile_seconds(query) {
             seconds if seconds > PROFILE_SECONDS_MAX => {
                 text(400, format!("a profile can't last longer than {PROFILE_SECONDS_MAX} seconds\n"))
             }
@@ -82,7 +82,7 @@ pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<HttpStep> 
 }
 
 /// The `seconds` parameter of the query. As in Go, anything but a positive number means the default.
-fn seconds(query: &str) -> u64 {
+fn profile_seconds(query: &str) -> u64 {
     let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
     given
         .and_then(|given| given.parse().ok())
@@ -91,7 +91,7 @@ fn seconds(query: &str) -> u64 {
 }
 
 /// The response with a profile, or with the reason why there is none.
-pub fn profile(result: Result<Vec<u8>, String>) -> EndpointResponse {
+pub fn profile_response(result: Result<Vec<u8>, String>) -> EndpointResponse {
     match result {
         Ok(profile) => {
             let kind = ("Content-Type", "application/octet-stream");
@@ -106,7 +106,7 @@ pub fn profile(result: Result<Vec<u8>, String>) -> EndpointResponse {
 }
 
 /// The response to `/debug/vars`.
-pub fn vars(text: String) -> EndpointResponse {
+pub fn vars_response(text: String) -> EndpointResponse {
     EndpointResponse::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
 }
 
@@ -251,7 +251,7 @@ mod tests {
         for (query, expected) in
             [("", 30), ("seconds=5", 5), ("a=1&seconds=2", 2), ("seconds=0", 30), ("seconds=x", 30)]
         {
-            assert_eq!(seconds(query), expected, "{query}");
+            assert_eq!(profile_seconds(query), expected, "{query}");
         }
     }
 }

@@ -12,7 +12,7 @@ use super::debug;
 use super::metrics::CONTENT_TYPE;
 use etchd_clients::front::{AllowedOrigin, ListenerRole, NotServed};
 use etchd_clients::gateway;
-use etchd_consensus::cluster::versions;
+use etchd_consensus::cluster::version_json;
 use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
 use etchd_state::api::status::SPLIT_BRAIN;
@@ -86,9 +86,9 @@ pub enum HttpStep {
     Response(EndpointResponse),
     /// Collect the metrics, and send [`metrics`] with their text.
     NeedsMetrics,
-    /// Collect the variables, and send [`debug::vars`] with their text.
+    /// Collect the variables, and send [`debug::vars_response`] with their text.
     NeedsVars,
-    /// Record a CPU profile for this time, and send [`debug::profile`] with it.
+    /// Record a CPU profile for this time, and send [`debug::profile_response`] with it.
     NeedsProfile(Duration),
     /// Do a linearizable read without a key, and continue with its result.
     NeedsRead(WaitingRequest),
@@ -150,7 +150,7 @@ const LIVEZ_CHECKS: [&str; 1] = [SERIALIZABLE_READ];
 /// Routes a request. `target` is the path and query from the request line.
 pub fn handle(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    debug::decide(method, path, query).unwrap_or_else(|| handle_path(method, target, status))
+    debug::route_debug(method, path, query).unwrap_or_else(|| handle_path(method, target, status))
 }
 
 /// Routes a request on a metrics-only listener (`--listen-metrics-urls`). It serves neither `/version` nor
@@ -169,7 +169,7 @@ fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let (kind, check) = match path {
         "/metrics" => return HttpStep::NeedsMetrics,
-        "/version" => return only_get(method, || HttpStep::Response(version(status))),
+        "/version" => return only_get(method, || HttpStep::Response(version_response(status))),
         "/health" => return only_get(method, || health(query, status)),
         _ => match path.strip_prefix('/').map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
             Some(parts) => parts,
@@ -182,7 +182,7 @@ fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
         _ => return not_found(),
     };
     let root = path.len() == kind.len() + 1;
-    let excluded = if root { values(query, "exclude") } else { Vec::new() };
+    let excluded = if root { parameter_values(query, "exclude") } else { Vec::new() };
     let names: Vec<&'static str> = all
         .iter()
         .copied()
@@ -191,7 +191,7 @@ fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     if !root && names.is_empty() {
         return not_found();
     }
-    only_get(method, || checks(kind, names, query, status))
+    only_get(method, || run_checks(kind, names, query, status))
 }
 
 /// The response to `/metrics`.
@@ -208,19 +208,19 @@ pub fn compressed_metrics(gzip: Bytes) -> EndpointResponse {
 pub fn not_served(reason: NotServed, method: &str) -> EndpointResponse {
     let location = match reason {
         NotServed::Preflight => return EndpointResponse::new(200, vec![], Vec::new()),
-        NotServed::Host(host) => return error(421, &unknown_host(&host)),
+        NotServed::Host(host) => return error_response(421, &unknown_host(&host)),
         NotServed::Moved(location) => location,
     };
     const PAGE: (&str, &str) = ("Content-Type", "text/html; charset=utf-8");
     let is_read = method == "GET" || method == "HEAD";
-    let page = if is_read { page_about(&location) } else { String::new() };
+    let page = if is_read { redirect_page(&location) } else { String::new() };
     let mut response = EndpointResponse::new(307, is_read.then_some(PAGE).into_iter().collect(), page);
     response.location = Some(location);
     response
 }
 
 /// A page with a link, for browsers that do not follow the `Location` header.
-fn page_about(location: &str) -> String {
+fn redirect_page(location: &str) -> String {
     let escapes = [("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ("\"", "&#34;"), ("'", "&#39;")];
     let link = escapes.iter().fold(location.to_owned(), |text, (from, to)| text.replace(from, to));
     format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n")
@@ -241,20 +241,20 @@ fn unknown_host(host: &str) -> String {
 
 /// The response to a request that the member cannot serve until it is ready.
 pub fn not_ready(why: &str) -> EndpointResponse {
-    error(503, &format!("not ready: {why}"))
+    error_response(503, &format!("not ready: {why}"))
 }
 
 /// A gRPC error as the JSON gateway returns it.
 pub(crate) fn gateway_error(code: Code, text: &str) -> EndpointResponse {
-    EndpointResponse::new(gateway::http_status(code), vec![JSON], gateway::status(code, text))
+    EndpointResponse::new(gateway::http_status(code), vec![JSON], gateway::status_json(code, text))
 }
 
 fn not_found() -> HttpStep {
-    HttpStep::Response(error(404, "404 page not found"))
+    HttpStep::Response(error_response(404, "404 page not found"))
 }
 
 /// An error as Go sends it: the text and a newline.
-fn error(code: u16, text: &str) -> EndpointResponse {
+fn error_response(code: u16, text: &str) -> EndpointResponse {
     EndpointResponse::new(code, vec![TEXT, NO_SNIFF], format!("{text}\n").into_bytes())
 }
 
@@ -266,8 +266,8 @@ fn only_get(method: &str, response: impl FnOnce() -> HttpStep) -> HttpStep {
     HttpStep::Response(EndpointResponse::not_allowed("GET"))
 }
 
-fn version(status: &MemberStatus) -> EndpointResponse {
-    let body = versions(etchd_consensus::cluster::ETCD_VERSION, status.cluster_version.as_deref());
+fn version_response(status: &MemberStatus) -> EndpointResponse {
+    let body = version_json(etchd_consensus::cluster::ETCD_VERSION, status.cluster_version.as_deref());
     EndpointResponse::new(200, vec![JSON], body.into_bytes())
 }
 
@@ -275,12 +275,12 @@ fn version(status: &MemberStatus) -> EndpointResponse {
 /// leader nor other members. An alarm that `exclude` names is ignored. A repair or a split brain fails like a
 /// missing leader.
 fn health(query: &str, status: &MemberStatus) -> HttpStep {
-    let excluded = values(query, "exclude");
+    let excluded = parameter_values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
     if let Some(alarm) = alarm {
         return HttpStep::Response(health_response(Some(format!("ALARM {}", alarm.name()))));
     }
-    if values(query, "serializable").first().is_some_and(|value| value == "true") {
+    if parameter_values(query, "serializable").first().is_some_and(|value| value == "true") {
         return HttpStep::Response(health_response(None));
     }
     if status.is_repairing {
@@ -301,15 +301,15 @@ fn health_response(bad: Option<String>) -> EndpointResponse {
     let reason = serde_json::Value::from(bad.unwrap_or_default());
     let text = format!("{{\"health\":\"{good}\",\"reason\":{reason}}}");
     let mut response =
-        if good { EndpointResponse::new(200, vec![TEXT], text.into_bytes()) } else { error(503, &text) };
+        if good { EndpointResponse::new(200, vec![TEXT], text.into_bytes()) } else { error_response(503, &text) };
     response.health = Some(good);
     response
 }
 
 /// Runs the named checks of `kind`, which is `livez` or `readyz`. It first requests a linearizable read if a check
 /// needs one, except during a repair, when that check fails at once.
-fn checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
-    let verbose = has(query, "verbose");
+fn run_checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
+    let verbose = has_parameter(query, "verbose");
     if status.is_repairing {
         return HttpStep::Response(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
     }
@@ -355,7 +355,7 @@ fn checks_response(
         checks.push((kind, *name, failure.is_none()));
     }
     let mut response = if checks.iter().any(|(_, _, passed)| !passed) {
-        error(503, &report)
+        error_response(503, &report)
     } else {
         let body = if verbose { format!("{report}ok\n") } else { "ok\n".to_owned() };
         EndpointResponse::new(200, vec![TEXT, NO_SNIFF], body.into_bytes())
@@ -365,16 +365,16 @@ fn checks_response(
 }
 
 /// All values of a key in the query that are not empty, decoded.
-fn values(query: &str, key: &str) -> Vec<String> {
-    pairs(query).filter(|(name, value)| name == key && !value.is_empty()).map(|(_, value)| value).collect()
+fn parameter_values(query: &str, key: &str) -> Vec<String> {
+    query_pairs(query).filter(|(name, value)| name == key && !value.is_empty()).map(|(_, value)| value).collect()
 }
 
-fn has(query: &str, key: &str) -> bool {
-    pairs(query).any(|(name, _)| name == key)
+fn has_parameter(query: &str, key: &str) -> bool {
+    query_pairs(query).any(|(name, _)| name == key)
 }
 
 /// The pairs of a query. As in Go, a pair with a semicolon or an invalid escape is dropped.
-fn pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
+fn query_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
     query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')).filter_map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let unescape = |text: &str| percent::decode_text(&text.replace('+', " "));
@@ -400,7 +400,7 @@ impl EndpointResponse {
 
     /// The response to a method that the path does not support.
     pub(super) fn not_allowed(allowed: &'static str) -> EndpointResponse {
-        let mut response = error(405, "Method Not Allowed");
+        let mut response = error_response(405, "Method Not Allowed");
         response.headers.insert(0, ("Allow", allowed));
         response
     }
@@ -508,7 +508,7 @@ impl HealthCounters {
 }
 
 /// Routes a request on a listener of this kind.
-pub fn decide(request: &HttpRequest, serves: ListenerRole, status: &MemberStatus) -> HttpStep {
+pub fn route(request: &HttpRequest, serves: ListenerRole, status: &MemberStatus) -> HttpStep {
     let path = request.origin_path();
     let target = if request.query.is_empty() { path.to_owned() } else { format!("{path}?{}", request.query) };
     let handler = if serves == ListenerRole::Metrics { handle_monitoring } else { handle };

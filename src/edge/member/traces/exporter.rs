@@ -101,10 +101,10 @@ impl SpanExporter {
     /// Sends the pending spans in batches until one has to be retried. Returns the delay until the next attempt.
     fn send_all(&mut self, queue: &SpanQueue) -> Duration {
         while !self.pending.is_empty() {
-            let batch = self.batch();
+            let batch = self.encode_batch();
             let count = batch.len();
             let sent = self.send(&otlp::request(&self.settings.resource, batch));
-            self.report(&sent);
+            self.log_outcome(&sent);
             if let Some(pause) = self.settle(queue, count, &sent, Clock.now()) {
                 // Add up to 25 % of jitter, so that members that failed together do not retry together.
                 return pause + pause * u32::from(Clock.entropy_u64() as u8) / 1_024;
@@ -148,9 +148,9 @@ impl SpanExporter {
     }
 
     /// Logs when exports start or stop failing, and any partial success.
-    fn report(&mut self, sent: &ExportOutcome) {
+    fn log_outcome(&mut self, sent: &ExportOutcome) {
         let (settings, address) = (&self.settings, &self.settings.address);
-        let is_due = |kind: &str| self.repeats.count(kind.to_owned(), Clock.now()).is_some();
+        let is_due = |kind: &str| self.repeats.admit(kind.to_owned(), Clock.now()).is_some();
         match sent {
             Err(
                 ExportFailure::Unreachable(reason)
@@ -177,7 +177,7 @@ impl SpanExporter {
     }
 
     /// Encodes as many of the oldest pending spans as fit into one request.
-    fn batch(&self) -> Vec<Vec<u8>> {
+    fn encode_batch(&self) -> Vec<Vec<u8>> {
         let (now, unix) = (Clock.now(), Clock.unix_time());
         let unix_nanos = |at: Monotonic| {
             let nanos = unix.saturating_sub(now.since(at)).as_nanos();
@@ -252,7 +252,7 @@ mod tests {
         let mut attempt = |sent: ExportOutcome| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());
-            let pause = exporter.settle(&queue, exporter.batch().len(), &sent, now).unwrap_or_default();
+            let pause = exporter.settle(&queue, exporter.encode_batch().len(), &sent, now).unwrap_or_default();
             now = now + pause;
             (pause.as_secs(), queue.dropped.load(Ordering::Relaxed))
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::config::traces::TraceConfig;
 use etchd_platform::grpc_client::ClientOptions;
 use etchd_platform::tls::ClientSettings;
-use etchd_protocol::wire::client::{binary_value, plain};
+use etchd_protocol::wire::client::{binary_value, decode_status_text};
 use etchd_protocol::wire::otlp::TraceResource;
 use etchd_stdx::percent;
 
@@ -47,7 +47,7 @@ impl ExporterSettings {
         };
 
         let headers = pairs(of_exporter("HEADERS"), header, &mut ignored);
-        let attribute = |key: &str, value: &str| Some((key.to_owned(), plain(value.as_bytes())));
+        let attribute = |key: &str, value: &str| Some((key.to_owned(), decode_status_text(value.as_bytes())));
         let mut attributes = pairs(set("OTEL_RESOURCE_ATTRIBUTES".to_owned()), attribute, &mut ignored);
         attributes.insert("service.name".to_owned(), config.service_name.clone());
         if !config.instance_id.is_empty() {

@@ -21,7 +21,7 @@ use super::relocate::remove_leftovers;
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
 use super::{
-    CorruptionEvidence, DataFiles, NoteFile, NoteKind, ReceivedFiles, WalMirror, has_data_of_etcd, has_note,
+    CorruptionEvidence, DataFiles, NoteFile, NoteKind, ReceivedFiles, WalMirror, has_data_of_etcd, has_placeholder,
     imported_log,
 };
 use crate::io::FileError;
@@ -183,7 +183,7 @@ impl Error for DiskError {
 
 /// Returns true if `member/snap/db` was deleted from a directory that has been served. With etcd, deleting `snap`
 /// and `wal` deletes the data.
-pub fn outlives_placeholder(data_dir: &Path) -> bool {
+pub fn is_placeholder_deleted_after_serving(data_dir: &Path) -> bool {
     placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
 
@@ -191,7 +191,7 @@ pub fn outlives_placeholder(data_dir: &Path) -> bool {
 pub fn may_have_data(data_dir: &Path) -> bool {
     let data = DataDirectory::unlocked(data_dir, None);
     has_data_of_etcd(data_dir)
-        || has_note(data_dir) && !own_directory(data_dir).exists()
+        || has_placeholder(data_dir) && !own_directory(data_dir).exists()
         || data.has_checked_members()
         || !matches!(data.former_log(), Ok(None))
         || imported_log::has_segments(&data.log)
@@ -232,7 +232,7 @@ impl DataDirectory {
         data.make_and_lock(&home, options, timeout)?;
         data.reject_outdated_log()?;
         if let Some(imported) = data.imported_log() {
-            let moved = imported_log::carry_out(&imported, &data.log);
+            let moved = imported_log::move_segments(&imported, &data.log);
             moved.map_err(|error| DiskError::Failed {
                 action: "move the WAL to --wal-dir from",
                 path: imported.path,
@@ -292,7 +292,7 @@ impl DataDirectory {
 
     /// The unserved WAL, if startup would move it to `--wal-dir`.
     fn imported_log(&self) -> Option<LogFiles> {
-        self.unserved_log().filter(|inner| imported_log::is_due(inner, &self.log))
+        self.unserved_log().filter(|inner| imported_log::needs_move(inner, &self.log))
     }
 
     /// Checks that no other WAL is used instead of the one that an import wrote.
@@ -306,7 +306,7 @@ impl DataDirectory {
         if let Some(path) = read_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))? {
             imported.path = path;
         }
-        if imported_log::are_two(&imported, &self.log) && !imported_log::is_due(&imported, &self.log) {
+        if imported_log::are_distinct_wals(&imported, &self.log) && !imported_log::needs_move(&imported, &self.log) {
             return Err(DiskError::OutdatedLog(self.log.path.clone()));
         }
         Ok(())
@@ -382,7 +382,7 @@ impl DataDirectory {
         // The default location moves with the data directory.
         let path = self.former_log()?.filter(|path| !path.ends_with("etchd/log")).unwrap_or(inner);
         let former = LogFiles { path, ..self.log.clone() };
-        Ok(imported_log::are_two(&former, &self.log).then_some(former.path))
+        Ok(imported_log::are_distinct_wals(&former, &self.log).then_some(former.path))
     }
 
     /// Records the WAL's path. From then on the directory is not served without that WAL.
@@ -462,7 +462,7 @@ impl DataDirectory {
     }
 
     /// Returns a receiver for snapshots from peers, if they can be installed.
-    pub(super) fn incoming(&self) -> Option<ReceiveRunner> {
+    pub(super) fn receive_runner(&self) -> Option<ReceiveRunner> {
         Some(ReceiveRunner::new(self, self.installer.clone()?))
     }
 
@@ -482,7 +482,7 @@ impl DataDirectory {
     }
 
     /// Writes a batch to the mirror, if there is one, before it is written to the WAL.
-    pub(super) fn mirror(&mut self, batch: &[u8]) -> io::Result<()> {
+    pub(super) fn write_to_mirror(&mut self, batch: &[u8]) -> io::Result<()> {
         self.mirror.as_mut().map_or(Ok(()), |mirror| mirror.write(batch))
     }
 
@@ -599,7 +599,7 @@ pub fn advice_on(error: &io::Error) -> &'static str {
 }
 
 /// Distinguishes a full disk from any other failure.
-pub(super) fn no_space(error: io::Error) -> FileError {
+pub(super) fn classify_file_error(error: io::Error) -> FileError {
     match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => FileError::NoSpace,
         _ => FileError::Failed(error),

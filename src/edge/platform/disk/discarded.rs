@@ -27,11 +27,11 @@ impl TrashDir {
             return Ok(());
         }
         // A full disk may have no space for another directory.
-        self.take(directory).or_else(|_| remove_if_there(directory))
+        self.move_in(directory).or_else(|_| remove_if_there(directory))
     }
 
     /// Renames `directory` to the first unused number in the trash directory, which it creates if needed.
-    fn take(&self, directory: &Path) -> io::Result<()> {
+    fn move_in(&self, directory: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let is_free = |place: &PathBuf| !place.exists();
         let mut places = (0_u64..).map(|number| self.directory.join(number.to_string()));
@@ -39,7 +39,7 @@ impl TrashDir {
     }
 
     /// Empties the trash on a background thread. If the process exits first, the next start removes the rest.
-    pub(super) fn remove(&self) {
+    pub(super) fn empty_in_background(&self) {
         let directory = self.directory.clone();
         if directory.exists() {
             thread::spawn(move || {
@@ -82,7 +82,7 @@ mod tests {
         discarded.add(&directory).expect("there is nothing to do");
         let all = discarded.directory.clone();
         assert_eq!(fs::read_dir(&all).expect("is there").count(), 2);
-        discarded.remove();
+        discarded.empty_in_background();
         while all.exists() {
             thread::yield_now();
         }

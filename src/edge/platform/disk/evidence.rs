@@ -54,20 +54,20 @@ fn parts(evidence: &Path) -> [PathBuf; 2] {
 }
 
 /// The values of the report's `keep:` lines, or `None` while the data is still being moved.
-fn kept(evidence: &Path) -> Option<Vec<String>> {
+fn keep_lines(evidence: &Path) -> Option<Vec<String>> {
     let report = fs::read_to_string(evidence.join(REPORT)).ok()?;
     Some(report.lines().filter_map(|line| line.strip_prefix(KEEP)).map(str::to_owned).collect())
 }
 
 /// True if this is the evidence of a hash mismatch, which is kept whole.
 fn is_mismatch(evidence: &Path) -> bool {
-    kept(evidence).is_some_and(|kept| kept == [EVERYTHING])
+    keep_lines(evidence).is_some_and(|kept| kept == [EVERYTHING])
 }
 
 /// The files that are deleted once the repair is complete. These are all but the manifests, the state files and
 /// those that the report names.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
-    let Some(kept) = kept(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
+    let Some(kept) = keep_lines(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
     let is_small =
         |name: &str| matches!(FileName::parse(name), Some(FileName::Manifest(_) | FileName::State(_)));
     let is_intact = |name: &str| !is_small(name) && !kept.iter().any(|kept| kept == name);
@@ -132,7 +132,7 @@ impl CorruptionEvidence {
     }
 
     /// Creates the next directory, or completes the one that a crash has left without a report.
-    fn open(&self) -> io::Result<PathBuf> {
+    fn create_next_directory(&self) -> io::Result<PathBuf> {
         let number = match self.numbered().pop() {
             Some((number, path)) => number.saturating_add(u64::from(is_there(&path.join(REPORT)))),
             None => 1,
@@ -156,11 +156,11 @@ impl CorruptionEvidence {
     pub fn set_aside(&self, marker: &RepairMarker) -> io::Result<()> {
         let (received, files) =
             (self.home.join(RECEIVED), self.sources.each_ref().map(|it| entries(it, is_data)));
-        let is_unfinished = self.directories().pop().is_some_and(|last| kept(&last).is_none());
+        let is_unfinished = self.directories().pop().is_some_and(|last| keep_lines(&last).is_none());
         if !is_unfinished && !is_there(&received) && files.iter().all(Vec::is_empty) {
             return Ok(());
         }
-        let evidence = self.open()?;
+        let evidence = self.create_next_directory()?;
         // Move the snapshot first, or the next start would install it.
         if is_there(&received) {
             fs::rename(&received, evidence.join(RECEIVED))?;
@@ -185,7 +185,7 @@ impl CorruptionEvidence {
 
     /// Hard-links a corrupt file, which the running member is about to replace, into a new evidence directory.
     pub(super) fn keep(&self, file: StoredFile, reason: &str) -> io::Result<()> {
-        let (evidence, name) = (self.open()?, file.to_string());
+        let (evidence, name) = (self.create_next_directory()?, file.to_string());
         let which = usize::from(matches!(file, StoredFile::Wal(_)));
         write_file(&evidence.join(REPORT), format!("reason: {reason:?}\n{KEEP}{name}\n"))?;
         fs::hard_link(self.sources[which].join(&name), parts(&evidence)[which].join(name))

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
+use super::directory::{ignore_failed_cleanup, classify_file_error, sync_directory};
 use super::throttle::JobThrottle;
 use super::{DiskError, SyncPolicy, load_workers};
 use crate::io::FileError;
@@ -193,7 +193,7 @@ impl DataFiles {
             // start.
             paths.iter().for_each(|path| ignore_failed_cleanup(fs::remove_file(path)));
         }
-        written.map_err(no_space)
+        written.map_err(classify_file_error)
     }
 
     /// Fails if `directory` shares a file system with these files, and fewer than `bytes` bytes are free there.
@@ -203,7 +203,7 @@ impl DataFiles {
             Ok(own.metadata()?.dev() != fs::metadata(directory)?.dev()
                 || system::available_bytes(own.as_fd())? >= bytes)
         };
-        if has_space().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
+        if has_space().map_err(classify_file_error)? { Ok(()) } else { Err(FileError::NoSpace) }
     }
 
     /// Creates the file that reserves disk space, unless it exists.
@@ -222,7 +222,7 @@ impl DataFiles {
             // A partial reserve would only take space from other files.
             ignore_failed_cleanup(fs::remove_file(&path));
         }
-        made.map_err(no_space)
+        made.map_err(classify_file_error)
     }
 
     /// Deletes the file that reserves disk space, if it exists.
@@ -236,7 +236,7 @@ impl DataFiles {
 
     /// Renames a file. The new name is not durable yet.
     pub fn rename(&self, source: FileName, target: FileName) -> Result<(), FileError> {
-        fs::rename(self.path_of(source), self.path_of(target)).map_err(no_space)
+        fs::rename(self.path_of(source), self.path_of(target)).map_err(classify_file_error)
     }
 
     /// Makes the names of all files durable.
@@ -253,14 +253,14 @@ impl DataFiles {
         match fs::remove_file(self.path_of(name)) {
             // Its checkpoint was abandoned before the file was created.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(no_space),
+            removed => removed.map_err(classify_file_error),
         }
     }
 
     /// Removes a file, if it exists, as a throttled step. A file system that discards the freed blocks at once
     /// keeps the disk busy for milliseconds, and a compaction leaves hundreds of files to remove.
     pub(super) fn remove_throttled(&self, name: FileName, throttle: &JobThrottle) -> Result<(), FileError> {
-        throttle.step(|_| Ok(self.remove(name)?)).map(drop).map_err(no_space)
+        throttle.step(|_| Ok(self.remove(name)?)).map(drop).map_err(classify_file_error)
     }
 }
 

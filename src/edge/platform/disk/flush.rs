@@ -122,7 +122,7 @@ impl FlushSelector {
 
     /// Returns the method for the next asynchronous write. `is_busy` is true if the loop has been busy with other
     /// work for a long time.
-    pub(super) fn way(&self, is_busy: bool) -> DurabilityMethod {
+    pub(super) fn async_durability(&self, is_busy: bool) -> DurabilityMethod {
         match self.flag_works {
             Some(works) if !works || self.paused_after.is_some() || is_busy => DurabilityMethod::Sync,
             Some(_) | None => DurabilityMethod::Write,
@@ -140,23 +140,23 @@ impl FlushSelector {
     }
 
     /// Records whether `RWF_DSYNC` works. This is probed before any other write.
-    pub(super) fn tried(&mut self, works: bool) {
+    pub(super) fn record_dsync_support(&mut self, works: bool) {
         assert!(self.is_untried(), "the flag is looked at once");
         self.flag_works = Some(works);
     }
 
     /// Records the duration of a successful write that began while no other was in flight.
-    pub(super) fn took(&mut self, way: DurabilityMethod, time: Duration) {
+    pub(super) fn record_write(&mut self, way: DurabilityMethod, time: Duration) {
         let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
         match (way, self.paused_after) {
-            (DurabilityMethod::Write, None) => self.flag_took(is_slow),
-            (DurabilityMethod::Sync, Some(flagged)) => self.sync_took(is_slow, flagged),
+            (DurabilityMethod::Write, None) => self.record_dsync_write(is_slow),
+            (DurabilityMethod::Sync, Some(flagged)) => self.record_fdatasync_write(is_slow, flagged),
             _ => {}
         }
     }
 
     /// Adds a write to the recent ones, and returns how many of them were slow.
-    fn count(&mut self, is_slow: bool) -> u32 {
+    fn count_write(&mut self, is_slow: bool) -> u32 {
         self.tally.writes = self.tally.writes.saturating_add(1);
         self.tally.slow = self.tally.slow.saturating_add(u32::from(is_slow));
         self.slow = self.slow << 1 | u64::from(is_slow);
@@ -164,7 +164,7 @@ impl FlushSelector {
     }
 
     /// Counts an `RWF_DSYNC` write, and begins a pause if too many of the recent ones were slow.
-    fn flag_took(&mut self, is_slow: bool) {
+    fn record_dsync_write(&mut self, is_slow: bool) {
         self.tolerated = self.tolerated.saturating_sub(1);
         self.quick = if is_slow { 0 } else { self.quick.saturating_add(1) };
         if self.quick >= DSYNC_PAUSE_WRITES_MIN {
@@ -172,7 +172,7 @@ impl FlushSelector {
         }
         // The disk's share of slow writes varies, so the flag may have twice as many.
         let of_disk = if self.tolerated > 0 { 2 * self.slow_anyway } else { 0 };
-        if self.count(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
+        if self.count_write(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
             self.paused_after = Some(std::mem::take(&mut self.tally));
             self.slow = 0;
             self.tolerated = 0;
@@ -181,8 +181,8 @@ impl FlushSelector {
 
     /// Counts an `fdatasync` write during a pause. Ends the pause if its length is reached, or if `fdatasync` is
     /// about as slow as the `RWF_DSYNC` writes in `flagged`.
-    fn sync_took(&mut self, is_slow: bool, flagged: WriteTally) {
-        let slow = self.count(is_slow);
+    fn record_fdatasync_write(&mut self, is_slow: bool, flagged: WriteTally) {
+        let slow = self.count_write(is_slow);
         if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {
             // Both methods are slow, as on a shared or IOPS-limited disk.
             self.slow_anyway = slow;
@@ -211,7 +211,7 @@ mod tests {
 
     fn tried() -> FlushSelector {
         let mut flush = FlushSelector::new();
-        flush.tried(true);
+        flush.record_dsync_support(true);
         flush
     }
 
@@ -219,9 +219,9 @@ mod tests {
     fn with_flag(flush: &mut FlushSelector, writes: u32, flag: Duration, sync: Duration) -> u32 {
         let mut count = 0;
         for _ in 0..writes {
-            let way = flush.way(false);
+            let way = flush.async_durability(false);
             count += u32::from(way == DurabilityMethod::Write);
-            flush.took(way, if way == DurabilityMethod::Write { flag } else { sync });
+            flush.record_write(way, if way == DurabilityMethod::Write { flag } else { sync });
         }
         count
     }
@@ -229,17 +229,17 @@ mod tests {
     #[test]
     fn a_busy_loop_uses_no_flag() {
         let mut flush = FlushSelector::new();
-        assert_eq!(flush.way(true), DurabilityMethod::Write, "the first write tries it");
-        flush.tried(true);
+        assert_eq!(flush.async_durability(true), DurabilityMethod::Write, "the first write tries it");
+        flush.record_dsync_support(true);
         for _ in 0..1_000 {
-            assert_eq!(flush.way(true), DurabilityMethod::Sync);
-            flush.took(DurabilityMethod::Sync, QUICK);
+            assert_eq!(flush.async_durability(true), DurabilityMethod::Sync);
+            flush.record_write(DurabilityMethod::Sync, QUICK);
         }
-        assert_eq!(flush.way(false), DurabilityMethod::Write);
+        assert_eq!(flush.async_durability(false), DurabilityMethod::Write);
         let mut rejected = FlushSelector::new();
-        rejected.tried(false);
+        rejected.record_dsync_support(false);
         assert_eq!(
-            (rejected.way(true), rejected.way(false)),
+            (rejected.async_durability(true), rejected.async_durability(false)),
             (DurabilityMethod::Sync, DurabilityMethod::Sync)
         );
     }
@@ -265,13 +265,13 @@ mod tests {
         with_flag(&mut flush, 20 * DSYNC_PAUSE_WRITES_MAX, SLOW, QUICK);
         assert_eq!(with_flag(&mut flush, 10 * (DSYNC_PAUSE_WRITES_MAX + 1), SLOW, QUICK), 10);
         // The CPU is free again. This takes effect after the current pause.
-        while flush.way(false) == DurabilityMethod::Sync {
-            flush.took(DurabilityMethod::Sync, QUICK);
+        while flush.async_durability(false) == DurabilityMethod::Sync {
+            flush.record_write(DurabilityMethod::Sync, QUICK);
         }
         assert_eq!(with_flag(&mut flush, pause, QUICK, QUICK), pause);
         // The next series of pauses begins with a short one.
         assert_eq!(with_flag(&mut flush, 2 + pause, SLOW, QUICK), 2);
-        assert_eq!(flush.way(false), DurabilityMethod::Write);
+        assert_eq!(flush.async_durability(false), DurabilityMethod::Write);
     }
 
     #[test]
@@ -279,10 +279,10 @@ mod tests {
         let mut flush = tried();
         let (mut slow, writes) = (0, 100_000);
         for turn in 0..writes {
-            let way = flush.way(false);
+            let way = flush.async_durability(false);
             let meets = way == DurabilityMethod::Write && turn % 20 == 0;
             slow += u32::from(meets);
-            flush.took(way, if meets { SLOW } else { QUICK });
+            flush.record_write(way, if meets { SLOW } else { QUICK });
         }
         assert!(slow * 1_000 < writes, "{slow} of {writes}");
     }
@@ -302,9 +302,9 @@ mod tests {
     fn a_disk_that_stalls_now_and_then_is_no_reason() {
         let (mut flush, mut flagged, writes) = (tried(), 0, 100_000);
         for turn in 0..writes {
-            let way = flush.way(false);
+            let way = flush.async_durability(false);
             flagged += u32::from(way == DurabilityMethod::Write);
-            flush.took(way, if turn % 50 == 0 { SLOW } else { QUICK });
+            flush.record_write(way, if turn % 50 == 0 { SLOW } else { QUICK });
         }
         assert!(flagged > writes / 100 * 95, "{flagged} of {writes}");
         // `RWF_DSYNC` is paused at once if it is slow much more often than the disk.
@@ -328,8 +328,8 @@ mod tests {
     #[test]
     fn where_the_flag_is_rejected_there_is_no_choice() {
         let mut flush = FlushSelector::new();
-        assert_eq!((flush.way(false), flush.is_untried()), (DurabilityMethod::Write, true));
-        flush.tried(false);
+        assert_eq!((flush.async_durability(false), flush.is_untried()), (DurabilityMethod::Write, true));
+        flush.record_dsync_support(false);
         assert_eq!(with_flag(&mut flush, 10_000, QUICK, SLOW), 0);
     }
 }

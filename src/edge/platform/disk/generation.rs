@@ -19,13 +19,13 @@ use super::placeholder::has_earlier_marker;
 pub(super) const FILE: &str = "generation";
 
 /// The `generation-NUMBER` files in the directory, with their numbers.
-fn names(own: &Path) -> Vec<(u64, PathBuf)> {
+fn numbered_files(own: &Path) -> Vec<(u64, PathBuf)> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok();
     entries(own, |_| true).into_iter().filter_map(|path| Some((number(&path)?, path))).collect()
 }
 
 /// The number in the directory's `generation` file, unless that is missing or invalid.
-fn read(own: &Path) -> Option<u64> {
+fn read_generation(own: &Path) -> Option<u64> {
     fs::read_to_string(own.join(FILE)).ok()?.trim_end().parse().ok()
 }
 
@@ -33,22 +33,22 @@ fn read(own: &Path) -> Option<u64> {
 pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
     let own = own_directory(data_dir);
     // The names are read first, because a running server may raise the number meanwhile.
-    let (newest, proof) = names(&own).into_iter().max()?;
+    let (newest, proof) = numbered_files(&own).into_iter().max()?;
     // A copy from a release without generations is recognizable only by its marker.
-    (has_earlier_marker(data_dir) || read(&own).is_some_and(|number| number < newest)).then_some(proof)
+    (has_earlier_marker(data_dir) || read_generation(&own).is_some_and(|number| number < newest)).then_some(proof)
 }
 
 /// Returns the file that proves that the separate WAL directory is older than the rest of the data.
 pub fn outdated_wal(layout: &DataDirLayout) -> Option<PathBuf> {
     let wal_dir = layout.wal_dir.as_ref()?;
     // A running server may raise the number between these two reads.
-    let of_data = read(&own_directory(&layout.data_dir))?;
-    (read(wal_dir)? < of_data).then(|| wal_dir.join(FILE))
+    let of_data = read_generation(&own_directory(&layout.data_dir))?;
+    (read_generation(wal_dir)? < of_data).then(|| wal_dir.join(FILE))
 }
 
 /// False if no release after 0.6.0 has served this data.
 pub fn has_generation(data_dir: &Path) -> bool {
-    read(&own_directory(data_dir)).is_some()
+    read_generation(&own_directory(data_dir)).is_some()
 }
 
 /// Increases the generation. The caller holds the lock. The number follows the clock where it can, so that data
@@ -65,8 +65,8 @@ pub fn advance_generation(
         return Ok(());
     }
     let own = own_directory(data_dir);
-    let old = names(&own);
-    let last = old.iter().map(|(number, _)| *number).chain(read(&own)).max().unwrap_or(0);
+    let old = numbered_files(&own);
+    let last = old.iter().map(|(number, _)| *number).chain(read_generation(&own)).max().unwrap_or(0);
     let next = last.saturating_add(1).max(unix_millis);
     for directory in wal_dir.iter().chain([&own]) {
         write_file(&directory.join(FILE), format!("{next}\n"))?;
@@ -89,7 +89,7 @@ mod tests {
         let layout = DataDirLayout::resolve(data_dir, None);
         let run_and_pack = |unix_millis| {
             advance_generation(&layout, unix_millis).expect("writes");
-            assert_eq!((overwritten_by_older_copy(data_dir), names(&own).len()), (None, 1));
+            assert_eq!((overwritten_by_older_copy(data_dir), numbered_files(&own).len()), (None, 1));
             let files = entries(&own, |_| true).into_iter();
             files.map(|path| (fs::read(&path).expect("reads"), path)).collect::<Vec<_>>()
         };

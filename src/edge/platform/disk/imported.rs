@@ -18,7 +18,7 @@ use super::directory::{sync_directory, sync_parent};
 use super::foreign::{has_database_of_etcd, is_of_etcd};
 use super::layout::{DATABASE, DataDirLayout, IMPORTED, MEMBER, ROLLED_BACK, snap_dir};
 use super::notes::NoteKind;
-use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, set_aside};
+use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, rename_to_numbered};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
 use crate::os::system;
 
@@ -72,7 +72,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
             drop(fs::remove_dir(directory));
         }
         for earlier in all.iter().map(|it| &it.root).filter(|root| is_there(root)) {
-            set_aside(earlier)?;
+            rename_to_numbered(earlier)?;
             sync_parent(earlier)?;
         }
         NoteKind::ALL.iter().try_for_each(|note| note.file(&layout.data_dir).remove())?;
@@ -143,7 +143,7 @@ impl OldCopy {
                 copies.push(OldCopy { path, unchecked: Some(member) });
             }
         }
-        copies.retain(|copy| is_own_directory(&copy.path));
+        copies.retain(|copy| is_plain_directory(&copy.path));
         copies
     }
 
@@ -168,13 +168,13 @@ pub fn delete_wal_of_etcd(directory: &Path) -> io::Result<()> {
 }
 
 /// True for a directory that is neither a symlink nor a mount point.
-fn is_own_directory(path: &Path) -> bool {
+fn is_plain_directory(path: &Path) -> bool {
     path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_apart(path, parent))
 }
 
 /// Removes a file or a directory tree. It follows no symlink, and fails at a mount point.
 fn remove_tree(path: &Path) -> io::Result<()> {
-    if !is_own_directory(path) {
+    if !is_plain_directory(path) {
         return fs::remove_file(path);
     }
     entries(path, |_| true).iter().try_for_each(|path| remove_tree(path))?;
@@ -186,7 +186,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::disk::{ScratchDir, has_data_of_etcd, has_note};
+    use crate::disk::{ScratchDir, has_data_of_etcd, has_placeholder};
 
     fn write(path: &Path) {
         create_directory(path.parent().expect("has one"))
@@ -209,7 +209,7 @@ mod tests {
             for _ in 0..2 {
                 assert_eq!(retire_etcd_files(&layout, true).expect("moves"), data.join(IMPORTED));
             }
-            assert!(has_note(&data) && !has_data_of_etcd(&data));
+            assert!(has_placeholder(&data) && !has_data_of_etcd(&data));
         }
         for root in ["imported", "imported.1"] {
             let snap = data.join(root).join("member/snap");

@@ -12,7 +12,7 @@ use super::paths::{is_inside, move_directory};
 use super::segments::LogFiles;
 
 /// True if `source` has a WAL, and `target` is a different directory whose segments, if any, are copies of it.
-pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
+pub(super) fn needs_move(source: &LogFiles, target: &LogFiles) -> bool {
     let is_copy = |number| -> io::Result<bool> {
         let [original, copy] = [source, target].map(|log| log.segment_path(number));
         Ok(identity(&original)? != identity(&copy)? && fs::read(&original)? == fs::read(&copy)?)
@@ -25,7 +25,7 @@ pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
 }
 
 /// True if these are different directories, and each has a WAL.
-pub(super) fn are_two(source: &LogFiles, target: &LogFiles) -> bool {
+pub(super) fn are_distinct_wals(source: &LogFiles, target: &LogFiles) -> bool {
     has_segments(source) && has_segments(target) && identity(&source.path).ok() != identity(&target.path).ok()
 }
 
@@ -39,7 +39,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Moves all segments. The two directories may be on different file systems.
-pub(super) fn carry_out(source: &LogFiles, target: &LogFiles) -> io::Result<()> {
+pub(super) fn move_segments(source: &LogFiles, target: &LogFiles) -> io::Result<()> {
     let unfinished = target.path.join("moving");
     for (number, _) in source.segments().map_err(io::Error::other)? {
         fs::copy(source.segment_path(number), &unfinished)?;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{ignore_failed_cleanup, no_space, sync_directory, sync_parent};
+use super::directory::{ignore_failed_cleanup, classify_file_error, sync_directory, sync_parent};
 use super::{CorruptionEvidence, DataDirectory};
 use super::{JobThrottle, ReceivedFiles, SyncPolicy};
 use crate::io::FileError;
@@ -133,7 +133,7 @@ impl ReceiveRunner {
     ///
     /// # Errors
     /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless Raft has accepted it.
-    pub fn carry_out(&mut self, job: ReceiveJob, throttle: &JobThrottle) -> Result<(), FileError> {
+    pub fn run_job(&mut self, job: ReceiveJob, throttle: &JobThrottle) -> Result<(), FileError> {
         let done = match job {
             ReceiveJob::Begin { follows_failure } => self.begin(follows_failure),
             ReceiveJob::Add(parts) => self.add(&parts, throttle),
@@ -144,7 +144,7 @@ impl ReceiveRunner {
                 return self.installer.install(has_old_state, throttle).map_err(FileError::Failed);
             }
         };
-        done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(no_space)
+        done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(classify_file_error)
     }
 
     fn discard(&mut self) -> io::Result<()> {
@@ -219,7 +219,7 @@ impl ReceiveRunner {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is empty"));
             }
             ReceiveBuffer::Memory(database) => {
-                self.check(&database, memory::measure())?;
+                self.check_fits_in_memory(&database, memory::measure())?;
                 Some(TransientDatabase::Memory(ShrinkingBuffer::new(database)))
             }
             ReceiveBuffer::File(file) => self.finish_file(file, mark)?,
@@ -238,7 +238,7 @@ impl ReceiveRunner {
         sync_together(&[file])?;
         let file = File::options().read(true).write(true).open(self.files.database())?;
         let database = MappedFile::new(file.as_fd())?;
-        self.check(&database, memory::measure())?;
+        self.check_fits_in_memory(&database, memory::measure())?;
         if self.files.missing_bytes()? <= self.files.reclaimable_bytes(&self.evidence) {
             return self.installer.check(&database, mark).map(|()| None);
         }
@@ -249,14 +249,14 @@ impl ReceiveRunner {
 
     /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would only
     /// leave the member low on memory is accepted.
-    fn check(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
+    fn check_fits_in_memory(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
         let source = EtcdSource::of_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         // Measure against an empty member, because a startup would not load the old state.
         let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
         let excess = source.excess(database.len() as u64, before);
         self.outgrown = if excess.is_some() { memory.limit } else { 0 };
-        excess.map_or(Ok(()), |after| Err(out_of_memory(&after.shortage("the state"))))
+        excess.map_or(Ok(()), |after| Err(out_of_memory(&after.shortage_message("the state"))))
     }
 }
 
@@ -309,7 +309,7 @@ mod tests {
         let (begin, rest) =
             (ReceiveJob::Begin { follows_failure: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
         let jobs = [begin, add(head), rest, ReceiveJob::Finish(String::new())];
-        jobs.into_iter().try_for_each(|job| incoming.carry_out(job, &JobThrottle::default()))
+        jobs.into_iter().try_for_each(|job| incoming.run_job(job, &JobThrottle::default()))
     }
 
     #[test]
@@ -317,7 +317,7 @@ mod tests {
         let ((_scratch, mut incoming), database) = (incoming(Arc::default()), long_database(1));
         let mut check = |limit: usize, budget| {
             incoming
-                .check(&database, MemoryUse::within(limit as u64, 0, budget))
+                .check_fits_in_memory(&database, MemoryUse::within(limit as u64, 0, budget))
                 .map_err(|error| error.kind())
         };
         let rejected = Err(io::ErrorKind::OutOfMemory);

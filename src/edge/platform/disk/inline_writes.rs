@@ -39,17 +39,17 @@ impl InlineWrites {
     }
 
     /// Returns true if the next write may be inline.
-    pub(super) fn is_likely(&self) -> bool {
+    pub(super) fn is_allowed(&self) -> bool {
         self.writes >= INLINE_WRITE_THRESHOLD
     }
 
     /// Records that something arrived during a write, or that several writes were in flight.
-    pub(super) fn has_company(&mut self) {
+    pub(super) fn record_contention(&mut self) {
         self.writes = 0;
     }
 
     /// Records how long a write took.
-    pub(super) fn took(&mut self, time: Duration) {
+    pub(super) fn record_write(&mut self, time: Duration) {
         let is_quick = time < Duration::from_nanos(INLINE_WRITE_NANOSECONDS_MAX);
         self.writes = if is_quick {
             self.writes.saturating_add(1)
@@ -69,8 +69,8 @@ mod tests {
         let slow = Duration::from_nanos(INLINE_WRITE_NANOSECONDS_MAX);
         let mut inline_writes = InlineWrites::default();
         let mut is_likely_after = |writes: u32, time: Duration| {
-            (0..writes).for_each(|_| inline_writes.took(time));
-            inline_writes.is_likely()
+            (0..writes).for_each(|_| inline_writes.record_write(time));
+            inline_writes.is_allowed()
         };
         assert!(!is_likely_after(INLINE_WRITE_THRESHOLD - 1, quick));
         assert!(is_likely_after(1, quick));
@@ -84,12 +84,12 @@ mod tests {
         assert!(
             (0..10 * INLINE_WRITE_THRESHOLD).all(|_| !is_likely_after(1, slow) && !is_likely_after(1, quick))
         );
-        inline_writes.has_company();
+        inline_writes.record_contention();
         assert!((0..INLINE_WRITE_THRESHOLD - 1).all(|_| {
-            inline_writes.took(quick);
-            !inline_writes.is_likely()
+            inline_writes.record_write(quick);
+            !inline_writes.is_allowed()
         }));
-        inline_writes.took(quick);
-        assert!(inline_writes.is_likely());
+        inline_writes.record_write(quick);
+        assert!(inline_writes.is_allowed());
     }
 }

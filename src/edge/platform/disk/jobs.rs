@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::directory::{is_unreadable, no_space};
+use super::directory::{is_unreadable, classify_file_error};
 use super::throttle::{JobThrottle, WalPacer};
 use super::verify::verify;
 use super::{DataDirectory, ReceiveRunner};
@@ -43,7 +43,7 @@ impl FileThreads {
         // waits for the loop.
         let (response, results) = sync_channel(JOBS_MAX + THREADS);
         let job_receiver = Arc::new(Mutex::new(job_receiver));
-        let incoming = Arc::new(Mutex::new(data.incoming()));
+        let incoming = Arc::new(Mutex::new(data.receive_runner()));
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
             let (job_receiver, response, waker) =
@@ -54,7 +54,7 @@ impl FileThreads {
                 let next = || job_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, &throttle, &data, &incoming, &mut writes);
+                    let result = run_job(job, &throttle, &data, &incoming, &mut writes);
                     if response.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -74,7 +74,7 @@ impl FileThreads {
     }
 
     /// Returns a result, if there is one.
-    pub(crate) fn next(&self) -> Option<JobDone> {
+    pub(crate) fn try_next_result(&self) -> Option<JobDone> {
         self.results.as_ref()?.try_recv().ok()
     }
 }
@@ -95,7 +95,7 @@ impl Drop for FileThreads {
 
 /// Runs a job, and puts the durations of its durable checkpoint writes into `writes`. A job that needs disk space
 /// first deletes old evidence of corruption if the disk is nearly full.
-fn carry_out(
+fn run_job(
     job: FileJob,
     throttle: &JobThrottle,
     data: &DataDirectory,
@@ -121,15 +121,15 @@ fn carry_out(
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::WriteEndMark { mark, is_last } => {
             // A full disk is reported elsewhere.
-            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark, is_last).map_err(no_space) {
+            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark, is_last).map_err(classify_file_error) {
                 tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
             }
             Ok(())
         }
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
-        FileJob::Check { file, bytes } => check(data, file, bytes, throttle),
-        FileJob::Find { files } => find(data, files),
+        FileJob::Check { file, bytes } => check_file(data, file, bytes, throttle),
+        FileJob::Find { files } => check_files_exist(data, files),
         FileJob::KeepEvidence { file, reason } => {
             if let Err(error) = data.evidence().keep(file, &reason) {
                 tracing::warn!(%file, %error, "failed to keep a corrupt file");
@@ -137,7 +137,7 @@ fn carry_out(
             Ok(())
         }
         FileJob::WriteRepairMarker(content) => {
-            data.evidence().write_marker(content.as_deref()).map_err(no_space)
+            data.evidence().write_marker(content.as_deref()).map_err(classify_file_error)
         }
         FileJob::Write { files: batch, .. } => files.write(batch, throttle).map(|times| *writes = times),
         FileJob::Map { name, image } => files.map(name, &image),
@@ -154,14 +154,14 @@ fn carry_out(
             incoming
                 .as_mut()
                 .ok_or(FileError::Failed(io::ErrorKind::Unsupported.into()))?
-                .carry_out(job, throttle)
+                .run_job(job, throttle)
         }
-        FileJob::WriteVerdict(text) => data.verdict.write(&text).map_err(no_space),
+        FileJob::WriteVerdict(text) => data.verdict.write(&text).map_err(classify_file_error),
     }
 }
 
 /// Verifies a file, and classifies a failure as a missing file, corruption, or another I/O error.
-fn check(
+fn check_file(
     data: &DataDirectory,
     file: StoredFile,
     bytes: Option<u64>,
@@ -178,7 +178,7 @@ fn check(
 }
 
 /// Fails with the files that are missing. If a directory cannot be listed, the next write reports that.
-fn find(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
+fn check_files_exist(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
     let (Ok(names), Ok(segments)) = (data.files().names(), data.log().segments()) else { return Ok(()) };
     let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));
     names.into_iter().map(StoredFile::Checkpoint).chain(segments).for_each(|found| _ = files.remove(&found));

@@ -86,7 +86,7 @@ impl DataDirLayout {
     /// The directories that can have etcd's WAL. `etcdutl` restores to `member/wal` unless it gets `--wal-dir`.
     pub(super) fn etcd_wal_dirs(&self) -> Vec<PathBuf> {
         let default = default_wal_dir(&self.data_dir);
-        let other = Some(default).filter(|default| !is_same(default, &self.etcd_wal_dir));
+        let other = Some(default).filter(|default| !is_same_file(default, &self.etcd_wal_dir));
         std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
     }
 
@@ -133,7 +133,7 @@ pub fn own_directory(data_dir: &Path) -> PathBuf {
 pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
     let is_data =
-        is_there(&former) && !is_own_link(&former) && !is_same(&former, &data_dir.join(link_target()));
+        is_there(&former) && !is_own_link(&former) && !is_same_file(&former, &data_dir.join(link_target()));
     // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {
         let directory = data_dir.join(RECEIVED);
@@ -144,7 +144,7 @@ pub fn has_former_layout(data_dir: &Path) -> bool {
 }
 
 /// True if both paths exist and lead to the same inode.
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same_file(one: &Path, other: &Path) -> bool {
     let identity = |path| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino())).ok();
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }

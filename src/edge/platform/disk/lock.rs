@@ -74,7 +74,7 @@ pub(super) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskErro
         let holder = id.map_or("another process".into(), |id| format!("process {id}"));
         return Err(DiskError::Locked { path: path.to_owned(), holder });
     }
-    match name_holder(&lock) {
+    match write_process_id(&lock) {
         // The process id is only for an error message. A server has to start on a full disk, so that clients
         // can delete keys.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {}
@@ -85,7 +85,7 @@ pub(super) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskErro
 
 /// Writes our process id into the lock file. It appears in the error message of a process that finds the file
 /// locked.
-fn name_holder(lock: &File) -> io::Result<()> {
+fn write_process_id(lock: &File) -> io::Result<()> {
     let name = format!("{}\n", std::process::id());
     lock.write_all_at(name.as_bytes(), 0)?;
     lock.set_len(name.len() as u64)

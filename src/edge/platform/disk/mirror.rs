@@ -20,7 +20,7 @@ use bytes::Bytes;
 use super::DiskError;
 use super::directory::read_note;
 use etchd_consensus::raft::MemberId;
-use etchd_consensus::wal::{WalIdentity, contents};
+use etchd_consensus::wal::{WalIdentity, batch_contents};
 use etchd_sequencer::etcd::wal::{EtcdWal, EtcdWalSegment, SegmentName};
 use etchd_sequencer::etcd::wal_writer::EtcdWalWriter;
 use etchd_stdx::types::LogIndex;
@@ -89,7 +89,7 @@ impl WalMirror {
 
     /// Writes a batch that is about to be written to the WAL.
     pub(super) fn write(&mut self, batch: &[u8]) -> io::Result<()> {
-        let Some((entries, hard_state)) = contents(batch) else { return Ok(()) };
+        let Some((entries, hard_state)) = batch_contents(batch) else { return Ok(()) };
         self.records.clear();
         self.writer.save(&entries, hard_state, &mut self.records);
         let of_mirror =

@@ -43,7 +43,7 @@ mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, SyncPolicy};
 pub use directory::{
-    advice_on, may_have_data, outlives_placeholder, sync_directory, sync_parent, write_file,
+    advice_on, may_have_data, is_placeholder_deleted_after_serving, sync_directory, sync_parent, write_file,
 };
 use discarded::TrashDir;
 pub use evidence::CorruptionEvidence;
@@ -65,9 +65,9 @@ pub use lock::{is_in_use, share_lock};
 pub use mirror::{WalMirror, is_mirrored};
 pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
-pub use placeholder::{PlaceholderKind, has_note, write_placeholder};
+pub use placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocation, RelocationOutcome, bytes_below, outlives_member, two_states};
+pub use relocate::{Relocation, RelocationOutcome, bytes_below, outlives_member, has_two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::ScratchDir;

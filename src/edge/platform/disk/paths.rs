@@ -86,14 +86,14 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Where [`move_directory`] collects the files until it has them all.
-pub(super) fn partial(target: &Path) -> PathBuf {
+pub(super) fn partial_path(target: &Path) -> PathBuf {
     with_suffix(target, ".part")
 }
 
 /// Renames a directory, if it exists. overlayfs cannot rename one from a lower layer, so its files are then
 /// moved one by one. `to` appears only when it is complete, and another call finishes an interrupted move.
 pub fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
-    let partial = partial(to);
+    let partial = partial_path(to);
     if !is_there(&partial) {
         if !is_there(from) {
             return Ok(());
@@ -126,7 +126,7 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Renames a directory to the first free name of `NAME.1`, `NAME.2` and so on, and returns that.
-pub(super) fn set_aside(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn rename_to_numbered(path: &Path) -> io::Result<PathBuf> {
     let mut names = (1_u64..).map(|number| with_suffix(path, &format!(".{number}")));
     let aside = names.find(|name| !is_there(name)).expect("numbers do not end");
     move_directory(path, &aside).map(|()| aside)
@@ -175,7 +175,7 @@ mod tests {
     fn an_interrupted_move_is_finished() {
         let scratch = ScratchDir::new("paths");
         let (from, to) = (scratch.0.join("from"), scratch.0.join("to"));
-        for file in [from.join("inner/left"), partial(&to).join("inner/moved")] {
+        for file in [from.join("inner/left"), partial_path(&to).join("inner/moved")] {
             create_directory(file.parent().expect("has one"))
                 .and_then(|()| fs::write(file, ""))
                 .expect("writes");

@@ -61,19 +61,19 @@ pub enum PlaceholderKind {
     File,
 }
 
-fn path_in(data_dir: &Path) -> PathBuf {
+fn placeholder_path(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join(DATABASE)
 }
 
 /// Returns true if a placeholder says that the data belongs to etchd. A file named `member` counts as one.
-pub fn has_note(data_dir: &Path) -> bool {
-    data_dir.join(MEMBER).is_file() || is_placeholder(&path_in(data_dir))
+pub fn has_placeholder(data_dir: &Path) -> bool {
+    data_dir.join(MEMBER).is_file() || is_placeholder(&placeholder_path(data_dir))
 }
 
 /// Returns true if a release with the former layout was the last to start here. Each release writes its own
 /// note at a start.
 pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
-    begins_with(&path_in(data_dir), EARLIER)
+    begins_with(&placeholder_path(data_dir), EARLIER)
 }
 
 /// True if a release up to 0.6.0 has written the marker.
@@ -124,7 +124,7 @@ fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
 /// # Errors
 /// The disk is full or has failed. Calling this again resumes the work.
 pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<()> {
-    let (member, path) = (data_dir.join(MEMBER), path_in(data_dir));
+    let (member, path) = (data_dir.join(MEMBER), placeholder_path(data_dir));
     let is_foreign = |path: &Path| path.is_file() && !is_placeholder(path);
     if is_mirrored(data_dir) || is_foreign(&member) || is_foreign(&path) {
         return Ok(());
@@ -177,7 +177,7 @@ mod tests {
     fn there_are_the_directories_of_an_etcd_and_no_data() {
         let scratch = ScratchDir::new("note");
         let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
-        assert!(!has_note(data_dir));
+        assert!(!has_placeholder(data_dir));
         let former = format!("{BELONGS} and lies in etchd/. ...\n");
         // The states are those of older releases, and those that an interruption can leave.
         for file in [
@@ -201,7 +201,7 @@ mod tests {
                 );
                 let note = if kind == PlaceholderKind::File { "snap/db" } else { "snap/db/README" };
                 assert_eq!(fs::read_to_string(member.join(note)).expect("reads"), NOTE);
-                assert!(has_note(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
+                assert!(has_placeholder(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
                 assert!(!is_deleted(data_dir) && !has_earlier_marker(data_dir));
             }
             fs::remove_dir_all(member.join("snap/db")).expect("removes");
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn what_somebody_else_has_put_there_is_left_alone() {
         let scratch = ScratchDir::new("others");
-        for file in [scratch.0.join(MEMBER), path_in(&scratch.0)] {
+        for file in [scratch.0.join(MEMBER), placeholder_path(&scratch.0)] {
             create_directory(file.parent().expect("has one"))
                 .and_then(|()| fs::write(&file, "mine"))
                 .expect("writes");

@@ -46,7 +46,7 @@ impl ReceivedFiles {
 
     /// Removes the database durably, once it is converted.
     pub fn discard_database(&self) -> io::Result<()> {
-        self.discarded().add(&self.database())?;
+        self.trash().add(&self.database())?;
         sync_directory(&self.directory)
     }
 
@@ -54,7 +54,7 @@ impl ReceivedFiles {
     pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
         let [converted, own] = [&self.directory, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
         if !is_apart(&own, self.home()) {
-            self.discarded().add(&own)?;
+            self.trash().add(&own)?;
             fs::rename(&converted, &own)?;
             return sync_parent(&own).and_then(|()| sync_parent(&converted));
         }
@@ -85,9 +85,9 @@ impl ReceivedFiles {
 
     /// Removes the directory and the data that it replaced, mostly in the background.
     pub fn clear(&self) -> io::Result<()> {
-        let discarded = self.discarded();
+        let discarded = self.trash();
         discarded.add(&self.directory)?;
-        discarded.remove();
+        discarded.empty_in_background();
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl ReceivedFiles {
         self.directory.parent().expect("the folder is in a directory")
     }
 
-    fn discarded(&self) -> TrashDir {
+    fn trash(&self) -> TrashDir {
         TrashDir::new(self.home())
     }
 

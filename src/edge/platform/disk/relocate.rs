@@ -28,8 +28,8 @@ use super::DiskError;
 use super::directory::sync_directory;
 use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout};
 use super::lock::{LOCK, take_lock};
-use super::paths::{is_apart, is_there, move_directory, remove_if_there, set_aside};
-use super::placeholder::{PlaceholderKind, has_earlier_note, has_note, write_placeholder};
+use super::paths::{is_apart, is_there, move_directory, remove_if_there, rename_to_numbered};
+use super::placeholder::{PlaceholderKind, has_earlier_note, has_placeholder, write_placeholder};
 use crate::os::system;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
@@ -68,7 +68,7 @@ impl Relocation {
     /// earlier copy or an outdated state.
     ///
     /// # Errors
-    /// A server is using the directory, or it has two different states (see [`two_states`]).
+    /// A server is using the directory, or it has two different states (see [`has_two_states`]).
     pub fn begin(data_dir: &Path) -> Result<Option<Relocation>, DiskError> {
         let (member, from) = (data_dir.join(MEMBER), data_dir.join(OWN));
         if !has_former_layout(data_dir) {
@@ -81,7 +81,7 @@ impl Relocation {
         }
         let relocation =
             Relocation { data_dir: data_dir.to_owned(), to: member.join(OWN), member, from, lock };
-        relocation.clear_the_way()?;
+        relocation.clear_destination()?;
         Ok(Some(relocation))
     }
 
@@ -94,13 +94,13 @@ impl Relocation {
     ///
     /// # Errors
     /// The data has left its old location, and a later step failed. The next start resumes the move.
-    pub fn carry_out(self) -> Result<RelocationOutcome, DiskError> {
-        self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
+    pub fn move_data(self) -> Result<RelocationOutcome, DiskError> {
+        self.move_data_in_steps(&mut |step| tracing::debug!(step, "moving the data to member/etchd"))
     }
 
-    /// Like [`Relocation::carry_out`], but calls `on_step` after each step.
-    fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<RelocationOutcome, DiskError> {
-        if let Err(error) = self.prepare(on_step).and_then(|()| self.leave(on_step)) {
+    /// Like [`Relocation::move_data`], but calls `on_step` after each step.
+    fn move_data_in_steps(self, on_step: OnStep<'_>) -> Result<RelocationOutcome, DiskError> {
+        if let Err(error) = self.prepare(on_step).and_then(|()| self.leave_old_location(on_step)) {
             // A copy must not stay, because the original is going to change.
             self.discard_copy().map_err(|error| failed("remove", &self.to, error))?;
             return Ok(RelocationOutcome::Stays(error.to_string()));
@@ -119,7 +119,7 @@ impl Relocation {
     /// Clears the destination: deletes an identical copy, or renames one that an earlier release has outdated. Any
     /// other data there is an error. This must precede rewriting the note, which shows which of two states is
     /// newer.
-    fn clear_the_way(&self) -> Result<(), DiskError> {
+    fn clear_destination(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl Relocation {
         if !has_earlier_note(&self.data_dir) {
             return Err(DiskError::TwoStates(self.data_dir.clone()));
         }
-        let aside = set_aside(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
+        let aside = rename_to_numbered(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
         let aside = aside.map_err(|error| failed("move", &self.to, error))?;
         tracing::warn!(
             data = %self.from.display(),
@@ -175,7 +175,7 @@ impl Relocation {
         // Earlier releases leave an empty directory if etcd's data stays in `member`.
         if is_there(&imported) && fs::remove_dir(&imported).is_err() {
             if is_there(&kept) {
-                set_aside(&kept)?;
+                rename_to_numbered(&kept)?;
             }
             move_directory(&imported, &kept)?;
             sync_directory(&self.data_dir)?;
@@ -187,7 +187,7 @@ impl Relocation {
 
     /// Renames the data to its new location or, across file systems, copies and compares it first. One rename
     /// commits the move, so after an error the data is still in the old location.
-    fn leave(&self, on_step: OnStep<'_>) -> io::Result<()> {
+    fn leave_old_location(&self, on_step: OnStep<'_>) -> io::Result<()> {
         match fs::rename(&self.from, &self.to) {
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
             renamed => return renamed,
@@ -222,7 +222,7 @@ impl Relocation {
 /// Returns true if the old and the new location hold different data, and it is unknown which is current. That
 /// happens only if one was put there by hand. If the note is from an earlier release, that release ran last, and
 /// it serves only the old location.
-pub fn two_states(data_dir: &Path) -> bool {
+pub fn has_two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)
         && to.exists()
@@ -233,7 +233,7 @@ pub fn two_states(data_dir: &Path) -> bool {
 /// Returns true if `member` was deleted from a directory with the former layout, which does not delete its
 /// data.
 pub fn outlives_member(data_dir: &Path) -> bool {
-    has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
+    has_former_layout(data_dir) && !has_placeholder(data_dir) && !is_there(&data_dir.join(MEMBER))
 }
 
 /// Removes what a move or an earlier release has left beside `member`. The caller holds the lock, and no received
@@ -292,7 +292,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
     if from.extension().is_some_and(|extension| extension == "log") {
-        super::segments::keep_space_for_writes(&target)?;
+        super::segments::disable_copy_on_write(&target)?;
     }
     while read_part(&source, &mut part)? {
         target.write_all(&part)?;

@@ -27,8 +27,8 @@ use super::layout::{
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;
-use super::paths::{is_there, move_directory, partial, remove_if_there, replace, set_aside};
-use super::placeholder::{PlaceholderKind, has_note, write_placeholder};
+use super::paths::{is_there, move_directory, partial_path, remove_if_there, replace, rename_to_numbered};
+use super::placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 use super::segments::segment_number;
 use super::{DiskError, NoteKind};
 use crate::os::system;
@@ -42,7 +42,7 @@ const DATABASE_SPACE_BYTES: u64 = 16 << 20;
 
 /// True if neither server can start until a rollback is run again.
 pub fn is_rolling_back(data_dir: &Path) -> bool {
-    let has_begun = |retired: PathBuf| is_there(&partial(&retired)) || is_there(&retired);
+    let has_begun = |retired: PathBuf| is_there(&partial_path(&retired)) || is_there(&retired);
     // Once the two are swapped, the placeholder directory has the name of the staged database.
     snap_dir(data_dir).join(UNFINISHED_ROLLBACK).join(DATABASE).is_file()
         && homes(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
@@ -149,13 +149,13 @@ impl RollbackDirectory {
     fn stage(&self, files: EtcdFiles<'_>) -> io::Result<()> {
         // Next to an earlier backup, a partly staged database would look like a complete one.
         for earlier in self.backups() {
-            set_aside(&earlier)?;
+            rename_to_numbered(&earlier)?;
         }
         sync_directory(&home(&self.data_dir))?;
         let owner = FileOwner::of(&own_directory(&self.data_dir))?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
-        if !has_note(&self.data_dir) {
+        if !has_placeholder(&self.data_dir) {
             write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
         }
         owner.create_file(&wal.join(SegmentName::FIRST.to_string()), |file| file.write_all(&files.wal))?;
@@ -245,7 +245,7 @@ impl FileOwner {
     }
 
     /// Gives a file the server's group permissions and, if root has created it, the server's user and group.
-    fn adopt(&self, file: &File) -> io::Result<()> {
+    fn apply_to(&self, file: &File) -> io::Result<()> {
         let (wanted, found) = (&self.0, file.metadata()?);
         // Only root can change a file's owner.
         if found.uid() == 0 && (wanted.uid(), wanted.gid()) != (0, found.gid()) {
@@ -261,7 +261,7 @@ impl FileOwner {
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         if !path.is_dir() {
             DirBuilder::new().mode(0o700).create(path)?;
-            self.adopt(
+            self.apply_to(
                 &OpenOptions::new()
                     .read(true)
                     .custom_flags(libc::O_NOFOLLOW | libc::O_DIRECTORY)
@@ -273,7 +273,7 @@ impl FileOwner {
 
     fn create_file(&self, path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        self.adopt(&file)?;
+        self.apply_to(&file)?;
         write(&mut file)?;
         file.sync_all()?;
         sync_parent(path)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
-use super::directory::{DiskError, SyncPolicy, ignore_failed_cleanup, no_space};
+use super::directory::{DiskError, SyncPolicy, ignore_failed_cleanup, classify_file_error};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
 use super::throttle::JobThrottle;
@@ -43,12 +43,12 @@ pub(crate) struct SegmentFile {
 }
 
 /// Appends zeros up to this size.
-fn fill(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -> io::Result<()> {
+fn fill_with_zeros(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -> io::Result<()> {
     let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
-    zeros.spare_capacity().fill(0);
+    zeros.whole_capacity_mut().fill(0);
     while segment.len() < bytes {
         let length = (bytes - segment.len()).min(WRITE_BYTES_MAX as u64);
-        segment.append(&zeros.spare_capacity()[..length as usize], throttle)?;
+        segment.append(&zeros.whole_capacity_mut()[..length as usize], throttle)?;
     }
     Ok(())
 }
@@ -127,19 +127,19 @@ impl LogFiles {
         let write = || {
             let file = OpenOptions::new().write(true).open(&path)?;
             file.write_all_at(bytes, offset)?;
-            self.sync(&file)
+            self.sync_if_enabled(&file)
         };
         write().map_err(|error| DiskError::Failed { action: "write WAL segment", path: path.clone(), error })
     }
 
     /// Syncs all segments and drops them from the page cache, so that later reads see only durable data. This
     /// discards data that a failed write left only in the cache.
-    pub fn settle(&self) -> Result<(), DiskError> {
+    pub fn sync_and_evict(&self) -> Result<(), DiskError> {
         for (number, _) in self.segments()? {
             let path = self.segment_path(number);
             let settle = || {
                 let file = File::open(&path)?;
-                self.sync(&file)?;
+                self.sync_if_enabled(&file)?;
                 system::forget_cached(file.as_fd())
             };
             settle().map_err(|error| DiskError::Failed {
@@ -166,7 +166,7 @@ impl LogFiles {
             // start.
             ignore_failed_cleanup(fs::remove_file(&unfinished));
         }
-        result.map_err(no_space)
+        result.map_err(classify_file_error)
     }
 
     /// Renames an obsolete segment to a new number. Its old content, including the header, carries the old number
@@ -174,9 +174,9 @@ impl LogFiles {
     pub fn recycle_segment(&self, old: u64, number: u64) -> Result<(), FileError> {
         let recycle = || {
             fs::rename(self.segment_path(old), self.segment_path(number))?;
-            self.sync(&File::open(&self.path)?)
+            self.sync_if_enabled(&File::open(&self.path)?)
         };
-        recycle().map_err(no_space)
+        recycle().map_err(classify_file_error)
     }
 
     /// Like `recycle_segment`, but with the error type that startup needs.
@@ -190,7 +190,7 @@ impl LogFiles {
 
     /// Removes a segment, if it exists.
     pub fn remove_segment(&self, number: u64) -> Result<(), FileError> {
-        remove_if_there(&self.segment_path(number)).map_err(no_space)
+        remove_if_there(&self.segment_path(number)).map_err(classify_file_error)
     }
 
     /// Creates a segment of zeros at `unfinished`, syncs it, and durably renames it to `path`, which must not
@@ -216,19 +216,19 @@ impl LogFiles {
         if system::available_bytes(file.as_fd())? < bytes {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        keep_space_for_writes(file)?;
+        disable_copy_on_write(file)?;
         match system::preallocate(file.as_fd(), bytes) {
             // Some file systems can't preallocate. The zeros reserve the space as well.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-                fill(&mut segment, bytes, throttle)?
+                fill_with_zeros(&mut segment, bytes, throttle)?
             }
             // Writing the zeros would only save each later fsync a journal commit.
             Ok(()) if self.syncs == SyncPolicy::Off => file.set_len(bytes)?,
-            other => other.and_then(|()| fill(&mut segment, bytes, throttle))?,
+            other => other.and_then(|()| fill_with_zeros(&mut segment, bytes, throttle))?,
         }
         sync_together(&[segment])?;
         fs::rename(unfinished, path)?;
-        self.sync(&File::open(&self.path)?)
+        self.sync_if_enabled(&File::open(&self.path)?)
     }
 
     /// Opens a segment for WAL writes, with O_DIRECT if the file system supports it.
@@ -254,7 +254,7 @@ impl LogFiles {
         // Some file systems reject O_DIRECT only at the first read or write, because of their alignment
         // requirements.
         let mut probe = AlignedBuffer::new(BLOCK_BYTES);
-        match file.read_at(probe.spare_capacity(), 0) {
+        match file.read_at(probe.whole_capacity_mut(), 0) {
             Err(error) if rejects_direct(&error) => buffered(),
             Err(error) => Err(error),
             Ok(_) => opened(file, true),
@@ -290,7 +290,7 @@ impl LogFiles {
         Ok(())
     }
 
-    fn sync(&self, file: &File) -> io::Result<()> {
+    fn sync_if_enabled(&self, file: &File) -> io::Result<()> {
         match self.syncs {
             SyncPolicy::On => file.sync_all(),
             SyncPolicy::Off => Ok(()),
@@ -304,9 +304,9 @@ impl LogFiles {
 
 /// Disables copy-on-write for an empty WAL file on btrfs. Otherwise each write would need new space, despite the
 /// preallocation.
-pub(super) fn keep_space_for_writes(file: &File) -> io::Result<()> {
+pub(super) fn disable_copy_on_write(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
-        && let Err(error) = system::write_in_place(file.as_fd())
+        && let Err(error) = system::set_no_copy_on_write(file.as_fd())
     {
         tracing::warn!(%error, "cannot disable btrfs copy-on-write for the WAL: a full disk will stop this server");
     }

@@ -58,7 +58,7 @@ impl UncachedReader {
         let open = |file| {
             let (chunk, throttle) = (AlignedBuffer::new(WRITE_BYTES), throttle.clone());
             let mut reader = UncachedReader { file, chunk, unread: 0..0, is_at_end: false, throttle };
-            reader.fill().map(|()| reader)
+            reader.read_chunk().map(|()| reader)
         };
         match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).and_then(open) {
             Err(error) if rejects_direct(&error) => {
@@ -69,9 +69,9 @@ impl UncachedReader {
         }
     }
 
-    fn fill(&mut self) -> io::Result<()> {
+    fn read_chunk(&mut self) -> io::Result<()> {
         let bytes =
-            self.throttle.scrub_step(|| self.file.read(&mut self.chunk.spare_capacity()[..WRITE_BYTES]))?;
+            self.throttle.scrub_step(|| self.file.read(&mut self.chunk.whole_capacity_mut()[..WRITE_BYTES]))?;
         (self.unread, self.is_at_end) = (0..bytes, bytes < WRITE_BYTES);
         Ok(())
     }
@@ -80,9 +80,9 @@ impl UncachedReader {
 impl Read for UncachedReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() && !self.is_at_end {
-            self.fill()?;
+            self.read_chunk()?;
         }
-        let bytes = (&self.chunk.spare_capacity()[self.unread.clone()]).read(buffer)?;
+        let bytes = (&self.chunk.whole_capacity_mut()[self.unread.clone()]).read(buffer)?;
         self.unread.start += bytes;
         Ok(bytes)
     }

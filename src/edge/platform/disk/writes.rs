@@ -41,7 +41,7 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A write that the backend must start now.
 pub(crate) struct WriteSubmission<'a> {
-    /// Identifies the write in [`LogWrites::completed`].
+    /// Identifies the write in [`LogWrites::handle_write_result`].
     pub(crate) number: u64,
     pub(crate) file: &'a Arc<File>,
     pub(crate) offset: u64,
@@ -83,7 +83,7 @@ pub(crate) struct LogWrites {
 pub(crate) enum HeldWriteAction {
     /// There is no such write.
     Nothing,
-    /// The loop writes it inline, with [`LogWrites::write_alone`].
+    /// The loop writes it inline, with [`LogWrites::write_inline`].
     ToLoop,
     /// The loop has other work, so the write is submitted like all others.
     ToOthers,
@@ -153,16 +153,16 @@ impl LogWrites {
     pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> HeldWriteAction {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
-        if !self.is_alone() {
+        if !self.should_write_inline() {
             if !may_sleep && self.was_writing {
-                self.inline_writes.has_company();
+                self.inline_writes.record_contention();
             }
             return HeldWriteAction::Nothing;
         }
         if may_sleep {
             return HeldWriteAction::ToLoop;
         }
-        self.inline_writes.has_company();
+        self.inline_writes.record_contention();
         HeldWriteAction::ToOthers
     }
 
@@ -170,7 +170,7 @@ impl LogWrites {
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
-        let state = match self.data.mirror(&buffer).and_then(|()| self.open(segment)) {
+        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment)) {
             Ok(()) => WriteState::Waiting,
             Err(error) => WriteState::Done(Err(error)),
         };
@@ -181,7 +181,7 @@ impl LogWrites {
     pub(crate) fn submit(&mut self) -> Option<WriteSubmission<'_>> {
         let durability = match self.data.log().syncs() {
             SyncPolicy::Off => DurabilityMethod::None,
-            SyncPolicy::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
+            SyncPolicy::On => self.flush.async_durability(self.busy_turns >= DSYNC_BUSY_TURNS),
         };
         // A write may overlap others only if its durability does not depend on them.
         let overlaps = |durability| match durability {
@@ -197,10 +197,10 @@ impl LogWrites {
                 WriteState::Done(_) => {}
                 WriteState::Waiting if self.failed => return None,
                 // A retried write must be the only one in flight, but later ones may have started already.
-                WriteState::Waiting if write.interruptions > 0 && self.is_busy() => return None,
+                WriteState::Waiting if write.interruptions > 0 && self.has_write_in_flight() => return None,
                 WriteState::Waiting => {
                     if in_flight > 0 {
-                        self.inline_writes.has_company();
+                        self.inline_writes.record_contention();
                     }
                     return Some(self.start(index, durability, in_flight == 0));
                 }
@@ -217,15 +217,15 @@ impl LogWrites {
         None
     }
 
-    fn is_busy(&self) -> bool {
+    fn has_write_in_flight(&self) -> bool {
         self.writes.iter().any(|write| matches!(write.state, WriteState::InFlight(..)))
     }
 
-    /// Returns true if the only queued write should be written inline, with [`LogWrites::write_alone`] (see
+    /// Returns true if the only queued write should be written inline, with [`LogWrites::write_inline`] (see
     /// `inline_writes`).
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn should_write_inline(&self) -> bool {
         let is_only = self.writes.len() == 1 && matches!(self.writes[0].state, WriteState::Waiting);
-        is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_likely()
+        is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_allowed()
     }
 
     fn inline_durability(&self) -> Option<DurabilityMethod> {
@@ -236,22 +236,22 @@ impl LogWrites {
     }
 
     /// Performs the only queued write, blocking until it completes. Tests can change the result with `pass`.
-    pub(crate) fn write_alone(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
-        assert!(self.is_alone(), "the loop makes no write itself but the only one");
+    pub(crate) fn write_inline(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
+        assert!(self.should_write_inline(), "the loop makes no write itself but the only one");
         let durability = self.inline_durability().expect("just looked at");
         let begun = Clock.now();
         let write = self.start(0, durability, false);
         let (number, bytes) = (write.number, write.buffer.len());
         let result = pass(durability.write(write.file, write.buffer, write.offset));
         self.blocked = Clock.now().since(begun);
-        self.inline_writes.took(self.blocked);
+        self.inline_writes.record_write(self.blocked);
         self.files.pacer.note_wal_write(bytes, self.blocked, begun + self.blocked);
-        self.completed(number, result);
+        self.handle_write_result(number, result);
     }
 
     /// Enables inline writes, as if many fast writes had completed while nothing else arrived.
     #[cfg(test)]
-    pub(crate) fn assume_alone(&mut self) {
+    pub(crate) fn assume_inline_writes(&mut self) {
         self.inline_writes = InlineWrites::assumed();
     }
 
@@ -262,7 +262,7 @@ impl LogWrites {
 
     /// Suspends inline writes if other work arrived during a write. Call this at the start of a turn, after
     /// collecting all completions.
-    pub(crate) fn look_for_company<S>(&mut self, came: &[Completion<S>]) {
+    pub(crate) fn check_for_contention<S>(&mut self, came: &[Completion<S>]) {
         let waits = |completion: &Completion<S>| match completion {
             Completion::Incoming { .. }
             | Completion::Received { .. }
@@ -276,7 +276,7 @@ impl LogWrites {
             }
         };
         if self.was_writing && came.iter().any(waits) {
-            self.inline_writes.has_company();
+            self.inline_writes.record_contention();
         }
     }
 
@@ -306,13 +306,13 @@ impl LogWrites {
     /// Handles a write's result: the number of bytes made durable by the submitted method, or an error. The write
     /// is queued again after a transient error, or if the file system rejects `RWF_DSYNC`. Its duration updates the
     /// choice of method, inline writes, and the pacer.
-    pub(crate) fn completed(&mut self, number: u64, result: io::Result<usize>) {
+    pub(crate) fn handle_write_result(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
         let WriteState::InFlight(durability, since) = write.state else {
             panic!("write {number} is not under way")
         };
-        if result.as_ref().is_err_and(system::is_passing) && write.interruptions < INTERRUPTIONS_MAX {
+        if result.as_ref().is_err_and(system::is_transient) && write.interruptions < INTERRUPTIONS_MAX {
             // The whole write is submitted again, whatever part of it has reached the file.
             write.interruptions += 1;
             write.state = WriteState::Waiting;
@@ -335,16 +335,16 @@ impl LogWrites {
                     "the WAL's file system rejects RWF_DSYNC: each write is followed by an fdatasync, which is slower; \
                      put --wal-dir on ext4 or xfs"
                 );
-                self.flush.tried(false);
+                self.flush.record_dsync_support(false);
                 write.state = WriteState::Waiting;
                 return;
             }
-            self.flush.tried(true);
+            self.flush.record_dsync_support(true);
         }
         if let (Ok(()), Some(since)) = (&result, since) {
             let time = Clock.now().since(since);
-            self.flush.took(durability, time);
-            self.inline_writes.took(time);
+            self.flush.record_write(durability, time);
+            self.inline_writes.record_write(time);
             if durability != DurabilityMethod::None {
                 self.files.pacer.note_wal_write(write.buffer.len(), time, since + time);
             }
@@ -356,7 +356,7 @@ impl LogWrites {
     /// slow. A loop that continues without sleeping calls this, because the thread that finishes the write may need
     /// this CPU. The kernel's worker may even be pinned to it (see `flush`), and would wait until the next tick.
     /// Returns true if it yielded.
-    pub(crate) fn give_way(&mut self) -> bool {
+    pub(crate) fn yield_to_writer(&mut self) -> bool {
         let Some(write) = self.writes.front() else { return false };
         let now = Clock.now();
         let is_slow =
@@ -376,13 +376,13 @@ impl LogWrites {
 
     /// Collects the results of the file I/O threads.
     pub(crate) fn take_files_done<S>(&mut self, out: &mut Vec<Completion<S>>) {
-        while let Some((token, result, writes)) = self.files.next() {
+        while let Some((token, result, writes)) = self.files.try_next_result() {
             out.push(Completion::FileDone { token, result, writes });
         }
     }
 
     /// Collects the completed writes from the front of the queue. After a failure, it also fails the queued ones.
-    pub(crate) fn give_out<S>(&mut self, out: &mut Vec<Completion<S>>) {
+    pub(crate) fn take_completed_writes<S>(&mut self, out: &mut Vec<Completion<S>>) {
         while let Some(write) = self.writes.front() {
             let is_over = match &write.state {
                 WriteState::Done(_) => true,
@@ -415,7 +415,7 @@ impl LogWrites {
 
     /// Opens a segment unless it is open already, and rules out `RWF_DSYNC` if its file system may ignore that
     /// flag.
-    fn open(&mut self, segment: u64) -> Result<(), io::Error> {
+    fn ensure_segment_open(&mut self, segment: u64) -> Result<(), io::Error> {
         if self.segments.iter().all(|(number, _)| *number != segment) {
             let log = self.data.log();
             let named = |error: io::Error| {
@@ -426,7 +426,7 @@ impl LogWrites {
             };
             let file = log.open_segment(segment).map_err(named)?;
             if !file.keeps_flag && self.flush.is_untried() {
-                self.flush.tried(false);
+                self.flush.record_dsync_support(false);
             }
             self.segments.push_back((segment, file));
         }
@@ -487,7 +487,7 @@ mod tests {
     /// Returns the tokens of the completed writes, as negative numbers for failed ones.
     fn given_out(writes: &mut LogWrites) -> Vec<i64> {
         let mut out: Vec<Completion<()>> = Vec::new();
-        writes.give_out(&mut out);
+        writes.take_completed_writes(&mut out);
         let token = |completion| match completion {
             Completion::LogWritten { token, .. } => token.cast_signed(),
             Completion::LogFailed { token, .. } => -token.cast_signed(),
@@ -511,12 +511,12 @@ mod tests {
         let mut writes = writes(&scratch, 2, true);
         push(&mut writes, 1..=4);
         assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
-        writes.completed(0, Ok(BLOCK_BYTES));
+        writes.handle_write_result(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Write), (2, DurabilityMethod::Write)]);
-        writes.completed(2, Ok(BLOCK_BYTES));
+        writes.handle_write_result(2, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [1], "in order");
         assert_eq!(submitted(&mut writes), [(3, DurabilityMethod::Write)]);
-        writes.completed(1, Ok(BLOCK_BYTES));
+        writes.handle_write_result(1, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [2, 3]);
     }
 
@@ -524,8 +524,8 @@ mod tests {
     fn large_batches_use_one_buffer_again() {
         let scratch = ScratchDir::new("large");
         let mut writes = writes(&scratch, 1, true);
-        writes.buffer(2 * POOLED_BUFFER_BYTES).spare_capacity()[0] = 7;
-        assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).spare_capacity()[0], 7);
+        writes.buffer(2 * POOLED_BUFFER_BYTES).whole_capacity_mut()[0] = 7;
+        assert_eq!(writes.buffer(3 * POOLED_BUFFER_BYTES).whole_capacity_mut()[0], 7);
         assert!(writes.buffer(2 * LARGE_BUFFER_BYTES).capacity() >= 2 * LARGE_BUFFER_BYTES);
     }
 
@@ -533,14 +533,14 @@ mod tests {
     fn buffered_writes_go_one_by_one() {
         let scratch = ScratchDir::new("buffered");
         let mut writes = writes(&scratch, usize::MAX, false);
-        assert!(!writes.give_way());
+        assert!(!writes.yield_to_writer());
         push(&mut writes, 1..=3);
         for number in 0..3 {
-            assert!(writes.give_way(), "while a write is under way");
+            assert!(writes.yield_to_writer(), "while a write is under way");
             // The durability method depends on timing, so it is not checked.
             let numbers: Vec<u64> = submitted(&mut writes).into_iter().map(|(number, _)| number).collect();
             assert_eq!(numbers, [number]);
-            writes.completed(number, Ok(BLOCK_BYTES));
+            writes.handle_write_result(number, Ok(BLOCK_BYTES));
         }
         assert_eq!(given_out(&mut writes), [1, 2, 3]);
     }
@@ -552,13 +552,13 @@ mod tests {
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=2);
         assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
-        writes.completed(0, rejected());
+        writes.handle_write_result(0, rejected());
         assert!(given_out(&mut writes).is_empty());
         assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Sync)], "alone");
-        writes.completed(0, Ok(BLOCK_BYTES));
+        writes.handle_write_result(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Sync)]);
         // After the first write, this error is a failure like any other.
-        writes.completed(1, rejected());
+        writes.handle_write_result(1, rejected());
         assert_eq!(given_out(&mut writes), [1, -2]);
     }
 
@@ -580,7 +580,7 @@ mod tests {
             let mut writes = LogWrites::new(data, Waker::new(Arc::new(Nobody)), 1).expect("has a thread");
             push(&mut writes, 1..=2);
             assert_eq!(submitted(&mut writes), [(0, way)]);
-            writes.completed(0, Ok(BLOCK_BYTES));
+            writes.handle_write_result(0, Ok(BLOCK_BYTES));
             assert_eq!(submitted(&mut writes), [(1, way)]);
             assert_eq!(writes.inline_durability(), Some(way), "when the loop writes itself, too");
         }
@@ -596,20 +596,20 @@ mod tests {
         let mut writes = writes(&scratch, 2, true);
         push(&mut writes, 1..=4);
         submitted(&mut writes);
-        writes.completed(0, interrupted(libc::EINTR));
+        writes.handle_write_result(0, interrupted(libc::EINTR));
         assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
-        writes.completed(0, Ok(BLOCK_BYTES));
+        writes.handle_write_result(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Write), (2, DurabilityMethod::Write)]);
-        writes.completed(1, interrupted(libc::ECANCELED));
+        writes.handle_write_result(1, interrupted(libc::ECANCELED));
         assert!(submitted(&mut writes).is_empty(), "2 is under way");
-        writes.completed(2, Ok(BLOCK_BYTES));
+        writes.handle_write_result(2, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [1], "in order");
         assert_eq!(submitted(&mut writes)[0].0, 1);
         for _ in 1..INTERRUPTIONS_MAX {
-            writes.completed(1, interrupted(libc::EINTR));
+            writes.handle_write_result(1, interrupted(libc::EINTR));
             submitted(&mut writes);
         }
-        writes.completed(1, interrupted(libc::EINTR));
+        writes.handle_write_result(1, interrupted(libc::EINTR));
         assert_eq!(given_out(&mut writes)[0], -2, "not for ever");
     }
 
@@ -622,16 +622,16 @@ mod tests {
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=6);
         assert_eq!(submitted(&mut writes), [(0, DurabilityMethod::Write)]);
-        writes.completed(0, Ok(BLOCK_BYTES));
-        while writes.flush.way(false) == DurabilityMethod::Write {
-            writes.flush.took(DurabilityMethod::Write, Duration::from_secs(60));
+        writes.handle_write_result(0, Ok(BLOCK_BYTES));
+        while writes.flush.async_durability(false) == DurabilityMethod::Write {
+            writes.flush.record_write(DurabilityMethod::Write, Duration::from_secs(60));
         }
         assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Sync)]);
-        while writes.flush.way(false) == DurabilityMethod::Sync {
-            writes.flush.took(DurabilityMethod::Sync, Duration::from_secs(60));
+        while writes.flush.async_durability(false) == DurabilityMethod::Sync {
+            writes.flush.record_write(DurabilityMethod::Sync, Duration::from_secs(60));
         }
         assert!(submitted(&mut writes).is_empty(), "the sync of 1 says nothing of a later write");
-        writes.completed(1, Ok(BLOCK_BYTES));
+        writes.handle_write_result(1, Ok(BLOCK_BYTES));
         assert!(submitted(&mut writes).len() > 1);
         assert_eq!(given_out(&mut writes), [1, 2]);
     }
@@ -645,7 +645,7 @@ mod tests {
             (0..busy_turns).for_each(|_| writes.note_turn(false));
             let [(submitted, way)] = submitted(&mut writes)[..] else { panic!("one at a time") };
             assert_eq!(submitted, number);
-            writes.completed(number, Ok(BLOCK_BYTES));
+            writes.handle_write_result(number, Ok(BLOCK_BYTES));
             way
         };
         assert_eq!(way_after(0, 0), DurabilityMethod::Write);
@@ -658,9 +658,9 @@ mod tests {
 
     /// Completes writes one by one until the next would be inline.
     fn until_alone(writes: &mut LogWrites) {
-        while !writes.is_alone() {
+        while !writes.should_write_inline() {
             while let [(number, _), ..] = submitted(writes)[..] {
-                writes.completed(number, Ok(BLOCK_BYTES));
+                writes.handle_write_result(number, Ok(BLOCK_BYTES));
             }
             given_out(writes);
             push(writes, 1..=1);
@@ -673,32 +673,32 @@ mod tests {
         let mut writes = writes(&scratch, usize::MAX, true);
         until_alone(&mut writes);
         push(&mut writes, 2..=2);
-        assert!(!writes.is_alone(), "not the only one");
+        assert!(!writes.should_write_inline(), "not the only one");
         writes.writes.pop_back();
-        writes.write_alone(|result| result);
+        writes.write_inline(|result| result);
         assert_eq!(given_out(&mut writes), [1]);
 
         until_alone(&mut writes);
         assert_eq!(writes.begin_turn(true), HeldWriteAction::ToLoop);
-        writes.look_for_company::<()>(&[Completion::FileDone {
+        writes.check_for_contention::<()>(&[Completion::FileDone {
             token: JobToken::LogRemoval,
             result: Ok(()),
             writes: Vec::new(),
         }]);
-        assert!(writes.is_alone(), "nobody waits for that");
-        writes.look_for_company::<()>(&[Completion::Woken]);
-        assert!(!writes.is_alone());
+        assert!(writes.should_write_inline(), "nobody waits for that");
+        writes.check_for_contention::<()>(&[Completion::Woken]);
+        assert!(!writes.should_write_inline());
 
         until_alone(&mut writes);
         assert_eq!(writes.begin_turn(false), HeldWriteAction::ToOthers);
-        assert!(!writes.is_alone(), "the loop has other work");
+        assert!(!writes.should_write_inline(), "the loop has other work");
         assert_eq!(writes.begin_turn(true), HeldWriteAction::Nothing);
 
         until_alone(&mut writes);
-        writes.write_alone(|result| result.map(|count| count - 1));
+        writes.write_inline(|result| result.map(|count| count - 1));
         assert_eq!(given_out(&mut writes), [-1], "short");
         push(&mut writes, 1..=1);
-        assert!(!writes.is_alone() && submitted(&mut writes).is_empty());
+        assert!(!writes.should_write_inline() && submitted(&mut writes).is_empty());
     }
 
     #[test]
@@ -707,9 +707,9 @@ mod tests {
         let mut writes = writes(&scratch, 1, true);
         push(&mut writes, 1..=3);
         assert_eq!(submitted(&mut writes).len(), 1);
-        writes.completed(0, Ok(BLOCK_BYTES));
+        writes.handle_write_result(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes).len(), 1);
-        writes.completed(1, Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)));
+        writes.handle_write_result(1, Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)));
         assert_eq!(given_out(&mut writes), [1, -2, -3]);
         assert!(submitted(&mut writes).is_empty());
     }

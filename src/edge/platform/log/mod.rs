@@ -103,7 +103,7 @@ pub fn set_up(config: &LogConfig) -> Result<(), String> {
         tracing::debug!("logging is already initialized");
         return Ok(());
     }
-    begin(config, outputs.queued()?);
+    install_subscriber(config, outputs.start_writer_threads()?);
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         // If an output is stuck, standard error may be too, and printing would keep the process from exiting.
@@ -118,7 +118,7 @@ pub fn set_up(config: &LogConfig) -> Result<(), String> {
 /// is written at once, without a queue.
 pub fn set_up_early() {
     if !tracing::dispatcher::has_been_set() {
-        begin(&LogConfig::EARLY, std::io::stderr);
+        install_subscriber(&LogConfig::EARLY, std::io::stderr);
     }
 }
 
@@ -128,7 +128,7 @@ pub fn flush() -> bool {
 }
 
 /// Installs the global subscriber, unless there is one.
-fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
+fn install_subscriber(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
     let (filter, handle) = reload::Layer::new(filter(config.level));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
@@ -189,7 +189,7 @@ where
         let time = timestamp(now.as_secs(), now.subsec_micros());
         writer.write_str(&match TERMINAL.get() {
             Some(terminal) => terminal.lines(&time, level_name(metadata), metadata.target(), &fields),
-            None => line(self.format, &time, level_name(metadata), &caller(metadata), &fields),
+            None => format_line(self.format, &time, level_name(metadata), &caller(metadata), &fields),
         })
     }
 }
@@ -264,7 +264,7 @@ impl Visit for EventFields {
     }
 }
 
-fn line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &EventFields) -> String {
+fn format_line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &EventFields) -> String {
     let mut line = String::with_capacity(160);
     match format {
         LogFormat::Json => {
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn json_line() {
-        let line = line(LogFormat::Json, "T", "info", "ops/mod.rs:1", &fields());
+        let line = format_line(LogFormat::Json, "T", "info", "ops/mod.rs:1", &fields());
         assert_eq!(
             line,
             "{\"level\":\"info\",\"ts\":\"T\",\"caller\":\"ops/mod.rs:1\",\"msg\":\"a \\\"b\\\"\",\
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn console_line() {
-        let line = line(LogFormat::Console, "T", "warn", "ops/mod.rs:1", &fields());
+        let line = format_line(LogFormat::Console, "T", "warn", "ops/mod.rs:1", &fields());
         assert_eq!(line, "T\twarn\tops/mod.rs:1\ta \"b\"\t{\"data-dir\": \"x\", \"urls\": [\"u\",\"v\"]}\n");
     }
 

@@ -135,7 +135,7 @@ impl LogOutputs {
     ///
     /// # Errors
     /// Returns an error if a thread can't be started.
-    pub(super) fn queued(self) -> Result<FanOutWriter, String> {
+    pub(super) fn start_writer_threads(self) -> Result<FanOutWriter, String> {
         let mut queues = Vec::new();
         for output in self.0 {
             let queue = Arc::new(LineQueue::default());
@@ -230,13 +230,13 @@ impl OpenOutput {
                 file.lock().unwrap_or_else(PoisonError::into_inner).write(line, Clock.unix_millis())
             }
             OpenOutput::File(file) => { file }.write_all(line),
-            OpenOutput::Journal(socket) => socket.send(&entry(priority, line)).map(|_| ()),
+            OpenOutput::Journal(socket) => socket.send(&journal_entry(priority, line)).map(|_| ()),
         });
     }
 }
 
 /// Encodes a line in the journal's native protocol.
-fn entry(priority: u8, line: &[u8]) -> Vec<u8> {
+fn journal_entry(priority: u8, line: &[u8]) -> Vec<u8> {
     let mut entry = format!("PRIORITY={priority}\nSYSLOG_IDENTIFIER=etchd\nMESSAGE=").into_bytes();
     entry.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(line));
     entry.push(b'\n');

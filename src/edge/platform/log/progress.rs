@@ -79,7 +79,7 @@ impl ProgressDisplay {
 
     /// Shows that `done` of `total` units of the work `what` are done, if an update is due. Also notifies systemd
     /// if `done` has changed.
-    pub fn note(&mut self, what: &'static str, done: u64, total: u64) {
+    pub fn update(&mut self, what: &'static str, done: u64, total: u64) {
         let now = Clock.now();
         let every = if self.on_terminal { BAR_EVERY } else { LINE_EVERY };
         let is_due = self.is_due(what, done, now, every);
@@ -108,7 +108,7 @@ impl ProgressDisplay {
     }
 
     /// Shows that the work is waiting for other members, and so has nothing to count.
-    pub fn wait(&mut self, what: &'static str) {
+    pub fn show_waiting(&mut self, what: &'static str) {
         let now = Clock.now();
         if self.is_due(what, 0, now, LINE_EVERY) {
             tracing::info!("{what}");
@@ -170,7 +170,7 @@ impl StartupNotifier {
         };
         // If the thread can't be started, systemd's usual time limit applies.
         let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(report).ok();
-        let thread = systemd::is_notified().then(spawn).flatten();
+        let thread = systemd::expects_notifications().then(spawn).flatten();
         StartupNotifier { working: Some(working), thread }
     }
 }

@@ -24,7 +24,7 @@ impl RepeatedWarnings {
     }
 
     /// Returns how many warnings with this reason were suppressed before this one, or `None` to suppress it too.
-    pub fn count(&self, reason: String, now: Monotonic) -> Option<u64> {
+    pub fn admit(&self, reason: String, now: Monotonic) -> Option<u64> {
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((logged, left_out)) = reasons.get_mut(&reason) {
             if now.since(*logged) < INTERVAL {
@@ -52,7 +52,7 @@ mod tests {
     fn one_in_ten_seconds_for_each_reason() {
         let repeats = RepeatedWarnings::new();
         let at = |milliseconds| Monotonic(0) + Duration::from_millis(milliseconds);
-        let count = |reason: &str, milliseconds| repeats.count(reason.to_owned(), at(milliseconds));
+        let count = |reason: &str, milliseconds| repeats.admit(reason.to_owned(), at(milliseconds));
         assert_eq!((count("a", 0), count("b", 1)), (Some(0), Some(0)));
         assert_eq!((count("a", 2), count("a", 9_999)), (None, None));
         assert_eq!((count("a", 10_000), count("a", 10_001), count("b", 10_001)), (Some(2), None, Some(0)));

@@ -101,7 +101,7 @@ impl RotatedFile {
     /// Renames the file with a timestamp, opens a new one, and starts a thread that prunes and compresses the old
     /// ones.
     fn rotate(&mut self, now: u64) -> io::Result<()> {
-        match fs::rename(&self.path, old_path(&self.path, now)) {
+        match fs::rename(&self.path, rotated_path(&self.path, now)) {
             // The file is missing if it was deleted, or if the previous rotation could not open a new one.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => self.file = open(&self.path)?,
@@ -109,7 +109,7 @@ impl RotatedFile {
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), self.rotation);
         // Compression is slow, so it runs on its own thread. After a failure, the next rotation retries it.
-        let tidy = move || drop(tidy(&path, rotation, now));
+        let tidy = move || drop(prune_and_compress(&path, rotation, now));
         thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
     }
 }
@@ -126,7 +126,7 @@ fn around_time(path: &Path) -> (String, String) {
     (format!("{}-", text(path.file_stem())), extension)
 }
 
-fn old_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
+fn rotated_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
     let (before, behind) = around_time(path);
     path.with_file_name(format!("{before}{}{behind}", stamp(unix_milliseconds)))
 }
@@ -137,7 +137,7 @@ fn stamp(unix_milliseconds: u64) -> String {
 }
 
 /// Removes surplus and expired files, and compresses the others if `compress` is set.
-fn tidy(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
+fn prune_and_compress(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = around_time(path);
     let directory =
@@ -226,14 +226,14 @@ mod tests {
         let path = scratch.0.join("etcd.log");
         let now = 1_795_263_013_699;
         for days in 0..5 {
-            fs::write(old_path(&path, now - days * DAY_MILLISECONDS), "old").expect("writes");
+            fs::write(rotated_path(&path, now - days * DAY_MILLISECONDS), "old").expect("writes");
         }
         for other in ["etcd.log", "etcd-production-cluster-node.log", "other-2026-11-21T12-10-13.699.log"] {
             fs::write(scratch.0.join(other), "other").expect("writes");
         }
-        tidy(&path, LogRotation { days_max: 3, ..KEPT }, now).expect("removes");
+        prune_and_compress(&path, LogRotation { days_max: 3, ..KEPT }, now).expect("removes");
         assert_eq!(names(&scratch.0).len(), 3 + 4);
-        tidy(&path, LogRotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
+        prune_and_compress(&path, LogRotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
         let expected = [
             "etcd-2026-11-20T12-10-13.699.log.gz",
             "etcd-2026-11-21T12-10-13.699.log.gz",

@@ -32,7 +32,7 @@ impl TerminalState {
         let has_started = self.has_started.load(Ordering::Relaxed);
         let mut message = visible(&fields.message);
         let mut others: Vec<(&str, String)> =
-            fields.others.iter().map(|(name, value)| (name.as_str(), shown(value))).collect();
+            fields.others.iter().map(|(name, value)| (name.as_str(), display_value(value))).collect();
         others.retain(|(name, _)| !CONSTANT.contains(name));
         let mut take = |wanted: &str| {
             let position = others.iter().position(|(name, _)| *name == wanted)?;
@@ -65,10 +65,10 @@ impl TerminalState {
     }
 }
 
-fn shown(value: &Value) -> String {
+fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => visible(text),
-        Value::Array(list) => list.iter().map(shown).collect::<Vec<_>>().join(", "),
+        Value::Array(list) => list.iter().map(display_value).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }
 }

@@ -64,7 +64,7 @@ impl Acceptors {
         self.0[index].busy
     }
 
-    /// Returns true between [`Acceptors::failed`] and the end of the pause.
+    /// Returns true between [`Acceptors::handle_accept_error`] and the end of the pause.
     pub(crate) fn is_paused(&self, index: usize) -> bool {
         self.0[index].paused_until.is_some()
     }
@@ -76,9 +76,9 @@ impl Acceptors {
 
     /// Handles a failed accept. Returns true if the next attempt may follow at once; otherwise the listener
     /// pauses.
-    pub(crate) fn failed(&mut self, index: usize, error: &io::Error, now: Monotonic) -> bool {
+    pub(crate) fn handle_accept_error(&mut self, index: usize, error: &io::Error, now: Monotonic) -> bool {
         match error.raw_os_error() {
-            _ if system::is_passing(error) => true,
+            _ if system::is_transient(error) => true,
             // These errors concern only the one connection.
             Some(libc::ECONNABORTED | libc::EPROTO) => true,
             // Descriptors or memory have run out. Unknown errors are treated in the same way, so that the
@@ -155,8 +155,8 @@ mod tests {
         let mut acceptors = Acceptors::default();
         let index = acceptors.add(Listener::bind(&address).expect("binds"));
         let (error, now) = (io::Error::from_raw_os_error, Monotonic(5));
-        assert!(acceptors.failed(index, &error(libc::ECONNABORTED), now) && !acceptors.is_paused(index));
-        assert!(!acceptors.failed(index, &error(libc::EMFILE), now) && acceptors.is_paused(index));
+        assert!(acceptors.handle_accept_error(index, &error(libc::ECONNABORTED), now) && !acceptors.is_paused(index));
+        assert!(!acceptors.handle_accept_error(index, &error(libc::EMFILE), now) && acceptors.is_paused(index));
         let mut resumed = Vec::new();
         let left = acceptors.resume(now, |index| resumed.push(index)).expect("is paused");
         assert_eq!((left, resumed.len()), (Duration::from_millis(ACCEPT_PAUSE_MILLISECONDS), 0));
@@ -179,7 +179,7 @@ mod tests {
         let client = TcpStream::connect(place).expect("is not refused");
         let kept = acceptors.take_kept();
         drop(acceptors);
-        let accepted = kept[0].another().expect("a descriptor").accept();
+        let accepted = kept[0].duplicate().expect("a descriptor").accept();
         assert_eq!(accepted.expect("has waited").1, client.local_addr().expect("is connected"));
         drop(kept);
         TcpStream::connect(place).expect_err("nobody listens any more");

@@ -14,7 +14,7 @@ static FAILED: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
 /// Resolves `HOST:PORT`; empty if the lookup fails. Addresses that have failed come last, in the order of their
 /// failures.
-pub(crate) fn of(authority: &str) -> Vec<SocketAddr> {
+pub(crate) fn resolve(authority: &str) -> Vec<SocketAddr> {
     let mut addresses = authority.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
     let failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
     addresses.sort_by_key(|address| failed.iter().position(|other| other == address));

@@ -23,7 +23,7 @@ impl Deadline {
     ///
     /// # Errors
     /// TimedOut if no time is left.
-    fn rest(self) -> io::Result<Duration> {
+    fn remaining(self) -> io::Result<Duration> {
         let rest = self.0.since(Clock.now());
         if rest.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(rest) }
     }
@@ -37,7 +37,7 @@ impl Deadline {
     /// The error of `attempt`, or TimedOut if no time is left.
     pub fn wait<T>(self, mut attempt: impl FnMut(Duration) -> io::Result<T>) -> io::Result<T> {
         loop {
-            match attempt(self.rest()?) {
+            match attempt(self.remaining()?) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => return result,
             }
@@ -80,7 +80,7 @@ impl Write for DeadlineStream {
 }
 
 /// True if a read or write failed because it timed out.
-pub fn is_over(error: &io::Error) -> bool {
+pub fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
 }
 
@@ -94,7 +94,7 @@ pub fn finish_call(
     client: &mut GrpcClient,
     stream: &mut (impl Read + Write + ?Sized),
 ) -> Result<CallResult, String> {
-    let failed = |error: io::Error| if is_over(&error) { NO_RESPONSE.to_owned() } else { reason(&error) };
+    let failed = |error: io::Error| if is_timeout(&error) { NO_RESPONSE.to_owned() } else { reason(&error) };
     loop {
         stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;
         let mut part = [0; 16 << 10];

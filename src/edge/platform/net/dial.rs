@@ -87,7 +87,7 @@ impl Dialler {
             Ok(orders) => self.orders.insert(orders).send(DialCommand::Dial(token, url.to_owned())),
             Err(error) => {
                 tracing::error!(%error, "cannot start a thread to connect to peers: raise the process and open file limits");
-                self.report.send((token, Err(failure("dial", &error)))).expect("this has the receiver");
+                self.report.send((token, Err(dial_error("dial", &error)))).expect("this has the receiver");
                 self.nudger.wake();
             }
         }
@@ -171,7 +171,7 @@ impl DialThread {
                     }
                     DialCommand::Found(name, addresses) => {
                         for token in self.lookups.remove(&name).unwrap_or_default() {
-                            self.resolved(token, &name, &addresses);
+                            self.handle_lookup_result(token, &name, &addresses);
                         }
                     }
                     DialCommand::Stop => return,
@@ -197,7 +197,7 @@ impl DialThread {
         if url.scheme.is_unix() {
             // A unix socket connects or fails immediately.
             let made = mio::net::UnixStream::connect(url.socket_path()).map(OwnedFd::from);
-            return self.finish(token, made.map_err(|error| failure("dial unix", &error)));
+            return self.finish(token, made.map_err(|error| dial_error("dial unix", &error)));
         }
         if let Ok(address) = url.authority.parse() {
             self.attempts.insert(token, DialAttempt::new(&[address]));
@@ -209,13 +209,13 @@ impl DialThread {
             match Builder::new().name("etchd-lookup".into()).spawn(work) {
                 Ok(_) => drop(self.lookups.insert(url.authority, vec![token])),
                 // Without a thread, a blocking lookup is better than none.
-                Err(_) => self.resolved(token, &url.authority, &look_up(&url.authority)),
+                Err(_) => self.handle_lookup_result(token, &url.authority, &look_up(&url.authority)),
             }
         }
     }
 
     /// Starts connecting to the addresses that a lookup has found, or reports its failure.
-    fn resolved(&mut self, token: u64, authority: &str, addresses: &io::Result<Vec<SocketAddr>>) {
+    fn handle_lookup_result(&mut self, token: u64, authority: &str, addresses: &io::Result<Vec<SocketAddr>>) {
         match addresses {
             Ok(addresses) => drop(self.attempts.insert(token, DialAttempt::new(addresses))),
             Err(error) => {
@@ -255,7 +255,7 @@ impl DialAttempt {
                         .map(|()| stream.into());
                     return Some(made.map_err(|error| DialError {
                         kind: DialFailed::Other,
-                        ..failure("dial tcp", &error)
+                        ..dial_error("dial tcp", &error)
                     }));
                 }
             }
@@ -283,7 +283,7 @@ impl DialAttempt {
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
         if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::ConnectionRefused) {
-            self.failure = Some(failure(&format!("dial tcp {address}: connect"), error));
+            self.failure = Some(dial_error(&format!("dial tcp {address}: connect"), error));
         }
     }
 }
@@ -296,7 +296,7 @@ impl DialAttempt {
 pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     let url = urls::parse(url).map_err(|_| DialFailed::Other)?;
     if url.scheme.is_unix() {
-        return UnixStream::connect(url.socket_path()).map(OwnedFd::from).map_err(|error| reason(&error));
+        return UnixStream::connect(url.socket_path()).map(OwnedFd::from).map_err(|error| classify_dial_error(&error));
     }
     let mut failed = DialFailed::Other;
     for address in url.authority.to_socket_addrs().map_err(|_| DialFailed::Other)? {
@@ -315,7 +315,7 @@ pub(crate) fn dial_address(
     timeout: Duration,
 ) -> Result<OwnedFd, DialFailed> {
     let socket = new_socket(address, source).map_err(|_| DialFailed::Other)?;
-    socket.connect_timeout(&address.into(), timeout).map_err(|error| reason(&error))?;
+    socket.connect_timeout(&address.into(), timeout).map_err(|error| classify_dial_error(&error))?;
     socket.set_tcp_nodelay(true).map_err(|_| DialFailed::Other)?;
     Ok(socket.into())
 }
@@ -341,11 +341,11 @@ fn new_socket(target: SocketAddr, source: Option<IpAddr>) -> io::Result<Socket> 
     }
 }
 
-fn failure(operation: &str, error: &io::Error) -> DialError {
-    DialError { kind: reason(error), reason: format!("{operation}: {}", super::reason(error)) }
+fn dial_error(operation: &str, error: &io::Error) -> DialError {
+    DialError { kind: classify_dial_error(error), reason: format!("{operation}: {}", super::reason(error)) }
 }
 
-fn reason(error: &io::Error) -> DialFailed {
+fn classify_dial_error(error: &io::Error) -> DialFailed {
     match error.kind() {
         // `NotFound` means that a unix socket's file is missing. Either way, nothing listens there.
         io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::ConnectionRefused,

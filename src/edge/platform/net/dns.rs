@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-use super::{Deadline, DeadlineStream, is_over, reason};
+use super::{Deadline, DeadlineStream, is_timeout, reason};
 use crate::os::clock::Clock;
 use etchd_protocol::wire::dns::{self, DnsOutcome, ResolverSettings, SrvRecord};
 use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
@@ -91,7 +91,7 @@ fn query_all(
             Ok(DnsOutcome::None) => return Err((server.clone(), "no such host".to_owned())),
             Ok(DnsOutcome::Failed(why)) => why.to_owned(),
             Ok(DnsOutcome::Truncated | DnsOutcome::Foreign) => "no answer from DNS server".to_owned(),
-            Err(error) if is_over(&error) => "i/o timeout".to_owned(),
+            Err(error) if is_timeout(&error) => "i/o timeout".to_owned(),
             Err(error) => reason(&error),
         };
         failed = Some((server.clone(), why));

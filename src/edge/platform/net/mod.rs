@@ -32,7 +32,7 @@ use etchd_stdx::limits::shard::{
 };
 
 pub(crate) use accept::Acceptors;
-pub use deadline::{Deadline, DeadlineStream, NO_RESPONSE, finish_call, is_over};
+pub use deadline::{Deadline, DeadlineStream, NO_RESPONSE, finish_call, is_timeout};
 pub(crate) use dial::{Dialler, dial_address};
 pub use dial::{dial, set_peer_source};
 pub(crate) use progress::SendProgress;
@@ -161,7 +161,7 @@ impl Listener {
     }
 
     /// Duplicates the socket. Dropping the duplicate does not remove the file of a unix socket.
-    pub fn another(&self) -> io::Result<TcpListener> {
+    pub fn duplicate(&self) -> io::Result<TcpListener> {
         self.socket.try_clone().map(TcpListener::from)
     }
 
@@ -327,7 +327,7 @@ mod tests {
             for local in ["127.0.0.1", "::1"] {
                 let local: std::net::IpAddr = local.parse().expect("an address");
                 let client = TcpStream::connect((local, address.port())).expect("is let in");
-                let (accepted, _) = listener.another().expect("a descriptor").accept().expect("is there");
+                let (accepted, _) = listener.duplicate().expect("a descriptor").accept().expect("is there");
                 assert_eq!(peer_address(accepted.as_fd()), client.local_addr().ok());
                 assert_eq!(local_address(accepted.as_fd()), client.peer_addr().ok());
             }
@@ -341,7 +341,7 @@ mod tests {
             Listener::bind(&ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"))).expect("binds");
         let ListenAddress::Tcp(address) = *listener.address() else { panic!("not TCP") };
         let _client = TcpStream::connect(address).expect("is let in");
-        let (accepted, _) = listener.another().expect("a descriptor").accept().expect("is there");
+        let (accepted, _) = listener.duplicate().expect("a descriptor").accept().expect("is there");
         let option = |name| system::socket_option(accepted.as_fd(), libc::IPPROTO_TCP, name).expect("is TCP");
         assert_eq!(option(libc::TCP_KEEPIDLE) + option(libc::TCP_KEEPCNT) * option(libc::TCP_KEEPINTVL), 165);
     }

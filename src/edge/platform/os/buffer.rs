@@ -149,7 +149,7 @@ impl BufferPool {
     }
 
     /// Returns true if all buffers are in use.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.made == self.count && self.home.is_empty()
     }
 }
@@ -229,7 +229,7 @@ impl AlignedBuffer {
     }
 
     /// Returns the whole capacity, including any content, for writing. Call `set_length` afterwards.
-    pub fn spare_capacity(&mut self) -> &mut [u8] {
+    pub fn whole_capacity_mut(&mut self) -> &mut [u8] {
         self.block_mut()
     }
 
@@ -348,7 +348,7 @@ mod tests {
     fn a_pool_has_so_many_buffers_and_no_more() {
         let mut pool = BufferPool::new(2, 100);
         let (first, second) = (pool.take().expect("one"), pool.take().expect("two"));
-        assert!(pool.is_empty() && pool.take().is_none());
+        assert!(pool.is_exhausted() && pool.take().is_none());
         drop(first);
         assert_eq!(pool.take().expect("came back").pool_number(), Some(0));
         drop(second);

@@ -67,7 +67,7 @@ pub fn with_free_lists<T>(work: impl FnOnce() -> T) -> T {
 
 /// Returns this thread's cached blocks to the system allocator.
 pub fn empty_free_lists() {
-    LISTS.with(|lists| (0..CLASSES).for_each(|class| lists.give_back(class, usize::MAX)));
+    LISTS.with(|lists| (0..CLASSES).for_each(|class| lists.free_cached(class, usize::MAX)));
 }
 
 /// The size class of a layout, or `None` if such blocks are not cached.
@@ -90,7 +90,7 @@ fn is_for_nodes(layout: Layout) -> bool {
 #[inline(never)]
 unsafe fn alloc_new(layout: Layout) -> *mut u8 {
     // SAFETY: the caller promises that.
-    if is_for_nodes(layout) { map(layout) } else { unsafe { System.alloc(outer(layout)) } }
+    if is_for_nodes(layout) { map(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
 }
 
 #[cold]
@@ -105,7 +105,7 @@ fn bytes_of(class: usize) -> usize {
 
 /// The layout that is passed to the system allocator for `layout`.
 #[inline]
-fn outer(layout: Layout) -> Layout {
+fn system_layout(layout: Layout) -> Layout {
     class_of(layout).map_or(layout, layout_of)
 }
 
@@ -160,12 +160,12 @@ impl ThreadFreeLists {
         let mut classes = (1..=CLASSES).map(|step| (self.evicted.get() + step) % CLASSES);
         if let Some(class) = classes.find(|class| !self.first[*class].get().is_null()) {
             self.evicted.set(class);
-            self.give_back(class, EVICTED_BLOCKS);
+            self.free_cached(class, EVICTED_BLOCKS);
         }
     }
 
     /// Returns up to `blocks_max` cached blocks of this class to the system allocator.
-    fn give_back(&self, class: usize, blocks_max: usize) {
+    fn free_cached(&self, class: usize, blocks_max: usize) {
         for block in std::iter::from_fn(|| self.take(class)).take(blocks_max) {
             // SAFETY: the caller of `keep` guaranteed that the block is of this class.
             unsafe { System.dealloc(block, layout_of(class)) };
@@ -204,7 +204,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
             return map(layout);
         }
         // SAFETY: the caller promises that the layout is not empty.
-        unsafe { System.alloc_zeroed(outer(layout)) }
+        unsafe { System.alloc_zeroed(system_layout(layout)) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {

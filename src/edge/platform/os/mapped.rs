@@ -127,7 +127,7 @@ impl FileBacking for MappedSegment {
 
     fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> ! {
         let file = file_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
-        fail(&format!(
+        restart_or_exit(&format!(
             "the checkpoint is corrupt at {file}: the record at byte {offset} is corrupt and was not served"
         ))
     }
@@ -144,7 +144,7 @@ fn file_at(address: usize) -> Option<String> {
 }
 
 /// Restarts or ends the process from any thread. The WAL holds everything that was acknowledged.
-fn fail(what: &str) -> ! {
+fn restart_or_exit(what: &str) -> ! {
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
         restart::for_repair(what);
@@ -159,14 +159,14 @@ fn fail(what: &str) -> ! {
     unsafe { libc::_exit(EXIT_DISK_FAILED) }
 }
 
-/// Installs a `SIGBUS` handler that calls [`fail`] when a mapped page can't be read from disk.
+/// Installs a `SIGBUS` handler that calls [`restart_or_exit`] when a mapped page can't be read from disk.
 fn catch_unreadable_pages() {
     // The signal is raised where a thread reads a mapped file, which is never inside the allocator or the logger.
     // The handler may therefore use both.
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
         // SAFETY: the `siginfo_t` of `SIGBUS` has an address.
         let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
-        fail(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
+        restart_or_exit(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
     }
     // SAFETY: all zeros are a valid action.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };

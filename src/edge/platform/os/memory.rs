@@ -23,7 +23,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 static CHOSEN: OnceLock<u64> = OnceLock::new();
 
 /// Applies `--memory-bytes` to the whole process. A lower limit of the machine or a cgroup still holds.
-pub fn choose(bytes: u64) {
+pub fn set_memory_bytes(bytes: u64) {
     CHOSEN.get_or_init(|| bytes);
 }
 
@@ -53,7 +53,7 @@ impl MemoryLimits {
     }
 
     /// Combines the limits with the bytes in use. There is no budget unless segments can be mapped.
-    fn with(self, used: u64) -> MemoryUse {
+    fn with_usage(self, used: u64) -> MemoryUse {
         let budget = mapped::is_possible().then_some(self.budget);
         MemoryUse { hard_limit: self.hard, ..MemoryUse::within(self.soft, used, budget) }
     }
@@ -75,7 +75,7 @@ impl MemoryGauge {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (MemoryLimits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
-        let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
+        let measure = || limit.with_usage(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
         if !(is_rejecting || memory.is_short()) || !self.may_trim(memory, now) {
             return memory;
@@ -116,7 +116,7 @@ pub fn system_limit() -> u64 {
 
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
-    MemoryLimits::read().with(used_in(Path::new("/")))
+    MemoryLimits::read().with_usage(used_in(Path::new("/")))
 }
 
 /// Returns how many more bytes this process can use without harming others, given the machine's memory and the
@@ -136,10 +136,10 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
     let swap = limits.soft.saturating_sub(limits.budget);
     let others = (limits.hard - swap).saturating_sub(available).saturating_sub(used_in(root));
     let swapped = groups(root).into_iter().find_map(|group| match group {
-        Cgroup::V1(directory) => field(&read(&directory.join("memory.stat")), "total_swap "),
-        Cgroup::V2(directory) => number(&directory.join("memory.swap.current")),
+        Cgroup::V1(directory) => field(&read_or_empty(&directory.join("memory.stat")), "total_swap "),
+        Cgroup::V2(directory) => read_number(&directory.join("memory.swap.current")),
     });
-    let machine_swap = kilobytes(&read(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
+    let machine_swap = kilobytes(&read_or_empty(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
     let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
     (others >= EMPTY_MEMBER_BYTES).then(|| available.saturating_add(free_swap))
 }
@@ -154,7 +154,7 @@ enum Cgroup {
 /// tests.
 fn groups(root: &Path) -> Vec<Cgroup> {
     let mut groups = Vec::new();
-    for line in read(&root.join("proc/self/cgroup")).lines() {
+    for line in read_or_empty(&root.join("proc/self/cgroup")).lines() {
         // The line is "0::/path" in version 2, and "9:memory:/path" or "4:cpu,memory:/path" in version 1.
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
         // A container may see the host's path here although its own group is mounted at the top.
@@ -171,7 +171,7 @@ fn groups(root: &Path) -> Vec<Cgroup> {
 /// Reads the lowest limits of the machine and the cgroups. `hard` is where the kernel OOM-kills, and `soft` also
 /// respects `memory.high`. Both include usable swap space, and `budget` is `soft` without it.
 fn limits_in(root: &Path) -> MemoryLimits {
-    let machine = read(&root.join("proc/meminfo"));
+    let machine = read_or_empty(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
     let (mut swap, mut both, mut high) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
     let mut swappiness = None;
@@ -179,7 +179,7 @@ fn limits_in(root: &Path) -> MemoryLimits {
         match group {
             // The hierarchical figures cover ancestor cgroups, which a container may not see.
             Cgroup::V1(directory) => {
-                let stat = read(&directory.join("memory.stat"));
+                let stat = read_or_empty(&directory.join("memory.stat"));
                 let inherited = |name| field(&stat, name).unwrap_or(u64::MAX);
                 memory = memory
                     .min(limit(&directory, "memory.limit_in_bytes"))
@@ -187,7 +187,7 @@ fn limits_in(root: &Path) -> MemoryLimits {
                 both = both
                     .min(limit(&directory, "memory.memsw.limit_in_bytes"))
                     .min(inherited("hierarchical_memsw_limit "));
-                swappiness = swappiness.or(number(&directory.join("memory.swappiness")));
+                swappiness = swappiness.or(read_number(&directory.join("memory.swappiness")));
             }
             Cgroup::V2(directory) => {
                 memory = memory.min(limit(&directory, "memory.max"));
@@ -197,8 +197,8 @@ fn limits_in(root: &Path) -> MemoryLimits {
         }
     }
     // With a swappiness of 0, the kernel OOM-kills a process at a cgroup's limit instead of swapping.
-    let shuns_swap = swappiness.or(number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
-    let is_locked = kilobytes(&read(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
+    let shuns_swap = swappiness.or(read_number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
+    let is_locked = kilobytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
     let with_swap =
         |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
     MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
@@ -206,35 +206,35 @@ fn limits_in(root: &Path) -> MemoryLimits {
 
 /// The bytes of this process's anonymous memory, swapped memory and page tables.
 fn used_in(root: &Path) -> u64 {
-    let status = read(&root.join("proc/self/status"));
+    let status = read_or_empty(&root.join("proc/self/status"));
     ["RssAnon:", "VmSwap:", "VmPTE:"].iter().filter_map(|name| kilobytes(&status, name)).sum()
 }
 
 /// See [`available`].
 fn available_in(root: &Path) -> u64 {
-    let of_machine = kilobytes(&read(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
+    let of_machine = kilobytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
         let (directory, most, used) = match group {
             Cgroup::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
             Cgroup::V2(directory) => (directory, "memory.max", "anon "),
         };
         limit(&directory, most)
-            .saturating_sub(field(&read(&directory.join("memory.stat")), used).unwrap_or(0))
+            .saturating_sub(field(&read_or_empty(&directory.join("memory.stat")), used).unwrap_or(0))
     });
     of_groups.fold(of_machine, u64::min)
 }
 
-fn read(path: &Path) -> String {
+fn read_or_empty(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
 /// The limit in a cgroup's file, or `u64::MAX` if the file is missing or says `max`.
 fn limit(directory: &Path, name: &str) -> u64 {
-    number(&directory.join(name)).unwrap_or(u64::MAX)
+    read_number(&directory.join(name)).unwrap_or(u64::MAX)
 }
 
-fn number(path: &Path) -> Option<u64> {
-    read(path).trim().parse().ok()
+fn read_number(path: &Path) -> Option<u64> {
+    read_or_empty(path).trim().parse().ok()
 }
 
 /// Returns the bytes of a field that counts kilobytes.

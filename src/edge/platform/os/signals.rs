@@ -111,7 +111,7 @@ impl StopSignals {
         let _ = Clock.now();
         IS_AWAITED.store(true, Ordering::SeqCst);
         for signal in [libc::SIGTERM, libc::SIGINT] {
-            set_handler(signal, handle);
+            set_handler(signal, handle_stop_signal);
         }
         Ok(StopSignals { event, thread: None })
     }
@@ -171,7 +171,7 @@ fn notify(event: &OwnedFd) {
 /// Handles SIGTERM and SIGINT: begins a graceful stop if the server is ready, and otherwise ends the process.
 /// During that stop, only a SIGINT after [`FORCE_AFTER`] ends it. Makes only async-signal-safe calls: atomics,
 /// `clock_gettime`, `getpid`, `sigaction`, `raise`, `write` and `_exit`.
-extern "C" fn handle(signal: libc::c_int) {
+extern "C" fn handle_stop_signal(signal: libc::c_int) {
     let is_first = RECEIVED.compare_exchange(0, signal, Ordering::SeqCst, Ordering::SeqCst).is_ok();
     if IS_AWAITED.load(Ordering::SeqCst) || STOPPING_SINCE.load(Ordering::SeqCst) != 0 {
         let now = Clock.now();
@@ -214,11 +214,11 @@ pub fn set_up() {
     }
     set_default(libc::SIGABRT);
     set_handler(libc::SIGQUIT, quit);
-    set_handler(libc::SIGTERM, handle);
+    set_handler(libc::SIGTERM, handle_stop_signal);
     // A shell starts background jobs with SIGINT ignored. As with etcd, it stays ignored until the server is
     // ready.
     if !is_ignored(libc::SIGINT) {
-        set_handler(libc::SIGINT, handle);
+        set_handler(libc::SIGINT, handle_stop_signal);
     }
     // SAFETY: all zeroes is the empty set, which outlives the call. The pointer for the old mask may be null.
     let result = unsafe {

@@ -10,7 +10,7 @@ const STACK_BYTES: usize = 2 << 20;
 ///
 /// # Panics
 /// Panics if the thread cannot be created, or if `main` panics.
-pub fn run_with_enough(main: fn()) {
+pub fn run_with_enough_stack(main: fn()) {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the kernel writes one rlimit into `limit`.
     unsafe { libc::getrlimit(libc::RLIMIT_STACK, &raw mut limit) };

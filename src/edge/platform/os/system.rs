@@ -166,7 +166,7 @@ pub fn run_queue_waits() -> RunQueueWaits {
 
 /// Pins the allocator's mmap threshold. Otherwise glibc raises it whenever a large block is freed, and then keeps
 /// up to 64 MiB per thread that [`return_freed_memory`] cannot release.
-pub fn map_blocks_from(bytes: i32) {
+pub fn set_mmap_threshold(bytes: i32) {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
         // SAFETY: the call takes no pointers, and takes the allocator's own lock.
@@ -366,7 +366,7 @@ pub(crate) fn file_system_kind(file: BorrowedFd<'_>) -> io::Result<i64> {
 
 /// Disables copy-on-write (btrfs) for this file, so that preallocated space stays reserved. The file must be
 /// empty.
-pub(crate) fn write_in_place(file: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn set_no_copy_on_write(file: BorrowedFd<'_>) -> io::Result<()> {
     let flags = retry_on_intr(|| rustix::fs::ioctl_getflags(file))?;
     Ok(retry_on_intr(|| rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW))?)
 }
@@ -414,7 +414,7 @@ pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
 }
 
 /// The error to return instead of making a call that would kill the process.
-pub(crate) fn call_is_deadly() -> io::Error {
+pub(crate) fn seccomp_kill_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::PermissionDenied,
         "a seccomp filter kills processes that make this system call",
@@ -424,7 +424,7 @@ pub(crate) fn call_is_deadly() -> io::Error {
 /// Restricts the calling thread to these CPUs.
 pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
     if !may_schedule() {
-        return Err(call_is_deadly());
+        return Err(seccomp_kill_error());
     }
     let mut set = CpuSet::new();
     cpus.iter().for_each(|cpu| set.set(*cpu));
@@ -455,7 +455,7 @@ pub(crate) fn never_preempt() -> io::Result<()> {
 /// Changes how the calling thread is scheduled, if it has the default scheduling policy.
 fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<()> {
     if !may_schedule() {
-        return Err(call_is_deadly());
+        return Err(seccomp_kill_error());
     }
     let mut attributes = std::mem::MaybeUninit::<libc::sched_attr>::zeroed();
     let (bytes, this_thread, no_flags) = (size_of::<libc::sched_attr>(), 0, 0);
@@ -463,7 +463,7 @@ fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<(
     let result = unsafe {
         libc::syscall(libc::SYS_sched_getattr, this_thread, attributes.as_mut_ptr(), bytes, no_flags)
     };
-    check_size(result as isize)?;
+    size_or_errno(result as isize)?;
     // SAFETY: a value of zeros is valid, so it does not matter whether the kernel has filled it.
     let mut attributes = unsafe { attributes.assume_init() };
     if attributes.sched_policy != libc::SCHED_OTHER as u32 {
@@ -473,7 +473,7 @@ fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<(
     // SAFETY: the kernel reads `attributes`, which contains its own size.
     let result =
         unsafe { libc::syscall(libc::SYS_sched_setattr, this_thread, &raw const attributes, no_flags) };
-    check_size(result as isize).map(drop)
+    size_or_errno(result as isize).map(drop)
 }
 
 /// Returns a socket bound to a local TCP address. `[::]` always covers both IPv6 and IPv4, because setting
@@ -505,12 +505,12 @@ pub fn may_write(path: &Path) -> io::Result<()> {
 pub fn lock_memory() -> io::Result<()> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the kernel writes one rlimit into `limit`.
-    check(unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) })?;
+    errno_if_negative(unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) })?;
     if limit.rlim_cur != libc::RLIM_INFINITY && !has_capability(CAP_IPC_LOCK) {
         return Err(io::Error::other(format!("the locked memory limit is only {} bytes", limit.rlim_cur)));
     }
     // SAFETY: the call takes no pointers.
-    check(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)
+    errno_if_negative(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)
 }
 
 /// The capability that exempts a process from the locked memory limit (`linux/capability.h`).
@@ -541,7 +541,7 @@ pub(crate) fn set_socket_option(socket: BorrowedFd<'_>, level: i32, name: i32, v
     let result = unsafe {
         libc::setsockopt(socket.as_raw_fd(), level, name, std::ptr::from_ref(&value).cast(), length)
     };
-    check(result).map(drop)
+    errno_if_negative(result).map(drop)
 }
 
 /// Reads a socket option whose value is a number.
@@ -549,7 +549,7 @@ pub(crate) fn socket_option(socket: BorrowedFd<'_>, level: i32, name: i32) -> io
     let (mut value, mut length) = (0_i32, size_of::<i32>() as libc::socklen_t);
     let target = (&raw mut value).cast();
     // SAFETY: the kernel writes at most `length` bytes into `value`.
-    check(unsafe { libc::getsockopt(socket.as_raw_fd(), level, name, target, &raw mut length) })?;
+    errno_if_negative(unsafe { libc::getsockopt(socket.as_raw_fd(), level, name, target, &raw mut length) })?;
     Ok(value)
 }
 
@@ -564,11 +564,11 @@ pub fn raised_descriptor_limit() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // rustix assumes that this call cannot fail, but a seccomp filter can deny it.
     // SAFETY: the kernel writes one rlimit into `limit`.
-    check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
+    errno_if_negative(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
     if limit.rlim_cur < limit.rlim_max {
         let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
         // SAFETY: the kernel reads one rlimit from `raised`.
-        if check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) }).is_ok() {
+        if errno_if_negative(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) }).is_ok() {
             limit = raised;
         }
     }
@@ -576,7 +576,7 @@ pub fn raised_descriptor_limit() -> io::Result<u64> {
 }
 
 /// Creates an eventfd with a count of zero.
-pub fn event() -> io::Result<OwnedFd> {
+pub fn new_eventfd() -> io::Result<OwnedFd> {
     // The eventfd is blocking, because an io_uring read would otherwise fail with EAGAIN instead of waiting.
     Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC)?)
 }
@@ -606,7 +606,7 @@ pub(crate) fn epoll_control(
     let mut event = libc::epoll_event { events: events.cast_unsigned(), u64: token };
     // SAFETY: the kernel reads the event, which is valid until the call returns.
     let result = unsafe { libc::epoll_ctl(epoll.as_raw_fd(), control, target.as_raw_fd(), &raw mut event) };
-    check(result).map(drop)
+    errno_if_negative(result).map(drop)
 }
 
 /// Waits for readiness and returns the number of filled entries. The timeout is rounded up to whole
@@ -621,7 +621,7 @@ pub(crate) fn epoll_wait(
         .map_or(-1, |timeout| i32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX));
     // SAFETY: the kernel writes at most `count` entries into `ready`.
     let result = unsafe { libc::epoll_wait(epoll.as_raw_fd(), ready.as_mut_ptr(), count, milliseconds) };
-    check(result).map(|count| usize::try_from(count).expect("checked"))
+    errno_if_negative(result).map(|count| usize::try_from(count).expect("checked"))
 }
 
 /// Waits until some of the files are readable or closed, and returns the index of the first of them.
@@ -672,25 +672,25 @@ pub(crate) fn write_at(file: BorrowedFd<'_>, bytes: &[u8], offset: u64, flags: i
 
 /// Returns true for the transient errors of an interrupted or cancelled operation. They say nothing about the file
 /// or the socket, so the operation is retried.
-pub(crate) fn is_passing(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::ECANCELED))
 }
 
 /// Repeats a call as long as signals interrupt it.
 fn uninterrupted(mut call: impl FnMut() -> i32) -> io::Result<i32> {
     loop {
-        match check(call()) {
+        match errno_if_negative(call()) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             result => return result,
         }
     }
 }
 
-fn check(result: i32) -> io::Result<i32> {
+fn errno_if_negative(result: i32) -> io::Result<i32> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-fn check_size(result: isize) -> io::Result<usize> {
+fn size_or_errno(result: isize) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 

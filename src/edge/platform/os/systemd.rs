@@ -17,7 +17,7 @@ const START_EXTENSION: Duration = Duration::from_secs(300);
 static HAS_STATUS: AtomicBool = AtomicBool::new(false);
 
 /// True if systemd expects startup notifications, because `NOTIFY_SOCKET` is set.
-pub fn is_notified() -> bool {
+pub fn expects_notifications() -> bool {
     notify_socket().is_some()
 }
 
@@ -48,7 +48,7 @@ const HELD: &str = "etchd-held";
 /// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit
 /// sets it, too.
 pub fn holds_sockets() -> bool {
-    is_notified() && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
+    expects_notifications() && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }
 
 /// Passes a socket to systemd for the next start. systemd closes it if no start follows.

@@ -44,9 +44,9 @@ impl ElfFile {
         }
         let table = |offset: usize, numbers: usize| {
             Some(HeaderTable {
-                offset: long(&head, offset)?,
-                entry_bytes: short(&head, numbers)?.into(),
-                entries: short(&head, numbers + 2)?.into(),
+                offset: le_u64_at(&head, offset)?,
+                entry_bytes: le_u16_at(&head, numbers)?.into(),
+                entries: le_u16_at(&head, numbers + 2)?.into(),
             })
         };
         // The numbers here and below are field offsets in `Elf64_Ehdr`, `Elf64_Phdr` and `Elf64_Shdr` (see elf(5)).
@@ -56,26 +56,26 @@ impl ElfFile {
             Some(bytes.chunks_exact(table.entry_bytes.max(1)).map(<[u8]>::to_vec).collect::<Vec<_>>())
         };
         const MAPPED: u32 = 1;
-        let segments = entries(segments)?.into_iter().filter(|entry| word(entry, 0) == Some(MAPPED));
+        let segments = entries(segments)?.into_iter().filter(|entry| le_u32_at(entry, 0) == Some(MAPPED));
         let segments =
-            segments.filter_map(|entry| Some((long(&entry, 8)?, long(&entry, 32)?, long(&entry, 16)?)));
+            segments.filter_map(|entry| Some((le_u64_at(&entry, 8)?, le_u64_at(&entry, 32)?, le_u64_at(&entry, 16)?)));
         let segments = segments.collect();
         let sections: Option<Vec<(u32, ElfSection)>> = entries(sections)?
             .iter()
             .map(|entry| {
                 let section = ElfSection {
                     name: Vec::new(),
-                    kind: word(entry, 4)?,
-                    address: long(entry, 16)?,
-                    offset: long(entry, 24)?,
-                    size: long(entry, 32)?,
-                    link: word(entry, 40)?,
+                    kind: le_u32_at(entry, 4)?,
+                    address: le_u64_at(entry, 16)?,
+                    offset: le_u64_at(entry, 24)?,
+                    size: le_u64_at(entry, 32)?,
+                    link: le_u32_at(entry, 40)?,
                 };
-                Some((word(entry, 0)?, section))
+                Some((le_u32_at(entry, 0)?, section))
             })
             .collect();
         let sections = sections?;
-        let names = &sections.get(usize::from(short(&head, 62)?))?.1;
+        let names = &sections.get(usize::from(le_u16_at(&head, 62)?))?.1;
         let names = read(&file, names.offset, names.size)?;
         let named =
             |(name, section): (u32, ElfSection)| ElfSection { name: text(&names, name).to_vec(), ..section };
@@ -118,7 +118,7 @@ impl ElfFile {
         // at 16.
         let symbols = table.as_chunks::<24>().0.iter().filter(|symbol| symbol[4] & 0xf == FUNCTION);
         let mut all: Vec<(u64, u64, u32)> = symbols
-            .filter_map(|symbol| Some((long(symbol, 8)?, long(symbol, 16)?, word(symbol, 0)?)))
+            .filter_map(|symbol| Some((le_u64_at(symbol, 8)?, le_u64_at(symbol, 16)?, le_u32_at(symbol, 0)?)))
             .collect();
         all.sort_unstable();
         FunctionSymbols { all, names }
@@ -163,15 +163,15 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-fn short(bytes: &[u8], at: usize) -> Option<u16> {
+fn le_u16_at(bytes: &[u8], at: usize) -> Option<u16> {
     field(bytes, at).map(u16::from_le_bytes)
 }
 
-fn word(bytes: &[u8], at: usize) -> Option<u32> {
+fn le_u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     field(bytes, at).map(u32::from_le_bytes)
 }
 
-fn long(bytes: &[u8], at: usize) -> Option<u64> {
+fn le_u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     field(bytes, at).map(u64::from_le_bytes)
 }
 

@@ -19,7 +19,7 @@ struct StringTable {
 }
 
 impl StringTable {
-    fn number(&mut self, text: &str) -> u64 {
+    fn intern(&mut self, text: &str) -> u64 {
         if let Some(number) = self.numbers.get(text) {
             return *number;
         }
@@ -35,8 +35,8 @@ impl StringTable {
 pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut texts = StringTable { numbers: HashMap::new(), all: Vec::new() };
-    texts.number("");
-    let mut value_type = |kind, unit| ValueType { kind: texts.number(kind), unit: texts.number(unit) };
+    texts.intern("");
+    let mut value_type = |kind, unit| ValueType { kind: texts.intern(kind), unit: texts.intern(unit) };
     let mut profile = Profile {
         sample_types: vec![value_type("samples", "count"), value_type("cpu", "nanoseconds")],
         period_type: value_type("cpu", "nanoseconds"),
@@ -51,7 +51,7 @@ pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, 
         profile.samples.push(Sample {
             location_ids: stack.iter().map(|address| id_of(&mut locations, *address)).collect(),
             values: vec![*count, count * nanos(period)],
-            label: Label { key: texts.number("thread"), text: texts.number(name) },
+            label: Label { key: texts.intern("thread"), text: texts.intern(name) },
         });
     }
     for (code, id) in stacks.code.iter().zip(1..) {
@@ -60,7 +60,7 @@ pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, 
             memory_start: code.addresses.start,
             memory_limit: code.addresses.end,
             file_offset: code.position,
-            filename: texts.number(&code.path),
+            filename: texts.intern(&code.path),
             // Otherwise pprof would look for the binary to symbolize it.
             has_functions: true,
         });
@@ -75,9 +75,9 @@ pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, 
     for (symbol, id) in functions {
         let symbol = String::from_utf8_lossy(symbol);
         // The alternate format omits the trailing hash.
-        let name = texts.number(&format!("{:#}", rustc_demangle::demangle(&symbol)));
+        let name = texts.intern(&format!("{:#}", rustc_demangle::demangle(&symbol)));
         // pprof treats a name that equals its system name as C++, and strips the types in angle brackets.
-        profile.functions.push(Function { id, name, system_name: texts.number(&symbol) });
+        profile.functions.push(Function { id, name, system_name: texts.intern(&symbol) });
     }
     profile.string_table = texts.all;
     let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());

@@ -131,7 +131,7 @@ impl CredentialQueue {
     }
 
     /// Waits for a job on `semaphore`, runs it, and notifies its loop.
-    fn carry_out(&self, semaphore: &File) {
+    fn run_next_job(&self, semaphore: &File) {
         let CredentialRequest { job, requester } = self.pop(semaphore);
         let mut random = [0; 16];
         Clock.entropy(&mut random);
@@ -141,7 +141,7 @@ impl CredentialQueue {
     /// Runs the jobs that are signalled to the lower-priority threads.
     fn work(&self) -> ! {
         loop {
-            self.carry_out(&self.nicer);
+            self.run_next_job(&self.nicer);
         }
     }
 }
@@ -159,11 +159,11 @@ fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
     let queue = Arc::new(CredentialQueue::new()?);
     let (first, cpus) = (Arc::clone(&queue), cpus.to_vec());
     start_thread(move || {
-        leave_the_loops_alone(&cpus, 0);
+        reset_scheduling(&cpus, 0);
         for started in 0..thread::available_parallelism().map_or(1, usize::from) {
             let (next, cpus) = (Arc::clone(&first), cpus.clone());
             let work = move || {
-                leave_the_loops_alone(&cpus, NICENESS);
+                reset_scheduling(&cpus, NICENESS);
                 next.work();
             };
             if let Err(error) = start_thread(work) {
@@ -171,14 +171,14 @@ fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
                 if started == 0 {
                     // This thread has to run all jobs. It runs the one that was signalled to it, and then leaves
                     // `is_first_idle` false, so that all later ones use the `nicer` semaphore.
-                    first.carry_out(&first.first);
+                    first.run_next_job(&first.first);
                     first.work();
                 }
                 break;
             }
         }
         loop {
-            first.carry_out(&first.first);
+            first.run_next_job(&first.first);
             first.is_first_idle.store(true, Ordering::Relaxed);
         }
     })?;
@@ -191,7 +191,7 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
 
 /// Resets what the thread inherited from the loop that started it: the CPU affinity and the short time slices. Also
 /// raises its nice value by `niceness`.
-fn leave_the_loops_alone(cpus: &[usize], niceness: i32) {
+fn reset_scheduling(cpus: &[usize], niceness: i32) {
     let (placed, nicer) = (system::run_thread_on(cpus), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {
         tracing::warn!(%error, "password verification will slow down other requests: allow sched_setaffinity and sched_setattr");

@@ -63,12 +63,12 @@ pub fn choose(
     match probe().and_then(|features| features.suffice()) {
         Ok(()) => Ok(ReactorChoice { kind: ReactorKind::Uring, warning: None }),
         Err(error) if preference == ReactorPreference::Uring => Err(error),
-        Err(error) => Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: Some(falls_back(&error)) }),
+        Err(error) => Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: Some(fallback_warning(&error)) }),
     }
 }
 
 /// Returns the warning of a server that uses epoll because of `error`.
-pub fn falls_back(error: &SetupError) -> String {
+pub fn fallback_warning(error: &SetupError) -> String {
     format!("falling back to epoll, which has similar latency and uses up to 20% more CPU: {error}")
 }
 

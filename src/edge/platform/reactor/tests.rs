@@ -20,7 +20,7 @@ use super::host::{FaultInjection, HostIo, HostOptions, IoOperation};
 use super::ring::{RingFeatures, RingReactor};
 use crate::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, ScratchDir, SyncPolicy};
 use crate::io::{
-    CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, LogIo as _,
+    CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, WalIo as _,
     SendPieces, SetupError, SocketIo as _, Waker,
 };
 use crate::net::{ListenAddress, Listener};
@@ -883,7 +883,7 @@ fn writes_one_by_one_reach_the_file_and_fail_for_good<K: Kind>() {
         std::thread::sleep(slow);
         result
     })));
-    world.io.log_writes().assume_alone();
+    world.io.log_writes().assume_inline_writes();
     log_write(&mut world, 1, 0, 1, 4096);
     expect_written(&mut world, 1);
     assert!(world.io.blocked() >= slow, "{:?}", world.io.blocked());
@@ -976,7 +976,7 @@ fn an_interrupted_write_is_made_again<K: Kind>() {
     })));
     write_ten(&mut world, &log);
     // Repeat the ten writes inline.
-    world.io.log_writes().assume_alone();
+    world.io.log_writes().assume_inline_writes();
     for token in 10..20 {
         log_write(&mut world, token, 4096 * token, 1, 4096);
         expect_written(&mut world, token);

@@ -43,7 +43,7 @@ struct InternalWaker(Arc<LoopWake>);
 impl LoopWake {
     /// `ring` is the descriptor of the loop's ring, if it accepts messages from other rings.
     pub(crate) fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
-        let event = File::from(system::event()?);
+        let event = File::from(system::new_eventfd()?);
         let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
         Ok(Arc::new(LoopWake { sleep: SleepState::new(), event, ring }))
     }
@@ -79,7 +79,7 @@ impl LoopWake {
         self.ring.store(NO_RING, Ordering::Release);
     }
 
-    fn end_sleep(&self) {
+    fn signal_eventfd(&self) {
         // This fails only if the count is close to 2^64, which no number of unread wakes reaches.
         (&self.event).write_all(&1_u64.to_ne_bytes()).expect("an eventfd takes a wake");
     }
@@ -88,12 +88,12 @@ impl LoopWake {
 impl WakeBackend for LoopWake {
     fn wake(&self) {
         if self.sleep.notify(CALLED) {
-            self.end_sleep();
+            self.signal_eventfd();
         }
     }
 
     fn wake_now(&self) {
-        self.end_sleep();
+        self.signal_eventfd();
     }
 
     fn wake_by_message(&self) -> Option<RawFd> {
@@ -102,7 +102,7 @@ impl WakeBackend for LoopWake {
         }
         let ring = Some(self.ring.load(Ordering::Acquire)).filter(|ring| *ring != NO_RING);
         if ring.is_none() {
-            self.end_sleep();
+            self.signal_eventfd();
         }
         ring
     }
@@ -111,12 +111,12 @@ impl WakeBackend for LoopWake {
 impl WakeBackend for InternalWaker {
     fn wake(&self) {
         if self.0.sleep.notify(NUDGED) {
-            self.0.end_sleep();
+            self.0.signal_eventfd();
         }
     }
 
     fn wake_now(&self) {
-        self.0.end_sleep();
+        self.0.signal_eventfd();
     }
 }
 

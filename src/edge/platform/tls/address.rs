@@ -29,7 +29,7 @@ pub(super) fn check(certificate: &[u8], address: IpAddr) -> Result<(), String> {
         let others = addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
         return Err(format!("x509: certificate is valid for {others}, not {address}"));
     }
-    if dns::has_name(address, |host| names.iter().any(|name| stands_for(name, host))) {
+    if dns::has_name(address, |host| names.iter().any(|name| name_covers_host(name, host))) {
         return Ok(());
     }
     let mut failure = String::new();
@@ -47,7 +47,7 @@ pub(super) fn check(certificate: &[u8], address: IpAddr) -> Result<(), String> {
 }
 
 /// True if a name in a certificate covers a host. As in etcd, a wildcard matches any number of labels.
-fn stands_for(name: &str, host: &str) -> bool {
+fn name_covers_host(name: &str, host: &str) -> bool {
     name.strip_prefix('*').map_or(name == host, |below| below.starts_with('.') && host.ends_with(below))
 }
 
@@ -79,8 +79,8 @@ mod tests {
 
     #[test]
     fn patterns_stand_for_hosts_below() {
-        assert!(stands_for("*.a.example", "b.a.example") && stands_for("*.a.example", "c.b.a.example"));
-        assert!(stands_for("a.example", "a.example") && !stands_for("a.example", "b.a.example"));
-        assert!(!stands_for("*.a.example", "ba.example") && !stands_for("*.a.example", "a.example"));
+        assert!(name_covers_host("*.a.example", "b.a.example") && name_covers_host("*.a.example", "c.b.a.example"));
+        assert!(name_covers_host("a.example", "a.example") && !name_covers_host("a.example", "b.a.example"));
+        assert!(!name_covers_host("*.a.example", "ba.example") && !name_covers_host("*.a.example", "a.example"));
     }
 }

@@ -60,7 +60,7 @@ pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
 
 /// True if a client that connects to `host`, and uses this PEM file as its CA, would accept the same certificate
 /// from the server.
-pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
+pub fn is_own_ca_for(file: &Path, host: IpAddr) -> bool {
     let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let Some(certificate) = certificate else { return false };
     Certificate::parse(&certificate).is_ok_and(|parsed| {

@@ -14,9 +14,9 @@ use rustls::{
 
 use super::identity::ReloadingIdentity;
 use super::outbound::{ServerVerifier, TlsConnector};
-use super::trust::{CaBundle, TrustStore, authorities};
+use super::trust::{CaBundle, TrustStore, read_ca_file};
 use super::{error_text, suites};
-use crate::net::is_over;
+use crate::net::is_timeout;
 
 /// The environment variables that name CAs besides the system's: a file, and a list of directories.
 const CERT_FILE: &str = "SSL_CERT_FILE";
@@ -66,8 +66,8 @@ impl TlsClient {
         let first = match settings.authorities.as_deref() {
             _ if settings.trusts_all => Vec::new(),
             // As in Go, only both variables together replace the system's CAs.
-            None if variable(CERT_FILE).is_some() && variable(CERT_DIR).is_some() => Vec::new(),
-            file => authorities(file)?,
+            None if non_empty_env_var(CERT_FILE).is_some() && non_empty_env_var(CERT_DIR).is_some() => Vec::new(),
+            file => read_ca_file(file)?,
         };
         let identity = if shows_none {
             None
@@ -93,7 +93,7 @@ impl TlsClient {
         }
         let named = self.settings.authorities.clone();
         let read = move || {
-            let files = named.clone().map_or_else(files_of_variables, |file| vec![file]);
+            let files = named.clone().map_or_else(ca_files_from_env, |file| vec![file]);
             let mut all = CaBundle::default();
             for bundle in files.iter().filter_map(|file| read_again(file)).map(|pem| CaBundle::parse(&pem)) {
                 all.is_partial |= bundle.is_partial;
@@ -116,14 +116,14 @@ impl TlsClient {
     }
 }
 
-fn variable(name: &str) -> Option<OsString> {
+fn non_empty_env_var(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
-fn files_of_variables() -> Vec<PathBuf> {
-    let directories = variable(CERT_DIR).unwrap_or_default();
+fn ca_files_from_env() -> Vec<PathBuf> {
+    let directories = non_empty_env_var(CERT_DIR).unwrap_or_default();
     let entries = env::split_paths(&directories).flat_map(fs::read_dir).flatten().flatten();
-    entries.map(|entry| entry.path()).chain(variable(CERT_FILE).map(PathBuf::from)).collect()
+    entries.map(|entry| entry.path()).chain(non_empty_env_var(CERT_FILE).map(PathBuf::from)).collect()
 }
 
 /// The [`plain_text`] of a file, if it can be read now. A pipe is skipped, because it could block.
@@ -177,7 +177,7 @@ impl TlsMismatch {
         let has_hello = stream.conn.protocol_version().is_some();
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
         let mismatch = match of_tls {
-            None if is_over(error) => None,
+            None if is_timeout(error) => None,
             None | Some(Error::InvalidMessage(_)) if !has_hello => Some(TlsMismatch::ServerIsPlain),
             // Servers check allowed names and CRLs after the handshake, and then just close the connection.
             None => Some(TlsMismatch::ClientRejected),

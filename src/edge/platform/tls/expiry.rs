@@ -64,13 +64,13 @@ pub type CertificatesInUse<'a> = (&'static str, &'a TlsSettings, bool);
 pub fn warnings<'a>(used: impl Iterator<Item = CertificatesInUse<'a>>) -> Vec<String> {
     let now = Clock.unix_time().as_secs();
     let warning = |mut file: WatchedFile| {
-        let (events, ValidityPeriod { end, .. }) = (file.look(now)?, file.validity?);
+        let (events, ValidityPeriod { end, .. }) = (file.poll_event(now)?, file.validity?);
         let WatchedFile { flag, path, kind, .. } = &file;
         let ends = log::timestamp(end, 0);
         let (path, text, advice) = (path.display(), events.text(), kind.advice());
         Some(format!("--{flag} {path}, valid until {ends}: {text}; {advice}"))
     };
-    used.flat_map(watched).filter_map(warning).collect()
+    used.flat_map(files_to_watch).filter_map(warning).collect()
 }
 
 /// The expiry times of the certificates in use.
@@ -86,17 +86,17 @@ impl CertificateEnds {
 
     /// Starts monitoring these files.
     pub fn watch<'a>(used: impl Iterator<Item = CertificatesInUse<'a>>) -> Arc<CertificateEnds> {
-        let mut files: Vec<WatchedFile> = used.flat_map(watched).collect();
+        let mut files: Vec<WatchedFile> = used.flat_map(files_to_watch).collect();
         let ends = files.iter().map(|file| (file.flag.clone(), AtomicU64::new(0))).collect();
         let ends = Arc::new(CertificateEnds(ends));
         if files.is_empty() {
             return ends;
         }
-        ends.look(&mut files);
+        ends.poll_files(&mut files);
         let known = Arc::downgrade(&ends);
         let look = move || {
             while let Some(ends) = known.upgrade() {
-                ends.look(&mut files);
+                ends.poll_files(&mut files);
                 drop(ends);
                 thread::sleep(INTERVAL);
             }
@@ -108,10 +108,10 @@ impl CertificateEnds {
     }
 
     /// Reloads changed files, logs their expiry events, and publishes their expiry times, with 0 for unknown.
-    fn look(&self, files: &mut [WatchedFile]) {
+    fn poll_files(&self, files: &mut [WatchedFile]) {
         let now = Clock.unix_time().as_secs();
         for (file, (_, end)) in files.iter_mut().zip(&self.0) {
-            if let Some(events) = file.look(now) {
+            if let Some(events) = file.poll_event(now) {
                 file.log(events, now);
             }
             end.store(file.validity.map_or(0, |validity| validity.end), Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl ExpiryEvent {
 }
 
 /// The configured certificate, client certificate and CA files of one kind of listener.
-fn watched((prefix, settings, is_generated): CertificatesInUse<'_>) -> Vec<WatchedFile> {
+fn files_to_watch((prefix, settings, is_generated): CertificatesInUse<'_>) -> Vec<WatchedFile> {
     let own = if is_generated { CertificateFileKind::Generated } else { CertificateFileKind::Own };
     let [outgoing, _] = &settings.outgoing;
     let files = [
@@ -173,13 +173,13 @@ impl WatchedFile {
     }
 
     /// Reloads the file if it has changed, and returns the event to log, if any.
-    fn look(&mut self, now: u64) -> Option<ExpiryEvent> {
+    fn poll_event(&mut self, now: u64) -> Option<ExpiryEvent> {
         // The server does not use a file that is currently unreadable, so keep the last validity.
         if let Ok(found) = self.files.get().0
             && self.validity.replace(*found) != Some(*found)
         {
             self.warned = None;
-            if !is_due(&found, now) {
+            if !is_in_warning_period(&found, now) {
                 return Some(ExpiryEvent::Renewed);
             }
         }
@@ -188,7 +188,7 @@ impl WatchedFile {
             let has_ended_since = warned < validity.end && validity.end <= now;
             now.saturating_sub(warned) < REPEAT_SECONDS && !has_ended_since
         });
-        if !is_due(&validity, now) || is_repeated {
+        if !is_in_warning_period(&validity, now) || is_repeated {
             return None;
         }
         self.warned = Some(now);
@@ -211,7 +211,7 @@ impl WatchedFile {
 }
 
 /// True if the certificate has expired, or is close enough to its expiry for warnings.
-fn is_due(validity: &ValidityPeriod, now: u64) -> bool {
+fn is_in_warning_period(validity: &ValidityPeriod, now: u64) -> bool {
     let lifetime = validity.end.saturating_sub(validity.begin);
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
 }
@@ -251,25 +251,25 @@ mod tests {
     #[test]
     fn the_log_warns_once_a_day_and_at_the_end() {
         let mut file = watched(365, 31 * DAY_SECONDS);
-        assert_eq!(file.look(NOW), None);
-        assert_eq!(file.look(NOW + 2 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
-        assert_eq!(file.look(NOW + 3 * DAY_SECONDS - 1), None);
-        assert_eq!(file.look(NOW + 3 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
-        assert_eq!(file.look(NOW + 31 * DAY_SECONDS - 1), Some(ExpiryEvent::EndsSoon));
+        assert_eq!(file.poll_event(NOW), None);
+        assert_eq!(file.poll_event(NOW + 2 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
+        assert_eq!(file.poll_event(NOW + 3 * DAY_SECONDS - 1), None);
+        assert_eq!(file.poll_event(NOW + 3 * DAY_SECONDS), Some(ExpiryEvent::EndsSoon));
+        assert_eq!(file.poll_event(NOW + 31 * DAY_SECONDS - 1), Some(ExpiryEvent::EndsSoon));
         assert_eq!(
-            file.look(NOW + 31 * DAY_SECONDS),
+            file.poll_event(NOW + 31 * DAY_SECONDS),
             Some(ExpiryEvent::HasEnded),
             "this is not a repetition"
         );
-        assert_eq!(file.look(NOW + 31 * DAY_SECONDS + 1), None);
+        assert_eq!(file.poll_event(NOW + 31 * DAY_SECONDS + 1), None);
     }
 
     #[test]
     fn certificates_that_are_renewed_by_tools_cause_no_warning() {
         // They are renewed when a third of their time is left.
         for (days, left) in [(90, 30 * DAY_SECONDS), (1, 8 * 60 * 60)] {
-            assert_eq!(watched(days, left).look(NOW), None, "{days} days");
-            assert_eq!(watched(days, left * 2 / 3).look(NOW), Some(ExpiryEvent::EndsSoon), "{days} days");
+            assert_eq!(watched(days, left).poll_event(NOW), None, "{days} days");
+            assert_eq!(watched(days, left * 2 / 3).poll_event(NOW), Some(ExpiryEvent::EndsSoon), "{days} days");
         }
     }
 }

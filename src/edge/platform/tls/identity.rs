@@ -39,7 +39,7 @@ impl ReloadingIdentity {
     ) -> Result<ReloadingIdentity, String> {
         let paths = [certificate, key];
         let files =
-            ReloadedFiles::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
+            ReloadedFiles::new(paths.to_vec(), move |contents| parse_key_pair(&contents[0], &contents[1], &provider));
         let good = Mutex::new(files.get().0?);
         Ok(ReloadingIdentity { files, paths, good })
     }
@@ -51,7 +51,7 @@ impl ReloadingIdentity {
     }
 
     /// Reloads the files if they have changed, which may block, and returns the last usable pair.
-    pub(super) fn newest(&self) -> Arc<CertifiedKey> {
+    pub(super) fn reload_and_get(&self) -> Arc<CertifiedKey> {
         let (pair, has_changed) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
         match pair {
@@ -70,13 +70,13 @@ impl ReloadingIdentity {
 
 impl ResolvesServerCert for ReloadingIdentity {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.newest())
+        Some(self.reload_and_get())
     }
 }
 
 impl ResolvesClientCert for ReloadingIdentity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.newest())
+        Some(self.reload_and_get())
     }
 
     fn has_certs(&self) -> bool {
@@ -108,7 +108,7 @@ impl fmt::Debug for ReloadingIdentity {
 ///
 /// # Errors
 /// Those of Go's `tls.X509KeyPair`, with the cause added where Go's text omits it.
-pub(super) fn pair(
+pub(super) fn parse_key_pair(
     chain_pem: &[u8],
     key_pem: &[u8],
     provider: &CryptoProvider,
@@ -138,7 +138,7 @@ fn no_certificate(contents: &[u8]) -> String {
                     have been switched"
                 .to_owned();
         }
-        _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped(&labels),
+        _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped_blocks_suffix(&labels),
     };
     format!(
         "tls: {what}: {}",
@@ -159,7 +159,7 @@ fn no_key(contents: &[u8]) -> String {
         }
         _ => {
             "failed to find PEM block with type ending in \"PRIVATE KEY\" in key input".to_owned()
-                + &skipped(&labels)
+                + &skipped_blocks_suffix(&labels)
         }
     };
     format!(
@@ -168,6 +168,6 @@ fn no_key(contents: &[u8]) -> String {
     )
 }
 
-fn skipped(labels: &[String]) -> String {
+fn skipped_blocks_suffix(labels: &[String]) -> String {
     format!(" after skipping PEM blocks of the following types: [{}]", labels.join(" "))
 }

@@ -46,7 +46,7 @@ struct OutgoingPeerTls {
 impl OutgoingPeerTls {
     fn reload(&self) {
         // Both getters reload changed files, and cache the result.
-        self.identity.newest();
+        self.identity.reload_and_get();
         self.client.get();
     }
 }

@@ -36,7 +36,7 @@ mod trust;
 mod verifier;
 mod x509;
 
-pub use certificate::proves_itself;
+pub use certificate::is_own_ca_for;
 pub use client::{ClientSettings, ClientStream, TlsClient, TlsMismatch, plain_text, read_again};
 pub use error_text::{TlsFailure, of_certificate as certificate_error_text, quoted};
 pub use expiry::{CertificateEnds, CertificatesInUse, warnings};

@@ -164,12 +164,12 @@ impl TlsClients {
         self.handshakes.push_back((now, key));
         self.silent.push_back((now, key));
         self.silent_live += 1;
-        self.make_space(now);
+        self.evict_silent_clients(now);
     }
 
     /// Closes the oldest clients that have not sent a whole record, while they are too many or buffer too many
     /// bytes. Those that have just connected are spared, unless the byte limit is exceeded.
-    fn make_space(&mut self, now: Monotonic) {
+    fn evict_silent_clients(&mut self, now: Monotonic) {
         while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
             let Some((since, key)) = self.silent.front().copied() else { return };
             let is_silent = self.is_silent(key);
@@ -212,8 +212,8 @@ impl TlsClients {
             TlsStage::Silent(input, _) => {
                 input.extend_from_slice(bytes);
                 self.silent_bytes += bytes.len();
-                self.hear(key);
-                self.make_space(self.now);
+                self.detect_protocol(key);
+                self.evict_silent_clients(self.now);
             }
             TlsStage::Away(input) => {
                 if keep_early(input, bytes, &mut client.is_paused) {
@@ -223,7 +223,7 @@ impl TlsClients {
             TlsStage::Shaking(handshake) => {
                 handshake.input.extend_from_slice(bytes);
                 if has_record(&handshake.input) {
-                    self.send_away(key);
+                    self.submit_handshake(key);
                 }
             }
             TlsStage::Ready(handshake) => {
@@ -237,7 +237,7 @@ impl TlsClients {
 
     /// Examines the first bytes of a client. A whole TLS record starts the handshake. A plaintext client is passed
     /// to the session and forgotten here if the listener accepts both, and is rejected otherwise.
-    fn hear(&mut self, key: SlabKey) {
+    fn detect_protocol(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let TlsStage::Silent(input, address) = &mut client.stage else { return };
         let is_plain = !looks_like_tls(input);
@@ -250,7 +250,7 @@ impl TlsClients {
         if !is_plain {
             client.stage =
                 TlsStage::Shaking(Box::new(Handshake { key, client: address, input, connection: None }));
-            return self.send_away(key);
+            return self.submit_handshake(key);
         }
         if self.listeners[client.listener] == ListenerSecurity::Both {
             let listener = client.listener;
@@ -259,7 +259,7 @@ impl TlsClients {
             self.events.push_back(TlsEvent::Received(key, input));
             return;
         }
-        reject(
+        log_rejection(
             self.endpoint,
             address,
             "tls: first record does not look like a TLS handshake".to_owned().into(),
@@ -272,7 +272,7 @@ impl TlsClients {
     }
 
     /// Passes a handshake to the threads, or queues it if they have too many.
-    fn send_away(&mut self, key: SlabKey) {
+    fn submit_handshake(&mut self, key: SlabKey) {
         let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
         let Some(client) = find(&mut self.clients, key) else {
             return;
@@ -294,11 +294,11 @@ impl TlsClients {
     pub fn turn(&mut self, now: Monotonic) {
         self.now = now;
         while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
-            self.came_back(handshake, step);
+            self.handle_handshake_step(handshake, step);
         }
         while self.queue.as_ref().is_some_and(HandshakeQueue::has_space) {
             let Some(key) = self.ready.pop_front() else { break };
-            self.send_away(key);
+            self.submit_handshake(key);
         }
         // Entries of clients that have sent something meanwhile must not pile up.
         while self.silent.front().is_some_and(|(_, key)| !self.is_silent(*key)) {
@@ -306,7 +306,7 @@ impl TlsClients {
         }
         let timeout = Duration::from_secs(HANDSHAKE_SECONDS);
         while let Some((since, key)) = self.handshakes.front().copied() {
-            let is_shaking = self.get(key).is_some_and(TlsConnection::is_shaking);
+            let is_shaking = self.get(key).is_some_and(TlsConnection::is_handshaking);
             if is_shaking && now.since(since) < timeout {
                 break;
             }
@@ -339,7 +339,7 @@ impl TlsClients {
 
     /// Sends the output of a handshake that a thread has returned. Then it continues the handshake, accepts the
     /// client or rejects it. Bytes that arrived meanwhile are processed, and paused receiving resumes.
-    fn came_back(&mut self, mut handshake: Box<Handshake>, step: HandshakeStep) {
+    fn handle_handshake_step(&mut self, mut handshake: Box<Handshake>, step: HandshakeStep) {
         let key = handshake.key;
         let Some(client) = find(&mut self.clients, key) else {
             return;
@@ -358,7 +358,7 @@ impl TlsClients {
                 let can_go_on = !meanwhile.is_empty() && has_record(&handshake.input);
                 client.stage = TlsStage::Shaking(handshake);
                 if can_go_on {
-                    self.send_away(key);
+                    self.submit_handshake(key);
                 } else if client.is_over {
                     self.close(key);
                 }
@@ -380,7 +380,7 @@ impl TlsClients {
                 }
             }
             HandshakeState::Failed(failure) => {
-                reject(self.endpoint, handshake.client, failure);
+                log_rejection(self.endpoint, handshake.client, failure);
                 self.end(key);
             }
         }
@@ -515,7 +515,7 @@ impl TlsClients {
 
 impl TlsConnection {
     /// True until the handshake is over, even if the client has sent nothing yet.
-    fn is_shaking(&self) -> bool {
+    fn is_handshaking(&self) -> bool {
         matches!(
             self.stage,
             TlsStage::Silent(..) | TlsStage::Shaking(_) | TlsStage::Ready(_) | TlsStage::Away(_)
@@ -536,11 +536,11 @@ fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
 }
 
 /// Logs a warning about a rejected connection. Repeated warnings about the same peer are rate-limited.
-fn reject(endpoint: &str, client: Option<SocketAddr>, TlsFailure { error, advice }: TlsFailure) {
+fn log_rejection(endpoint: &str, client: Option<SocketAddr>, TlsFailure { error, advice }: TlsFailure) {
     // A rejected member retries several times a second.
     static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
     let reason = format!("{endpoint} {:?} {error}", client.map(|client| client.ip()));
-    let repeated = if endpoint == "peer" { REPEATS.count(reason, Clock.now()) } else { Some(0) };
+    let repeated = if endpoint == "peer" { REPEATS.admit(reason, Clock.now()) } else { Some(0) };
     let Some(repeated) = repeated else { return };
     let remote_addr = client.map(|client| client.to_string()).unwrap_or_default();
     let repeated = (repeated > 0).then_some(repeated);

@@ -38,7 +38,7 @@ const SYSTEM_AUTHORITIES: [&str; 6] = [
 ///
 /// # Errors
 /// The file can't be read. The text is that of Go.
-pub(super) fn authorities(path: Option<&Path>) -> Result<Vec<u8>, String> {
+pub(super) fn read_ca_file(path: Option<&Path>) -> Result<Vec<u8>, String> {
     match path {
         Some(path) => {
             let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
@@ -97,7 +97,7 @@ pub(super) fn startup_cas(settings: &TlsSettings) -> Result<&[CertificateDer<'st
     if let Some(certificates) = loaded.get() {
         return Ok(certificates);
     }
-    let bundle = CaBundle::parse(&authorities(settings.authorities.as_deref())?);
+    let bundle = CaBundle::parse(&read_ca_file(settings.authorities.as_deref())?);
     if bundle.is_partial && settings.authorities.is_some() {
         return Err(MALFORMED.to_owned());
     }
@@ -294,7 +294,7 @@ impl<T> TrustReloader<T> {
     /// members at different times, so its peers may still have such certificates too.
     fn is_needed(&self, ca: &AddedCa, others: &[AddedCa]) -> bool {
         let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
-        self.own.iter().map(|identity| identity.newest()).any(|own| {
+        self.own.iter().map(|identity| identity.reload_and_get()).any(|own| {
             let is_valid = |roots| {
                 verifier::verify_chain(roots, &own.cert, UnixTime::now(), CertificatePurpose::Any).is_ok()
             };

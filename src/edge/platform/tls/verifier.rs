@@ -77,7 +77,7 @@ impl AllowedNames {
             if self.names.is_empty() { ("hostname", &self.hosts) } else { ("cn", &self.names) };
         let setting = format!("--{whose}-cert-allowed-{kind}");
         let common_name = &*certificate.common_name;
-        let Some(repeated) = REPEATS.count(format!("{setting} {common_name}"), Clock.now()) else { return };
+        let Some(repeated) = REPEATS.admit(format!("{setting} {common_name}"), Clock.now()) else { return };
         let hosts = certificate::host_list(certificate);
         tracing::warn!(
             common_name,
@@ -94,7 +94,7 @@ impl AllowedNames {
     }
 }
 
-pub(super) fn seconds(time: UnixTime) -> i64 {
+pub(super) fn unix_seconds(time: UnixTime) -> i64 {
     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
 }
 
@@ -106,7 +106,7 @@ pub(super) fn verify_chain(
     purpose: CertificatePurpose,
 ) -> Result<(), ChainError> {
     let (leaf, others) = chain.split_first().ok_or(ChainError::Malformed(MALFORMED))?;
-    roots.verify(leaf, others, seconds(now), purpose).map(drop)
+    roots.verify(leaf, others, unix_seconds(now), purpose).map(drop)
 }
 
 impl From<ChainError> for Error {
@@ -123,14 +123,14 @@ impl From<ChainError> for Error {
     }
 }
 
-fn unreadable() -> Error {
+fn bad_encoding_error() -> Error {
     Error::InvalidCertificate(CertificateError::BadEncoding)
 }
 
 /// The public key of a certificate. Handshake signatures are checked with the bare key, because rustls's own
 /// functions parse the certificate by stricter rules than Go's.
 fn public_key<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'a>, Error> {
-    certificate::public_key(certificate).map_err(|_| unreadable())
+    certificate::public_key(certificate).map_err(|_| bad_encoding_error())
 }
 
 pub(super) fn verify_tls12_signature(
@@ -140,7 +140,7 @@ pub(super) fn verify_tls12_signature(
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
     let key = public_key(certificate)?;
-    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| unreadable())?;
+    let key = RawPublicKeyEntity::try_from(&key).map_err(|_| bad_encoding_error())?;
     let Some((_, algorithms)) = algorithms.mapping.iter().find(|(scheme, _)| *scheme == signature.scheme)
     else {
         return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
@@ -174,7 +174,7 @@ impl ClientCertVerifier for ClientVerifier {
         self.allowed.check(&self.roots.verify(
             end_entity,
             intermediates,
-            seconds(now),
+            unix_seconds(now),
             CertificatePurpose::Client,
         )?)?;
         Ok(ClientCertVerified::assertion())

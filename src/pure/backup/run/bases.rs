@@ -76,7 +76,7 @@ impl BaseSnapshots {
     }
 
     /// The last stored base, if it belongs to this chain.
-    pub(crate) fn of(&self, chain: ChainId) -> Option<(BaseSnapshot, Monotonic)> {
+    pub(crate) fn last_of_chain(&self, chain: ChainId) -> Option<(BaseSnapshot, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
@@ -94,7 +94,7 @@ impl BaseSnapshots {
 
     /// True if the chain has a base, but none with these users. Only a snapshot has the password hashes.
     pub(crate) fn lacks_users(&self, chain: ChainId, users: Option<AuthVersion>) -> bool {
-        self.of(chain).is_some_and(|(base, _)| users > base.users)
+        self.last_of_chain(chain).is_some_and(|(base, _)| users > base.users)
     }
 
     /// Lifts the rate limits for the next base.
@@ -106,7 +106,7 @@ impl BaseSnapshots {
     /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen. A base is due
     /// if the chain has none, after the base interval, after enough growth, after a change to the users, and after
     /// a failure.
-    pub(crate) fn begin(
+    pub(crate) fn begin_if_due(
         &mut self,
         config: &RunConfig,
         chain: ChainId,
@@ -118,7 +118,7 @@ impl BaseSnapshots {
         let is_for_users =
             self.lacks_users(chain, users) && self.burst_full_at <= now + (USER_BURST - 1) * gap;
         let is_due = is_for_users
-            || self.of(chain).is_none_or(|(base, at)| {
+            || self.last_of_chain(chain).is_none_or(|(base, at)| {
                 let has_grown = self.changed_bytes >= base.bytes.saturating_mul(GROWTH.0).max(GROWTH.1);
                 now.since(at) >= if has_grown { gap } else { config.base_interval }
             });
@@ -154,7 +154,7 @@ mod tests {
         let config = RunConfig { base_interval: 100 * GAP, ..RunConfig::default() };
         let begins = |second: &u64| {
             let (now, users) = (Monotonic(0) + Duration::from_secs(*second), Some(users_at(*second)));
-            let has_begun = bases.begin(&config, object.chain, users, 1, now);
+            let has_begun = bases.begin_if_due(&config, object.chain, users, 1, now);
             if has_begun {
                 (bases.step, bases.last) =
                     (BaseStep::None, Some((BaseSnapshot { object, bytes: 1, users, oldest: 1 }, now)));

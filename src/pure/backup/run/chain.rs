@@ -158,7 +158,7 @@ impl ChainTail {
             self.probes.push_back((revision, requested, responded));
         }
         self.probed_revision = revision;
-        self.pass_probes();
+        self.retire_delivered_probes();
     }
 
     /// The newest version of the users that a probe returned.
@@ -187,7 +187,7 @@ impl ChainTail {
 
     /// Drops the probes whose revision has been received, and advances `complete_until` to their request times. It
     /// does nothing until the watch has proven that it continues the chain.
-    fn pass_probes(&mut self) {
+    fn retire_delivered_probes(&mut self) {
         while !self.is_comparing()
             && let Some((_, requested, _)) =
                 self.probes.front().filter(|(revision, ..)| *revision <= self.received)
@@ -208,17 +208,17 @@ impl ChainTail {
         for event in response.events {
             let pair = event.key_value().map_err(|_| ChainBreak::Unproven)?;
             if pair.mod_revision != self.open.revision {
-                self.close(now, &mut on_event)?;
+                self.complete_open_revision(now, &mut on_event)?;
                 self.open.revision = pair.mod_revision;
             }
             self.open.events.push(event);
         }
-        if response.fragment { Ok(()) } else { self.close(now, &mut on_event) }
+        if response.fragment { Ok(()) } else { self.complete_open_revision(now, &mut on_event) }
     }
 
     /// Completes the open revision. A repeated one is compared with its digest, and a new one is timestamped and
     /// appended to the next object. Fails if the revision differs or is out of sequence.
-    fn close(&mut self, now: BackupTime, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), ChainBreak> {
+    fn complete_open_revision(&mut self, now: BackupTime, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), ChainBreak> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
             return Ok(());
@@ -252,7 +252,7 @@ impl ChainTail {
                 ContinuityCheck::Passed
             }
         };
-        self.pass_probes();
+        self.retire_delivered_probes();
         Ok(())
     }
 

@@ -46,7 +46,7 @@ struct LeaseLookup {
 impl SeenLeases {
     /// Handles each new event, in order. A delete has no lease. A lease is queued for a query when it gets a key
     /// while it has no tracked one.
-    pub(crate) fn see(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
+    pub(crate) fn track_event(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
         if self.by_key.get(&hash) == Some(lease) {
             return;
@@ -55,7 +55,7 @@ impl SeenLeases {
             self.tracked.remove(&former);
         }
         if self.tracked.len() == LEASES_MAX {
-            self.forget();
+            self.clear_tracked();
         }
         if *lease != 0 && self.waiting.len() < LEASES_MAX && self.tracked.insert(*lease) {
             self.by_key.insert(hash, *lease);
@@ -65,14 +65,14 @@ impl SeenLeases {
         }
     }
 
-    fn forget(&mut self) {
+    fn clear_tracked(&mut self) {
         self.tracked.clear();
         self.by_key.clear();
     }
 
     /// Starts over, because the next chain may skip events or belong to another history.
     pub(crate) fn end_chain(&mut self) {
-        self.forget();
+        self.clear_tracked();
         if let Some(request) = &mut self.in_flight {
             request.revision = None;
         }
@@ -130,9 +130,9 @@ mod tests {
             ([("a", 8), ("a", 7)], &[8, 7]),
         ] {
             let mut leases = SeenLeases::default();
-            leases.see(&pair("a", 7));
+            leases.track_event(&pair("a", 7));
             assert_eq!(leases.next_request(2, Monotonic(0)), Some(vec![7]));
-            events.iter().for_each(|&(key, lease)| leases.see(&pair(key, lease)));
+            events.iter().for_each(|&(key, lease)| leases.track_event(&pair(key, lease)));
             assert_eq!(leases.note_response(vec![LeaseTtl::default()])[0].read_after, Some(2));
             assert_eq!(leases.next_request(4, Monotonic(0)), None);
             assert_eq!(

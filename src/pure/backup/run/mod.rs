@@ -165,7 +165,7 @@ impl BackupRun {
             *self.stop_requested_at.insert(now)
         });
         let chain = self.chain.as_ref();
-        let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
+        let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.last_of_chain(chain.id).is_some());
         let lacks_users = self.lacks_users();
         let is_base_ready = matches!(self.bases.step, BaseStep::Ready(_) | BaseStep::Storing(_));
         if !self.is_stopping {
@@ -191,7 +191,7 @@ impl BackupRun {
     /// True if the last base that was stored lacks users that have been seen since.
     fn lacks_users(&self) -> bool {
         match &self.chain {
-            Some(chain) if self.bases.of(chain.id).is_some() => {
+            Some(chain) if self.bases.last_of_chain(chain.id).is_some() => {
                 self.bases.lacks_users(chain.id, chain.users())
             }
             _ => self.has_ended_without_users,
@@ -205,7 +205,7 @@ impl BackupRun {
 
     /// Handles the outcome of an effect. A turn must follow.
     pub fn handle(&mut self, outcome: EffectOutcome, now: ClockReading) {
-        let now = self.steady(now);
+        let now = self.to_steady_time(now);
         match outcome {
             EffectOutcome::Probed(result) => {
                 let requested = self.probing.requested.take().expect("it was asked for");
@@ -217,7 +217,7 @@ impl BackupRun {
                 match result {
                     // A chain must record the users from its first object on.
                     Ok(_) if self.chain.is_none() && !has_users => self.probing.next_at = Monotonic(0),
-                    Ok(probe) => self.probed(probe, requested, now),
+                    Ok(probe) => self.handle_probe(probe, requested, now),
                     Err(why) => {
                         if [AUTH_FAILED, USER_EMPTY, PERMISSION_DENIED]
                             .iter()
@@ -225,7 +225,7 @@ impl BackupRun {
                         {
                             self.chain.iter_mut().for_each(|chain| chain.locked_out(requested.0));
                         }
-                        self.leave_server("read the revision", why, now.monotonic);
+                        self.fail_over("read the revision", why, now.monotonic);
                     }
                 }
             }
@@ -249,9 +249,9 @@ impl BackupRun {
                 _,
                 Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why),
             ) => {
-                self.leave_server("watch", why, now.monotonic);
+                self.fail_over("watch", why, now.monotonic);
             }
-            EffectOutcome::Watched(_, Ok(response)) => self.watched(response, now),
+            EffectOutcome::Watched(_, Ok(response)) => self.handle_watch_response(response, now),
             EffectOutcome::Ttls(Ok(leases)) => {
                 let leases = self.leases.note_response(leases);
                 if let Some(chain) = &mut self.chain {
@@ -260,34 +260,34 @@ impl BackupRun {
             }
             EffectOutcome::Ttls(Err(why)) => {
                 self.leases.failed(now.monotonic);
-                self.fail("read a lease TTL", Some(self.endpoint), why);
+                self.report_failure("read a lease TTL", Some(self.endpoint), why);
             }
             EffectOutcome::BaseTaken(result) => match (self.bases.step, result) {
                 (BaseStep::Taking(watch), Ok(base)) => self.bases.step = BaseStep::Taken(watch, base),
                 (_, Err(why)) => {
                     self.bases.fail(BaseStep::None, now.monotonic);
-                    self.fail("take a base snapshot", Some(self.endpoint), why);
+                    self.report_failure("take a base snapshot", Some(self.endpoint), why);
                 }
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
             EffectOutcome::BaseStored(result) => self.base_stored(result, now.monotonic),
             EffectOutcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.stored(&self.config), bytes),
             EffectOutcome::Stored(Err(why)) => {
-                self.outbox.failed(now.monotonic);
-                self.fail("store changes", None, why);
+                self.outbox.upload_failed(now.monotonic);
+                self.report_failure("store changes", None, why);
             }
-            EffectOutcome::Checked(result) => self.checked(result, now.monotonic),
+            EffectOutcome::Checked(result) => self.handle_inventory_check(result, now.monotonic),
             EffectOutcome::Pruned(result) => {
                 let pause = std::mem::replace(&mut self.prune_pause, PRUNE_INTERVAL);
                 self.prune_at = self.config.keep.map(|keep| now.monotonic + pause.min(keep / 10));
-                result.unwrap_or_else(|why| self.fail("remove expired objects", None, why));
+                result.unwrap_or_else(|why| self.report_failure("remove expired objects", None, why));
             }
         }
     }
 
     /// Starts any work that is due. It also updates the status.
     pub fn turn(&mut self, now: ClockReading) {
-        let now = self.steady(now);
+        let now = self.to_steady_time(now);
         self.turn_outbox(now.monotonic);
         if !self.is_stopping {
             self.turn_watch(now);
@@ -303,7 +303,7 @@ impl BackupRun {
         if self.config.keep.is_some() && self.prune_at.take_if(|at| *at <= now).is_some() {
             self.effects.push_back(RunEffect::Prune(chain.id));
         }
-        let Some((base, _)) = self.bases.of(chain.id) else { return };
+        let Some((base, _)) = self.bases.last_of_chain(chain.id) else { return };
         self.effects.extend(self.inventory.check(&self.config, now));
         let safe = match self.outbox.is_empty() && chain.bytes() == 0 {
             true => Some((chain.received, chain.complete_until)),
@@ -318,7 +318,7 @@ impl BackupRun {
     }
 
     /// Converts `now` to the steady clock. If the system clock was stepped, adds a `clock` note to the chain.
-    fn steady(&mut self, now: ClockReading) -> ClockReading {
+    fn to_steady_time(&mut self, now: ClockReading) -> ClockReading {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
             return now;
@@ -340,15 +340,15 @@ impl BackupRun {
     }
 
     /// Counts an error and reports it. `work` names the operation that failed.
-    fn fail(&mut self, work: &'static str, endpoint: Option<usize>, why: String) {
+    fn report_failure(&mut self, work: &'static str, endpoint: Option<usize>, why: String) {
         self.status.errors += 1;
         self.effects.push_back(RunEffect::Report(RunReport::Failed(work, endpoint, why)));
     }
 
     /// Reports that `work` failed on the current server, ends the watch, and moves to the next server after a
     /// backoff.
-    fn leave_server(&mut self, work: &'static str, why: String, now: Monotonic) {
-        self.fail(work, Some(self.endpoint), why);
+    fn fail_over(&mut self, work: &'static str, why: String, now: Monotonic) {
+        self.report_failure(work, Some(self.endpoint), why);
         self.unwatch();
         self.chain.iter_mut().for_each(ChainTail::note_absence);
         // A probe in flight will fail on the same server, and must not make the run skip the next server.
@@ -378,7 +378,7 @@ impl BackupRun {
         let chain = self.chain.take().expect("it has not ended before");
         self.leases.end_chain();
         // The new history may have passed this revision already, and would then look like a continuation.
-        if let Some((base, _)) = self.bases.of(chain.id)
+        if let Some((base, _)) = self.bases.last_of_chain(chain.id)
             && why == ChainBreak::Restored
         {
             self.outbox.push_note(BackupObject { kind: ObjectKind::Kept, ..base.object });
@@ -390,7 +390,7 @@ impl BackupRun {
 
     /// Ends the chain if the probe shows a restored cluster. Otherwise it starts a chain and a watch as needed, and
     /// records the probe. `requested` is when the probe was sent, and `received` the chain's revision at that time.
-    fn probed(
+    fn handle_probe(
         &mut self,
         probe: ProbeResult,
         (requested, received): (BackupTime, Revision),
@@ -431,13 +431,13 @@ impl BackupRun {
     }
 
     /// Adds a response's events to the chain and tracks their leases, or ends the chain if they do not continue it.
-    fn watched(&mut self, response: WatchResponse, now: ClockReading) {
+    fn handle_watch_response(&mut self, response: WatchResponse, now: ClockReading) {
         #[cfg(feature = "testing")]
         let response =
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
-        self.watching.hear(now.monotonic);
+        self.watching.record_delivery(now.monotonic);
         let chain = self.chain.as_mut().expect("a watch has a chain");
-        if let Err(why) = chain.watched(response, now.unix, |pair| self.leases.see(pair)) {
+        if let Err(why) = chain.watched(response, now.unix, |pair| self.leases.track_event(pair)) {
             self.end_chain(why, now.monotonic);
         }
     }
@@ -449,10 +449,10 @@ impl BackupRun {
         if self.watching.age(at) > Some(PAUSE_MAX) {
             self.probing.retry = RetryBackoff::default();
         }
-        match self.chain.as_ref().and_then(|chain| self.watching.classify(chain, &self.config, at)) {
+        match self.chain.as_ref().and_then(|chain| self.watching.poll_end_reason(chain, &self.config, at)) {
             Some(WatchEndReason::Unproven) => self.end_chain(ChainBreak::Unproven, at),
             Some(WatchEndReason::Silent) => {
-                self.leave_server("watch", "the watch stopped responding".to_owned(), at)
+                self.fail_over("watch", "the watch stopped responding".to_owned(), at)
             }
             // A base in progress depends on this watch.
             Some(WatchEndReason::CaughtUp) if matches!(self.bases.step, BaseStep::None) => {
@@ -493,8 +493,8 @@ impl BackupRun {
         if is_due && is_idle || bytes >= self.config.waiting_bytes_max / OBJECTS_WAITING {
             self.seal(now);
         }
-        self.effects.extend(self.outbox.store(now));
-        if self.outbox.has_filled(&self.config) {
+        self.effects.extend(self.outbox.start_upload(now));
+        if self.outbox.mark_if_full(&self.config) {
             self.effects.push_back(RunEffect::Report(RunReport::Paused));
             self.bases.awaits_watch = true;
             self.unwatch();
@@ -514,7 +514,7 @@ impl BackupRun {
 
     /// Handles the object lengths that backup storage has returned. A lost object resets the restorable revision
     /// and time in the status, and ends the chain if it belongs to the current one.
-    fn checked(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
+    fn handle_inventory_check(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
         let lost = self.inventory.checked(result.as_deref().ok(), now);
         if let Err(why) = result {
             self.effects.push_back(RunEffect::Report(RunReport::Unchecked(why)));
@@ -544,7 +544,7 @@ impl BackupRun {
         let id = self.chain.as_ref().map(|chain| chain.id);
         match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
             (BaseStep::None, Some((chain, watch)))
-                if self.bases.begin(&self.config, chain.id, chain.users(), watch, now) =>
+                if self.bases.begin_if_due(&self.config, chain.id, chain.users(), watch, now) =>
             {
                 self.effects.push_back(RunEffect::TakeBase(self.endpoint, chain.id, moment));
             }
@@ -558,7 +558,7 @@ impl BackupRun {
             }
             (BaseStep::Checking(base), Some((chain, _))) => {
                 self.bases.step = BaseStep::Ready(base);
-                if self.bases.of(chain.id).is_none() && base.oldest < base.object.last {
+                if self.bases.last_of_chain(chain.id).is_none() && base.oldest < base.object.last {
                     self.outbox.push_note(BackupObject {
                         kind: ObjectKind::History,
                         after: base.oldest,
@@ -590,7 +590,7 @@ impl BackupRun {
             Err(why) => {
                 self.bases.fail(BaseStep::Ready(base), now);
                 self.bases.storing.delay(now, PAUSE_MAX);
-                self.fail("store a base snapshot", None, why);
+                self.report_failure("store a base snapshot", None, why);
             }
         }
     }

@@ -55,12 +55,12 @@ impl UploadOutbox {
     }
 
     /// True once each time the queue becomes full.
-    pub(crate) fn has_filled(&mut self, config: &RunConfig) -> bool {
+    pub(crate) fn mark_if_full(&mut self, config: &RunConfig) -> bool {
         self.bytes >= config.waiting_bytes_max && !std::mem::replace(&mut self.is_full, true)
     }
 
     /// Starts uploading the next object, if that is due.
-    pub(crate) fn store(&mut self, now: Monotonic) -> Option<RunEffect> {
+    pub(crate) fn start_upload(&mut self, now: Monotonic) -> Option<RunEffect> {
         let (object, contents, _) = self.objects.front()?;
         if self.is_storing || !self.retry.is_due(now) {
             return None;
@@ -69,7 +69,7 @@ impl UploadOutbox {
         Some(RunEffect::Store(*object, contents.clone()))
     }
 
-    pub(crate) fn failed(&mut self, now: Monotonic) {
+    pub(crate) fn upload_failed(&mut self, now: Monotonic) {
         self.is_storing = false;
         self.retry.delay(now, PAUSE_MAX);
     }

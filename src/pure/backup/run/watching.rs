@@ -64,13 +64,13 @@ impl RunWatches {
         self.began.take().is_some()
     }
 
-    pub(crate) fn hear(&mut self, now: Monotonic) {
+    pub(crate) fn record_delivery(&mut self, now: Monotonic) {
         self.heard = now;
     }
 
     /// Returns why the watch must end now, if it must. The silence timeout restarts while there is nothing to
     /// deliver, and doubles when it expires on a watch that may just be slow.
-    pub(crate) fn classify(
+    pub(crate) fn poll_end_reason(
         &mut self,
         chain: &ChainTail,
         config: &RunConfig,

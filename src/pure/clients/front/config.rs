@@ -90,7 +90,7 @@ impl FrontConfig {
     /// The server, the simulator, the tests and the benches start from it and override what they need, so a new
     /// field has its default in one place. `ids` supplies request ids, and three values are drawn from `seeds`.
     pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> FrontConfig {
-        let mut session = session::SessionConfig::new(resolve);
+        let mut session = session::SessionConfig::new(resolve_rpc_path);
         session.h2.seed = seeds.next_u64();
         FrontConfig {
             shard: 0,
@@ -156,7 +156,7 @@ impl ListenerRole {
 }
 
 /// Looks up a request's `:path` in the table of RPCs, for sessions.
-pub fn resolve(path: &[u8]) -> ResolvedPath {
+pub fn resolve_rpc_path(path: &[u8]) -> ResolvedPath {
     let Some(rpc) = Rpc::by_path(path) else {
         let service = path.strip_prefix(b"/").unwrap_or(path);
         let service =

@@ -192,11 +192,11 @@ impl ShardContext {
     }
 
     /// True if the first request in the connection's queue for long responses may start.
-    pub(super) fn has_turn(&self, connection: &mut ClientConnection) -> bool {
+    pub(super) fn may_start_first_waiting(&self, connection: &mut ClientConnection) -> bool {
         let first = connection.long_responses.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
         let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_RESPONSES_MAX } else { 1 };
-        connection.may_make(weight)
+        connection.may_start_long_response(weight)
     }
 
     /// Records a connection's usage and the limits that it has hit, and schedules it if events remain for the next
@@ -204,9 +204,9 @@ impl ShardContext {
     pub(super) fn note(&mut self, connection: &mut ClientConnection) {
         self.recorder.meter.note(connection);
         self.memory.record(connection);
-        connection.session.drain_bounds(&mut self.recorder.counters.bounds_reached);
-        if connection.session.has_calls() || connection.can_resume_deferred() || self.has_turn(connection) {
-            self.scheduler.wait(connection);
+        connection.session.drain_limit_counts(&mut self.recorder.counters.bounds_reached);
+        if connection.session.has_calls() || connection.can_resume_deferred() || self.may_start_first_waiting(connection) {
+            self.scheduler.queue_connection(connection);
         }
         if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {
             let held = &self.config.usage_stats.held_keepalives;
@@ -226,14 +226,14 @@ impl ShardContext {
 
     /// Ends a call that its client has cancelled, or whose deadline has passed. If the sequencer's reply is
     /// pending, the call is not counted as ended.
-    pub(super) fn give_up(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
+    pub(super) fn give_up_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
             // No client waits for the reply to a departed contender.
             if matches!(call.state, CallState::Contender(_)) || !call.waits_for_sequencer() {
                 self.recorder.ended(&origin, connection, status, 0, self.now);
             } else {
-                self.recorder.left(&origin, status, self.now);
+                self.recorder.end_line_and_span(&origin, status, self.now);
             }
         }
         self.cancel(connection, key);
@@ -242,7 +242,7 @@ impl ShardContext {
     /// Ends the login, password change or lock wait of a client that has half-closed its HTTP/1 connection. Most
     /// such clients have left, while password hashing is CPU-intensive and others wait for the lock. etcd ends all
     /// requests of such clients.
-    pub(super) fn end_costly(&mut self, connection: &mut ClientConnection) {
+    pub(super) fn end_costly_call(&mut self, connection: &mut ClientConnection) {
         let is_costly = |key: &&SlabKey| match self.calls.get(**key).map(|call| &call.state) {
             Some(CallState::Login(login)) => !login.is_requested(),
             Some(CallState::Password(_) | CallState::Contender(_)) => true,
@@ -371,7 +371,7 @@ impl ShardContext {
         match &mut call.state {
             CallState::Contender(contender) if contender.is_abandoned => {
                 if let SequencerReply::Applied(ApplyOutcome::Txn(txn)) = reply {
-                    contender.note_entry(txn);
+                    contender.record_entry_txn(txn);
                 }
                 self.withdraw(call.origin, contender);
             }

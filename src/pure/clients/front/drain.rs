@@ -35,7 +35,7 @@ impl DrainState {
     }
 
     /// True if a scan for frozen clients is due. In that case it schedules the next one.
-    pub(crate) fn is_due(&mut self, now: Monotonic) -> bool {
+    pub(crate) fn poll_scan_due(&mut self, now: Monotonic) -> bool {
         let due = self.check_at.as_mut().filter(|at| **at <= now);
         due.map(|at| *at = now + CHECK_INTERVAL).is_some()
     }

@@ -24,7 +24,7 @@ use etchd_stdx::time::Monotonic;
 
 /// Handles as many events as the client's share allows, and then a few urgent ones. It first resumes the
 /// connection's waiting calls. If events remain, the connection is queued for a later turn.
-pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let owner = scope.connection.client;
     scope.context.scheduler.begin_part(owner);
     let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
@@ -35,7 +35,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
         if !scope.context.may_work(scope.connection) {
             let ShardContext { scheduler, sequencer, .. } = &*scope.context;
             if urgent_left == 0 || !scheduler.may_go_first(scope.connection, scope.view, sequencer) {
-                scope.context.scheduler.wait(scope.connection);
+                scope.context.scheduler.queue_connection(scope.connection);
                 break;
             }
             urgent_left -= 1;
@@ -43,14 +43,14 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
         match scope.connection.session.poll_event() {
             Some(event) => {
                 scope.context.scheduler.work.charge(cost_of(&event));
-                handle(scope, event);
+                dispatch_event(scope, event);
             }
             None if scope.connection.session.handle_unread(now) => {}
             None => break,
         }
     }
     if overtaking::is_needed(scope) {
-        take_overtaking(scope, now);
+        handle_overtaking_events(scope, now);
     }
     let units = scope.context.scheduler.end_part(owner, scope.connection.client);
     scope.connection.usage[UsageMetric::Time as usize] += u64::from(units);
@@ -62,7 +62,7 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
 /// Handles a few events that overtake waiting calls. More follow once the responses have been sent. Cancellations
 /// and timeouts do not count, because nothing is sent for them.
 #[cold]
-fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+fn handle_overtaking_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let mut left = limits::shares::URGENT_EVENTS_MAX;
     while left > 0
         && let Some(event) = overtaking::poll(scope, now)
@@ -72,7 +72,7 @@ fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
             SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
         ));
         scope.context.scheduler.work.charge(cost_of(&event));
-        handle(scope, event);
+        dispatch_event(scope, event);
     }
 }
 
@@ -89,7 +89,7 @@ fn cost_of(event: &SessionEvent) -> u32 {
 }
 
 #[inline(always)]
-fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
+fn dispatch_event(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
     match event {
         SessionEvent::Call { stream, route, meta, message } => {
             let rpc = Rpc::ALL[usize::from(route)];
@@ -109,7 +109,7 @@ fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
         SessionEvent::HalfClosed { stream } => {
             // A watch stream continues until the client cancels it.
             if let Some(call) = scope.connection.calls.get(&stream).copied() {
-                lease::half_closed(scope, call);
+                lease::handle_half_close(scope, call);
             }
         }
         SessionEvent::Cancelled { stream } => give_up(scope, stream, &status::CONTEXT_CANCELED),
@@ -180,7 +180,7 @@ fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     scope.context.has_abandoned = true;
     match scope.connection.calls.remove(&stream) {
         Some(call) => {
-            scope.context.give_up(scope.connection, call, status);
+            scope.context.give_up_call(scope.connection, call, status);
             scope.context.hurry_withdrawal(scope.view);
         }
         // The sequencer's reply is pending, and decides whether a proposal has failed.
@@ -198,7 +198,7 @@ fn begin(
     message: &Bytes,
     begin: impl FnOnce(&mut IncomingRequest<'_>),
 ) {
-    let checked = check(rpc, &meta, scope.view, scope.context.leaderless);
+    let checked = check_can_serve(rpc, &meta, scope.view, scope.context.leaderless);
     let ClientConnection { key, client: owner, .. } = *scope.connection;
     let origin = CallOrigin {
         connection: key,
@@ -236,7 +236,7 @@ fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status
 }
 
 /// Checks whether this member can serve an RPC now.
-fn check(rpc: Rpc, meta: &RequestMetadata, view: &View, leaderless: LeaderlessState) -> Result<(), Status> {
+fn check_can_serve(rpc: Rpc, meta: &RequestMetadata, view: &View, leaderless: LeaderlessState) -> Result<(), Status> {
     if meta.client_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
         return Err(status::INVALID_CLIENT_API_VERSION);
     }

@@ -68,7 +68,7 @@ impl FanOut {
 
     /// Charges the send of a connection that has been given its messages. It also decides whether that send skips
     /// the queue of large sends.
-    pub(super) fn served(&mut self, lane: FanOutLane, connection: &mut ClientConnection) {
+    pub(super) fn charge_send(&mut self, lane: FanOutLane, connection: &mut ClientConnection) {
         let unsent = connection.session.unsent_bytes();
         connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;
         let sends = 1 + if connection.sends_at_once { unsent / BYTES_PER_SEND } else { 0 };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::config::resolve;
+use super::config::resolve_rpc_path;
 use super::request::ConnectionScope;
 use crate::gateway;
 use crate::gateway::socket::{self, AcceptedUpgrade, SocketText, is_upgrade};
@@ -15,9 +15,9 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::time::Monotonic;
 
 const WRITER: JsonWriter = JsonWriter {
-    message: gateway::message,
-    status: |code, text| (gateway::http_status(code), gateway::status(code, text)),
-    last_line: gateway::last_line,
+    message: gateway::response_converter,
+    status: |code, text| (gateway::http_status(code), gateway::status_json(code, text)),
+    last_line: gateway::stream_error_line,
 };
 
 /// etcd's error for clients with a certificate: it names a user, which etcd's gateway can't forward.
@@ -47,7 +47,7 @@ pub(super) fn begin(
     let config = &scope.context.config;
     if is_upgrade(request) {
         let has_certificate = scope.connection.peer.is_encrypted && config.requests_certificates;
-        return match socket::open(request, config.access.page(request), has_certificate) {
+        return match socket::open(request, config.access.origin_trust(request), has_certificate) {
             Ok(opened) => begin_socket(session, stream, opened, config.session.message_bytes_max),
             Err(status) => {
                 let text = format!("{}\n", reason(status));
@@ -56,13 +56,13 @@ pub(super) fn begin(
             }
         };
     }
-    match gateway::begin(request, config.session.message_bytes_max) {
+    match gateway::parse_request(request, config.session.message_bytes_max) {
         Err((http, status)) => {
-            let text = gateway::status(status.code, &status.text);
+            let text = gateway::status_json(status.code, &status.text);
             reject(http, &[("Content-Type", "application/json")], Bytes::from(text));
         }
         Ok(gateway::ParsedRequest { rpc, meta, timeout, messages }) => {
-            let ResolvedPath::Rpc { route, kind } = resolve(rpc.row().path.as_bytes()) else {
+            let ResolvedPath::Rpc { route, kind } = resolve_rpc_path(rpc.row().path.as_bytes()) else {
                 unreachable!("it is in the table")
             };
             let deadline = timeout.map(|timeout| now + timeout);
@@ -76,7 +76,7 @@ pub(super) fn begin(
 
 /// Upgrades the connection to WebSocket.
 fn begin_socket(session: &mut Session, stream: StreamId, opened: AcceptedUpgrade, message_bytes_max: usize) {
-    let found = opened.rpc.map(|rpc| resolve(rpc.row().path.as_bytes()));
+    let found = opened.rpc.map(|rpc| resolve_rpc_path(rpc.row().path.as_bytes()));
     let (route, kind) = match found {
         Some(ResolvedPath::Rpc { route, kind }) => (route, kind),
         // The error is sent over the WebSocket, because a web page can't read a failed upgrade's response.

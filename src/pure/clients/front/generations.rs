@@ -49,7 +49,7 @@ impl StoreGenerations {
     /// The view in which a read has to continue, if that is not the newest one.
     #[inline]
     pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
-        self.previous.as_ref().filter(|_| reads_former(call)).map(|previous| Arc::clone(&previous.view))
+        self.previous.as_ref().filter(|_| reads_previous_store(call)).map(|previous| Arc::clone(&previous.view))
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
@@ -61,7 +61,7 @@ impl StoreGenerations {
     pub(super) fn turn(&mut self, calls: &CallTable, now: Monotonic) -> Option<Vec<SlabKey>> {
         let previous = self.previous.as_mut().filter(|previous| previous.check_at <= now)?;
         previous.check_at = now + CHECK_INTERVAL;
-        let reads = former_reads(calls);
+        let reads = reads_of_previous_store(calls);
         self.previous.take_if(|previous| reads.is_empty() || previous.until <= now).map(|_| reads)
     }
 
@@ -80,17 +80,17 @@ impl StoreGenerations {
         if generation == view.generation {
             return None;
         }
-        let older = former_reads(calls);
+        let older = reads_of_previous_store(calls);
         let keys: Vec<SlabKey> = calls.iter().map(|(key, _)| key).collect();
         for key in keys {
             if move_call(calls.get_mut(key).expect("it was just listed"), view) {
-                calls.read_in_turn(key);
+                calls.queue_for_slice(key);
             }
         }
         // A member without data needs the previous store's memory immediately.
         let frozen = frozen.filter(|_| view.install != InstallPhase::NoData);
         self.previous = frozen.map(|view| PreviousStore { view, check_at: now, until: now + GRACE });
-        Some(if self.previous.is_some() { older } else { former_reads(calls) })
+        Some(if self.previous.is_some() { older } else { reads_of_previous_store(calls) })
     }
 }
 
@@ -113,7 +113,7 @@ fn move_call(call: &mut Call, view: &View) -> bool {
     true
 }
 
-fn reads_former(call: &Call) -> bool {
+fn reads_previous_store(call: &Call) -> bool {
     call.began_in_previous_store
         && matches!(
             call.state,
@@ -126,6 +126,6 @@ fn reads_former(call: &Call) -> bool {
         )
 }
 
-fn former_reads(calls: &CallTable) -> Vec<SlabKey> {
-    calls.iter().filter(|(_, call)| reads_former(call)).map(|(key, _)| key).collect()
+fn reads_of_previous_store(calls: &CallTable) -> Vec<SlabKey> {
+    calls.iter().filter(|(_, call)| reads_previous_store(call)).map(|(key, _)| key).collect()
 }

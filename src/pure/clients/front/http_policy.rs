@@ -72,7 +72,7 @@ impl HttpAccessPolicy {
         is_encrypted: bool,
         has_gateway: bool,
     ) -> (AllowedOrigin, Result<(), NotServed>) {
-        let moved = moved(request, has_gateway && serves != ListenerRole::Metrics).map_err(NotServed::Moved);
+        let moved = check_canonical_path(request, has_gateway && serves != ListenerRole::Metrics).map_err(NotServed::Moved);
         if serves == ListenerRole::Metrics {
             return (None, moved);
         }
@@ -84,13 +84,13 @@ impl HttpAccessPolicy {
         }
         let origin = match &self.origins {
             Allowlist::All => Some("*".to_owned()),
-            Allowlist::These(_) => Some(text("origin")).filter(|origin| self.names(origin)),
+            Allowlist::These(_) => Some(text("origin")).filter(|origin| self.lists_origin(origin)),
         };
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
 
     /// Classifies the web page that a request comes from.
-    pub fn page(&self, request: &HttpRequest) -> OriginTrust {
+    pub fn origin_trust(&self, request: &HttpRequest) -> OriginTrust {
         let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else {
             return OriginTrust::Trusted;
         };
@@ -99,7 +99,7 @@ impl HttpAccessPolicy {
         let is_own =
             origin.split_once("://").is_some_and(|(_, rest)| rest.as_bytes().eq_ignore_ascii_case(host));
         match self.origins {
-            _ if is_own || self.names(&origin) => OriginTrust::Trusted,
+            _ if is_own || self.lists_origin(&origin) => OriginTrust::Trusted,
             Allowlist::All => OriginTrust::Anonymous,
             Allowlist::These(_) => OriginTrust::Foreign,
         }
@@ -107,7 +107,7 @@ impl HttpAccessPolicy {
 
     /// True if `--cors` lists this origin. Each list entry needs a port, but browsers omit the default port, and
     /// lowercase the host.
-    fn names(&self, origin: &str) -> bool {
+    fn lists_origin(&self, origin: &str) -> bool {
         let Allowlist::These(listed) = &self.origins else { return false };
         listed
             .iter()
@@ -132,7 +132,7 @@ fn host_name(host: &str) -> &str {
 }
 
 /// Returns the redirect location as the error, if the path is not canonical.
-fn moved(request: &HttpRequest, has_gateway: bool) -> Result<(), String> {
+fn check_canonical_path(request: &HttpRequest, has_gateway: bool) -> Result<(), String> {
     let path = request.origin_path();
     if request.method == "CONNECT" || !path.starts_with('/') {
         return Ok(());
@@ -248,7 +248,7 @@ mod tests {
             ..HttpAccessPolicy::default()
         };
         let page = |access: &HttpAccessPolicy, origin| {
-            access.page(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
+            access.origin_trust(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
         };
         for origin in
             ["https://a.example", "https://a.example:443", "http://b.example", "https://c.example:80"]
@@ -266,7 +266,7 @@ mod tests {
             assert_eq!(page(&access, origin), OriginTrust::Foreign, "{origin}");
         }
         assert_eq!(
-            (page(&access, "https://h:1"), access.page(&request("GET", "/", &[]))),
+            (page(&access, "https://h:1"), access.origin_trust(&request("GET", "/", &[]))),
             (OriginTrust::Trusted, OriginTrust::Trusted)
         );
     }

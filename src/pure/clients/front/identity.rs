@@ -247,7 +247,7 @@ impl Authenticator {
     /// expired.
     fn is_valid(&self, known: &KnownToken, view: &View) -> bool {
         match &known.kind {
-            TokenKind::Simple { ended, .. } => *ended == view.tokens.ended(),
+            TokenKind::Simple { ended, .. } => *ended == view.tokens.invalidated_count(),
             TokenKind::Signed { expires, .. } => self.unix_seconds < *expires,
         }
     }
@@ -261,7 +261,7 @@ impl Authenticator {
             (claims.name.into(), TokenKind::Signed { revision: claims.revision, expires: claims.expires })
         } else {
             let (token, user) = view.tokens.find(token)?;
-            let ended = view.tokens.ended();
+            let ended = view.tokens.invalidated_count();
             (Arc::clone(user), TokenKind::Simple { token: Arc::clone(token), ended, reported_at: now })
         };
         Some(KnownToken { text: Arc::clone(text), user, kind })

@@ -84,7 +84,7 @@ use etchd_stdx::work::WorkBudget;
 
 #[cfg(any(test, feature = "testing"))]
 pub use calls::FetchBug;
-pub use config::{FrontConfig, ListenerRole, resolve};
+pub use config::{FrontConfig, ListenerRole, resolve_rpc_path};
 pub use connections::output::ConnectionAction;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
@@ -92,7 +92,7 @@ pub use context::LockBug;
 pub use http_policy::{AllowedOrigin, Allowlist, HttpAccessPolicy, NotServed};
 pub use peer::RemotePeer;
 pub use record::access_log::AccessLine;
-pub use record::counters::{ClientCount, RpcCounts, RpcDurations, ShardCounters, seconds};
+pub use record::counters::{ClientCount, RpcCounts, RpcDurations, ShardCounters, default_seconds_histogram};
 pub use record::meter::REPORT_INTERVAL;
 pub use record::slow_log::SlowRequests;
 pub use record::{ClientWarning, RequestRecords};
@@ -170,7 +170,7 @@ impl ClientFrontend {
     /// Samples the Unix time in seconds, the thread's CPU time, its run-queue waits, and the bytes of memory still
     /// available to responses. The Unix time is read only if signed tokens are accepted, and the others only
     /// occasionally. Aborts calls whose responses do not fit in memory.
-    pub fn read_machine(
+    pub fn sample_machine_state(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
         cpu_time: impl FnOnce() -> Duration,
@@ -194,7 +194,7 @@ impl ClientFrontend {
     /// and queued input. Returns true if the watches have work left.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
-        self.follow(view);
+        self.follow_snapshot_install(view);
         if let Some(late) = self.context.generations.turn(&self.context.calls, now) {
             self.end_streams(late, &status::LOST_IN_SNAPSHOT);
         }
@@ -216,11 +216,11 @@ impl ClientFrontend {
             self.visit(key, |context, connection| {
                 connection.session.handle_timeout(now);
                 let scope = &mut ConnectionScope { context, connection, view };
-                run::end_late_turn(scope, now);
-                events::take(scope, now);
+                run::release_overdue_exclusive_turn(scope, now);
+                events::handle_events(scope, now);
             });
         }
-        if self.drain.as_mut().is_some_and(|drain| drain.is_due(now)) {
+        if self.drain.as_mut().is_some_and(|drain| drain.poll_scan_due(now)) {
             for key in self.connections.iter().map(|connection| connection.key).collect::<Vec<_>>() {
                 if self.connections.get_mut(key).is_some_and(|connection| connection.is_frozen(now)) {
                     self.close(key, None);
@@ -236,7 +236,7 @@ impl ClientFrontend {
         let ShardContext { calls, config, leaderless, wants_leader, scheduler, .. } = &mut self.context;
         if view.leader != 0 && std::mem::take(wants_leader) {
             let waiting = self.connections.iter_mut().filter(|found| !found.waiting_for_leader.is_empty());
-            waiting.for_each(|connection| scheduler.wait(connection));
+            waiting.for_each(|connection| scheduler.queue_connection(connection));
         }
         if let Some((ending, status)) = leaderless.turn(calls, view, config.leaderless_max, now) {
             self.end_streams(ending, &status);
@@ -254,13 +254,13 @@ impl ClientFrontend {
             });
         }
         self.serve_watches(view, request_units);
-        for _ in 0..self.context.scheduler.waiting() {
+        for _ in 0..self.context.scheduler.waiting_connections() {
             let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
             self.visit(key, |context, connection| {
                 connection.is_in_input = false;
                 connection.is_read_ahead = false;
                 context.memory.set_pressure(connection, &context.scheduler.shares);
-                events::take(&mut ConnectionScope { context, connection, view }, now);
+                events::handle_events(&mut ConnectionScope { context, connection, view }, now);
             });
         }
         if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
@@ -279,7 +279,7 @@ impl ClientFrontend {
 
     /// Adapts to a snapshot install. Every method that takes a view calls this before it uses the view.
     #[inline]
-    fn follow(&mut self, view: &View) {
+    fn follow_snapshot_install(&mut self, view: &View) {
         let ShardContext { generations, calls, waiting_lines, watches, now, .. } = &mut self.context;
         if generations.is_behind(view)
             && let Some(ending) = generations.follow(calls, view, *now)
@@ -302,7 +302,7 @@ impl ClientFrontend {
             AbortTarget::Stream(_, stream) => self.visit(key, |context, connection| {
                 connection.session.reset(stream, ResetCode::Internal);
                 if let Some(call) = connection.calls.remove(&stream) {
-                    context.give_up(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
+                    context.give_up_call(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
                 }
             }),
             AbortTarget::Connection(_) => self.close(key, None),
@@ -327,7 +327,7 @@ impl ClientFrontend {
                     while let Some(call) = connection.ready_calls.pop_front() {
                         services::deliver(&mut ConnectionScope { context, connection, view }, call);
                     }
-                    context.watches.fan_out.served(lane, connection);
+                    context.watches.fan_out.charge_send(lane, connection);
                 });
             }
         }
@@ -346,7 +346,7 @@ impl ClientFrontend {
 
     /// Runs one turn of long reads. They get slices round-robin until the turn's work budget is used up.
     pub fn read(&mut self, view: &View) {
-        self.follow(view);
+        self.follow_snapshot_install(view);
         let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
             let ShardContext { calls, scheduler, .. } = &mut self.context;
@@ -435,7 +435,7 @@ impl ClientFrontend {
     /// Handles input from a client.
     pub fn handle_bytes(&mut self, key: SlabKey, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
-        self.follow(view);
+        self.follow_snapshot_install(view);
         self.context.recorder.counters.received_bytes += bytes.len() as u64;
         self.visit(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
@@ -443,7 +443,7 @@ impl ClientFrontend {
             context.memory.set_pressure(connection, &context.scheduler.shares);
             connection.session.handle_bytes(now, bytes);
             services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
-            events::take(&mut ConnectionScope { context, connection, view }, now);
+            events::handle_events(&mut ConnectionScope { context, connection, view }, now);
             context.found_ahead.clear();
         });
     }
@@ -452,12 +452,12 @@ impl ClientFrontend {
     /// has to be closed now. Otherwise [`ConnectionAction::Close`] follows.
     pub fn handle_closed(&mut self, key: SlabKey, at_once: bool, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
-        self.follow(view);
+        self.follow_snapshot_install(view);
         let mut close = false;
         self.visit(key, |context, connection| {
             connection.ended = true;
             context.has_abandoned = true;
-            end_input(&mut ConnectionScope { context, connection, view }, now);
+            handle_end_of_input(&mut ConnectionScope { context, connection, view }, now);
             close = at_once || connection.session.wants_close() && !connection.is_sending;
         });
         if close {
@@ -469,7 +469,7 @@ impl ClientFrontend {
     /// Handles the completion of a send.
     pub fn handle_sent(&mut self, key: SlabKey, view: &View, now: Monotonic) {
         self.set_time(now);
-        self.follow(view);
+        self.follow_snapshot_install(view);
         self.visit(key, |context, connection| {
             connection.is_sending = false;
             connection.oversized_send = 0;
@@ -479,7 +479,7 @@ impl ClientFrontend {
             }
             context.recorder.sent(connection, now);
             // There may be space for more responses, and for events that were held back.
-            events::take(&mut ConnectionScope { context, connection, view }, now);
+            events::handle_events(&mut ConnectionScope { context, connection, view }, now);
         });
         if let Some(connection) = self.connections.get_mut(key) {
             self.output.add(connection);
@@ -491,7 +491,7 @@ impl ClientFrontend {
     pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
         let mut visited = None;
         for (message, view) in replies {
-            self.follow(view);
+            self.follow_snapshot_install(view);
             let Some(key) = SequencerLink::call_of(message.ticket) else {
                 self.context.sequencer.handle_reply(&message.reply);
                 continue;
@@ -528,7 +528,7 @@ impl ClientFrontend {
         now: Monotonic,
     ) {
         self.set_time(now);
-        self.follow(view);
+        self.follow_snapshot_install(view);
         self.context.credential_jobs.done(job, &result);
         // The client may have abandoned the call meanwhile.
         let Some(call) = self.context.calls.remove(SlabKey::from_u64(job)) else { return };
@@ -642,14 +642,14 @@ impl ClientFrontend {
         view: &View,
         now: Monotonic,
     ) {
-        self.follow(view);
+        self.follow_snapshot_install(view);
         self.visit(origin.connection, |context, connection| {
             let scope = &mut ConnectionScope { context, connection, view };
             gateway::begin(scope, origin.stream, request, fields, now);
-            events::take(scope, now);
+            events::handle_events(scope, now);
             // The client's EOF may have arrived together with its request.
             if scope.connection.ended {
-                end_input(scope, now);
+                handle_end_of_input(scope, now);
             }
         });
     }
@@ -672,7 +672,7 @@ impl ClientFrontend {
 
     /// True if a new view may matter to a watcher.
     pub fn has_watchers(&self) -> bool {
-        self.context.watches.hub.has_watchers()
+        self.context.watches.hub.has_synced_watchers()
     }
 
     /// Sets the number of watches on the member's other shards. They count towards the member's limit.
@@ -738,7 +738,7 @@ impl ClientFrontend {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
         self.context.note(&mut connection);
-        self.output.note(&mut connection);
+        self.output.update_connection(&mut connection);
         self.connections.note(&mut connection);
         self.connections.put_back(connection);
     }
@@ -769,7 +769,7 @@ impl ClientFrontend {
         self.context.memory.remove(&connection);
         self.context.has_abandoned = true;
         for call in std::mem::take(&mut connection.calls).into_values() {
-            self.context.give_up(&mut connection, call, &status::CONTEXT_CANCELED);
+            self.context.give_up_call(&mut connection, call, &status::CONTEXT_CANCELED);
         }
         self.context.recorder.closed(&mut connection, self.context.now);
         self.context.scheduler.shares.leave(connection.client);
@@ -844,10 +844,10 @@ impl ClientFrontend {
 
 /// Ends the calls that a client no longer wants, because it has half-closed the connection. Then it handles the
 /// remaining events.
-fn end_input(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+fn handle_end_of_input(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     scope.connection.session.handle_disconnect();
     if !scope.connection.session.is_closed() {
-        scope.context.end_costly(scope.connection);
+        scope.context.end_costly_call(scope.connection);
     }
-    events::take(scope, now);
+    events::handle_events(scope, now);
 }

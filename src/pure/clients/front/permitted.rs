@@ -44,13 +44,13 @@ impl WatchSubscriber {
     pub(super) fn new(user: Option<StreamUser>, auth: &AuthState) -> WatchSubscriber {
         let is_authenticated = auth.is_enabled();
         let mut subscriber = WatchSubscriber { user, is_authenticated, seen: (0, None), is_deleted: false };
-        subscriber.follow(auth);
+        subscriber.detect_deletion(auth);
         subscriber
     }
 
     /// Detects whether the user was deleted since the last call. One view can skip many changes, for example after
     /// a snapshot. A new password then counts as a deletion, because the state cannot distinguish the two.
-    pub(super) fn follow(&mut self, auth: &AuthState) {
+    pub(super) fn detect_deletion(&mut self, auth: &AuthState) {
         let user = self.user.as_ref().and_then(|user| auth.user(&user.name));
         let now = (auth.revision(), user.map(|user| user.password.clone()));
         let (revision, password) = std::mem::replace(&mut self.seen, now);
@@ -229,7 +229,7 @@ impl WatchPermissions {
     fn begin_stream(&mut self, hub: &WatchHub, view: &View, now: Monotonic) {
         let Some(stream) = self.unchecked.pop() else { return };
         let Some(known) = self.streams.get_mut(&stream) else { return };
-        known.subscriber.follow(&view.auth);
+        known.subscriber.detect_deletion(&view.auth);
         let access = Some(known.subscriber.access(&view.auth));
         if known.checked != access || known.subscriber.is_deleted {
             known.checked = access;

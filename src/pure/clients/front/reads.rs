@@ -12,7 +12,7 @@ use etchd_stdx::work::WorkBudget;
 /// Starts a read. A short one completes immediately. A long one waits for its turn among the connection's long
 /// responses.
 pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetadata, message: &Bytes) {
-    let may_begin = to.connection.may_make(state.weight());
+    let may_begin = to.connection.may_start_long_response(state.weight());
     if !may_begin && matches!(state, CallState::RangeStream(_)) {
         // Clients request a stream if they expect many records, and its first records are sent before the
         // number of records is known.
@@ -44,8 +44,8 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
     let mut to = scope.responder(call.origin);
     to.view = former.as_deref().unwrap_or(to.view);
     let slice = services::read(&mut to, &mut call, work);
-    scope.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
-    scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
+    scope.context.scheduler.charge_read_slice(call.origin.client, call.origin.rpc.row().class, work.used());
+    scope.context.recorder.record_read_slice(&call, scope.connection, unsent_bytes, work.used());
     match slice {
         SliceOutcome::Done => {
             scope.connection.release(&mut call);

@@ -57,10 +57,10 @@ impl ConnectionScope<'_> {
         let key = self.context.calls.insert(call);
         self.connection.calls.insert(origin.stream, key);
         if lacks_key {
-            self.context.recorder.continues(origin, key);
+            self.context.recorder.await_key_for_call(origin, key);
         }
         match slice {
-            SliceOutcome::More => self.context.calls.read_in_turn(key),
+            SliceOutcome::More => self.context.calls.queue_for_slice(key),
             SliceOutcome::Deferred => self.connection.deferred.push_back(key),
             SliceOutcome::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
             SliceOutcome::NoSpace | SliceOutcome::Done => {}
@@ -284,13 +284,13 @@ impl AdmittedRequest<'_, '_> {
     }
 
     /// Finishes handling a request that has been responded to, or for which a call was created.
-    pub(super) fn leave(self) -> HandlerOutcome {
+    pub(super) fn finish_handling(self) -> HandlerOutcome {
         HandlerOutcome(NextAction::Nothing)
     }
 
     /// Sends a request to the sequencer. Its reply goes to a new call with this state.
     pub(super) fn send_request(self, request: SequencerRequest, state: CallState) -> HandlerOutcome {
-        let call = self.responder.call(state);
+        let call = self.responder.create_call(state);
         self.responder.context.send_request(call, request);
         HandlerOutcome(NextAction::Nothing)
     }
@@ -302,7 +302,7 @@ impl AdmittedRequest<'_, '_> {
         request: SequencerRequest,
         state: impl FnOnce(Admission) -> CallState,
     ) -> HandlerOutcome {
-        let call = self.responder.call(state(self.admission));
+        let call = self.responder.create_call(state(self.admission));
         self.responder.context.send_request(call, request);
         HandlerOutcome(NextAction::Nothing)
     }
@@ -346,14 +346,14 @@ impl AdmittedRequest<'_, '_> {
     /// request waits until its connection has no other long response. Later ones wait for it, but only for a
     /// limited time,
     /// because a request that is lost with its leader gets its reply late.
-    pub(super) fn query_alone(
+    pub(super) fn send_request_alone(
         self,
         request: SequencerRequest,
         state: impl FnOnce(Admission) -> CallState,
     ) -> HandlerOutcome {
         let Responder { context, connection, origin, .. } = self.responder;
         debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
-        if !connection.may_make(LONG_RESPONSES_MAX) {
+        if !connection.may_start_long_response(LONG_RESPONSES_MAX) {
             return HandlerOutcome(NextAction::WaitForTurn);
         }
         let call = Call { weight: LONG_RESPONSES_MAX, ..Call::new(*origin, state(self.admission)) };
@@ -367,13 +367,13 @@ impl AdmittedRequest<'_, '_> {
 
     /// Starts a credential job. Its result goes to a new call, whose state receives the admission so that the
     /// request can continue with it.
-    pub(super) fn compute(
+    pub(super) fn start_credential_job(
         self,
         job: CredentialJob,
         state: impl FnOnce(Admission) -> CallState,
     ) -> HandlerOutcome {
         let state = state(self.admission);
-        self.responder.compute(job, state);
+        self.responder.start_credential_job(job, state);
         HandlerOutcome(NextAction::Nothing)
     }
 
@@ -514,13 +514,13 @@ impl<'a> Responder<'a> {
     }
 
     /// Creates a call for the request. The client can't cancel it.
-    pub(super) fn call(&mut self, state: CallState) -> SlabKey {
+    pub(super) fn create_call(&mut self, state: CallState) -> SlabKey {
         self.context.calls.insert(Call::new(self.origin, state))
     }
 
     /// Creates a call for the request that the client can cancel, and that may get more events.
     pub(super) fn open_call(&mut self, state: CallState) -> SlabKey {
-        let key = self.call(state);
+        let key = self.create_call(state);
         self.connection.calls.insert(self.origin.stream, key);
         key
     }
@@ -553,7 +553,7 @@ impl<'a> Responder<'a> {
 
     /// Starts a credential job. Its result goes to a new call with this state. If the job queue rejects it, the
     /// request ends with that status.
-    pub(super) fn compute(&mut self, job: CredentialJob, state: CallState) {
+    pub(super) fn start_credential_job(&mut self, job: CredentialJob, state: CallState) {
         let call = self.open_charged_call(state);
         let ShardContext { calls, credential_jobs, .. } = &mut *self.context;
         let is_wanted = |token| calls.get(SlabKey::from_u64(token)).is_some();

@@ -88,7 +88,7 @@ fn wait_for_revision(request: &mut IncomingRequest<'_>) {
 
 /// Resumes a call that was waiting for a turn in which the sequencer accepts requests.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
-    scope.connection.take_up(&mut call);
+    scope.connection.unregister_call(&mut call);
     let mut to = scope.responder(call.origin);
     match call.state {
         CallState::Early { message, meta } => run(&mut IncomingRequest::new(to, meta, &message)),
@@ -107,16 +107,16 @@ fn run(request: &mut IncomingRequest<'_>) {
     }
     let (origin, message) = (request.origin(), request.message);
     let ConnectionScope { context, view, .. } = request.scope();
-    let before = context.recorder.runs(&origin, message, view, context.now).then(|| readings(request));
+    let before = context.recorder.runs(&origin, message, view, context.now).then(|| read_cost_counters(request));
     call_handler(request);
     if let Some(before) = before {
-        let after = readings(request);
+        let after = read_cost_counters(request);
         request.scope().context.recorder.ran(origin.rpc, message, &before, &after);
     }
 }
 
 /// The current values of the counters whose change is a sampled request's cost.
-fn readings(request: &mut IncomingRequest<'_>) -> CounterReadings {
+fn read_cost_counters(request: &mut IncomingRequest<'_>) -> CounterReadings {
     let ConnectionScope { context, connection, .. } = request.scope();
     let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.in_flight.payload_bytes);
     CounterReadings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
@@ -188,7 +188,7 @@ fn resume_with_message(
     }
     handle_message(&mut request, stream);
     if is_last && scope.connection.session.release_messages(id) {
-        scope.context.scheduler.wait(scope.connection);
+        scope.context.scheduler.queue_connection(scope.connection);
     }
 }
 
@@ -230,7 +230,7 @@ pub(super) fn resume_deferred(scope: &mut ConnectionScope<'_>) {
     while scope.connection.can_resume_deferred() && scope.context.may_work(scope.connection) {
         let key = scope.connection.deferred.pop_front();
         let Some(mut call) = key.and_then(|key| scope.context.calls.remove(key)) else { continue };
-        scope.connection.take_up(&mut call);
+        scope.connection.unregister_call(&mut call);
         scope.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
         if let CallState::Waiting { message, meta } = call.state {
             run(&mut IncomingRequest::new(scope.responder(call.origin), meta, &message));
@@ -252,7 +252,7 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
         }
         scope.connection.waiting_for_leader.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
-        scope.connection.take_up(&mut call);
+        scope.connection.unregister_call(&mut call);
         let CallState::NoLeader { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
@@ -266,13 +266,13 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
-            || scope.context.has_turn(scope.connection) && scope.context.may_work(scope.connection);
+            || scope.context.may_start_first_waiting(scope.connection) && scope.context.may_work(scope.connection);
         if !may_go_on {
             return;
         }
         scope.connection.long_responses.waiting.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
-        scope.connection.take_up(&mut call);
+        scope.connection.unregister_call(&mut call);
         let CallState::Waiting { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
@@ -281,7 +281,7 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
 }
 
 /// Stops the connection's other requests from waiting for an overdue response that is built in one piece.
-pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+pub(super) fn release_overdue_exclusive_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let long_responses = &mut scope.connection.long_responses;
     let late = long_responses.alone.take_if(|(_, until)| *until <= now);
     if let Some(call) = late.and_then(|(key, _)| scope.context.calls.get_mut(key)) {
@@ -312,7 +312,7 @@ pub(super) fn take_reply(
         return;
     }
     let is_proposal = call.in_flight.payload > 0;
-    let is_lost = matches!(&reply, SequencerReply::Rejected(rejection) if rejection.is_loss());
+    let is_lost = matches!(&reply, SequencerReply::Rejected(rejection) if rejection.is_timeout());
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
@@ -352,7 +352,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Sequenc
 
 /// Resumes a call whose credential job is done.
 pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, result: CredentialResult) {
-    scope.connection.take_up(&mut call);
+    scope.connection.unregister_call(&mut call);
     let mut to = scope.responder(call.origin);
     if let Err(status) = auth::handle_job_done(&mut to, call.state, result) {
         to.end(&status);
@@ -368,7 +368,7 @@ pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
         }
         Some(CallState::Observer(_)) => election::handle_space(scope, key),
         Some(CallState::RangeStream(_) | CallState::Snapshot(_) | CallState::Responding(_)) => {
-            scope.context.calls.read_in_turn(key);
+            scope.context.calls.queue_for_slice(key);
         }
         _ => {}
     }

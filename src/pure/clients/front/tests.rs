@@ -11,7 +11,7 @@ use crate::watch::HubConfig;
 use etchd_protocol::session::{self, MemoryPurpose, Transmit};
 use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::kind;
-use etchd_protocol::wire::h2::testkit::{data, frames, headers, hello, raw, window_update};
+use etchd_protocol::wire::h2::testkit::{data, frames, headers, hello, raw_frame, window_update};
 use etchd_sequencer::node::{SequencerReply, SequencerRequest};
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload::RequestIds;
@@ -52,7 +52,7 @@ fn config() -> FrontConfig {
         listeners: Vec::new(),
         shard: 0,
         shards: 1,
-        session: session::SessionConfig::new(resolve),
+        session: session::SessionConfig::new(resolve_rpc_path),
         cluster_id: 1,
         member_id: 2,
         has_gateway: true,
@@ -280,7 +280,7 @@ impl World {
     /// The streams that have ended.
     fn ended(&self, client: SlabKey) -> Vec<u32> {
         let all = frames(&self.sent[&client].0);
-        all.iter().filter(|frame| frame.ends()).map(|frame| frame.stream).collect()
+        all.iter().filter(|frame| frame.ends_stream()).map(|frame| frame.stream).collect()
     }
 
     /// Sets the leader in the shard's view. 0 means that there is none.
@@ -354,7 +354,7 @@ fn a_change_of_the_members_is_given_up_with_its_client() {
     world.send(client, &call(1, "/etcdserverpb.Cluster/MemberRemove", &[8, 5]));
     let change = world.front.poll_request().expect("the sequencer is asked");
     assert!(matches!(change.request, SequencerRequest::ChangeMembers(_)));
-    world.send(client, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
+    world.send(client, &raw_frame(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     let next = world.front.poll_request().expect("the sequencer is told");
     assert!(matches!(next.request, SequencerRequest::GiveUp(of) if of == [change.ticket]));
 }
@@ -366,7 +366,7 @@ fn a_keepalive_is_given_up_with_its_stream() {
     let renewal = |stream| shares::open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]);
     world.send(client, &[renewal(1), renewal(3)].concat());
     let tickets: Vec<_> = world.requested().iter().map(|request| request.ticket).collect();
-    world.send(client, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    world.send(client, &raw_frame(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     let requested = world.requested();
     assert!(
         matches!(&requested[..], [ToSequencer { request: SequencerRequest::GiveUp(of), .. }] if of[..] == tickets[1..])
@@ -393,7 +393,7 @@ fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {
         world.send(client, &call(stream, "/etcdserverpb.KV/Put", &[0x0a, 1, b'a']));
         let put = world.front.poll_request().expect("the sequencer gets it");
         if leaves {
-            world.send(client, &raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
+            world.send(client, &raw_frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
         }
         world.front.handle_reply(FromSequencer::new(put.ticket, reply), &world.view);
         world.settle();
@@ -435,7 +435,7 @@ fn a_slow_read_only_transaction_may_fail() {
     let reply = FromSequencer::new(waiting.ticket, SequencerReply::Rejected(RequestRejection::TimedOut));
     world.front.handle_reply(reply, &world.view);
     world.settle();
-    let responses = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
+    let responses = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends_stream()).count();
     let slow = world.front.context.recorder.slow_log.poll(world.now).expect("it was slow");
     assert_eq!((responses, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
@@ -462,7 +462,7 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
     assert_eq!(world.reached(ClientLimit::Stalled), 2);
     assert!(world.front.gauges().held_bytes < 50_000, "its memory is free");
     world.get(good, 3, b"small");
-    let responses = frames(&world.sent[&good].0).iter().filter(|frame| frame.ends()).count();
+    let responses = frames(&world.sent[&good].0).iter().filter(|frame| frame.ends_stream()).count();
     assert_eq!((world.resets(good), responses), (vec![], 2), "no request of it was refused");
 }
 
@@ -736,7 +736,7 @@ fn without_a_leader_new_requests_wait_for_one_election() {
     world.send(client, &[get(1), watch(3), get(5)].concat());
     world.get(client, 7, b"small");
     assert_eq!(world.ended(client), [7], "it wants no leader");
-    world.send(client, &raw(kind::RST_STREAM, 0, 5, &8_u32.to_be_bytes()));
+    world.send(client, &raw_frame(kind::RST_STREAM, 0, 5, &8_u32.to_be_bytes()));
     world.hear_of(2);
     assert_eq!(world.ended(client), [7, 1], "it has waited, and the watch goes on");
     world.hear_of(0);
@@ -852,7 +852,7 @@ impl Lister {
     }
 
     fn is_making(&mut self) -> bool {
-        self.front.connections.get_mut(self.connection).expect("is there").long_responses.is_making()
+        self.front.connections.get_mut(self.connection).expect("is there").long_responses.is_building()
     }
 
     fn completed(&self) -> u64 {
@@ -860,7 +860,7 @@ impl Lister {
     }
 
     fn open_windows(&mut self) {
-        let settings = raw(kind::SETTINGS, 0, 0, &[0, 4, 0x3f, 0, 0, 0]);
+        let settings = raw_frame(kind::SETTINGS, 0, 0, &[0, 4, 0x3f, 0, 0, 0]);
         self.send(&[settings, window_update(0, 1 << 30)].concat());
     }
 
@@ -921,7 +921,7 @@ fn a_long_response_for_nobody_is_dropped() {
     lister.view.local_read_ok = false;
     lister.list(1);
     let requested = lister.front.poll_request().expect("the read waits for ReadIndex");
-    lister.send(&raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
+    lister.send(&raw_frame(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     lister.front.handle_reply(FromSequencer::new(requested.ticket, SequencerReply::ReadIndex), &lister.view);
     while lister.front.is_reading() {
         lister.turn();
@@ -949,7 +949,7 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     assert_eq!(lister.completed(), responded + 1, "a short one does not wait");
     // The client cancels some of the lists, both running and waiting ones.
     for list in [0, 1, LISTS - 1] {
-        lister.send(&raw(kind::RST_STREAM, 0, 2 * list + 1, &8_u32.to_be_bytes()));
+        lister.send(&raw_frame(kind::RST_STREAM, 0, 2 * list + 1, &8_u32.to_be_bytes()));
     }
     lister.open_windows();
     for _ in 0..100 * LISTS {

@@ -43,13 +43,13 @@ impl ShardWatches {
         }
     }
 
-    /// Opens a stream. [`ShardWatches::give`] then has to assign it to a call.
+    /// Opens a stream. [`ShardWatches::assign_call`] then has to assign it to a call.
     pub(super) fn open(&mut self, now: Monotonic) -> StreamKey {
         self.hub.open_stream(now, &mut self.prng)
     }
 
     /// Assigns a stream to its call.
-    pub(super) fn give(&mut self, stream: StreamKey, call: SlabKey) {
+    pub(super) fn assign_call(&mut self, stream: StreamKey, call: SlabKey) {
         self.calls.insert(stream.to_u64(), call);
     }
 

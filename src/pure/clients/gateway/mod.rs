@@ -59,7 +59,7 @@ pub fn is_path(path: &str) -> bool {
 ///
 /// # Errors
 /// etcd's response to a request that is not executed.
-pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<ParsedRequest, GatewayError> {
+pub fn parse_request(request: &HttpRequest, message_bytes_max: usize) -> Result<ParsedRequest, GatewayError> {
     let Some(rpc) = rpc_at(&request.path) else {
         return Err((404, Status::new(Code::NotFound, "Not Found")));
     };
@@ -69,7 +69,7 @@ pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<ParsedRe
     }
     let timeout = fields.timeout()?;
     fields.check_binary()?;
-    let messages = messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
+    let messages = parse_messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
     fields.check_metadata()?;
     if timeout.is_some_and(|timeout| timeout < TIMEOUT_MIN) {
         return Err(rejected(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));
@@ -96,7 +96,7 @@ fn rejected(code: Code, text: String) -> GatewayError {
 
 /// Converts a body to protobuf: up to `JSON_REQUESTS_MAX` messages for a request stream, and otherwise exactly one,
 /// which is empty for a blank body.
-fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
+fn parse_messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
     let mut rest = body;
     let mut next = || take_message(rpc, &mut rest);
     if rpc.row().kind != StreamingKind::Bidi {
@@ -118,34 +118,34 @@ fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
 /// Consumes the first request of an RPC from the front of `text`. `None` if there is only whitespace.
 fn take_message(rpc: Rpc, text: &mut &[u8]) -> Result<Option<Bytes>, String> {
     // The schema does not contain this RPC's service. The request is rejected later.
-    let Some(SchemaRpc { request: (name, _), .. }) = of(rpc) else { return Ok(None) };
+    let Some(SchemaRpc { request: (name, _), .. }) = schema_rpc(rpc) else { return Ok(None) };
     let Some(value) = scan::first_value(text)? else { return Ok(None) };
     let json = &text[value.clone()];
     *text = &text[value.end..];
     read::message(&SCHEMA, name, json).map(|message| Some(Bytes::from(message)))
 }
 
-fn of(rpc: Rpc) -> Option<&'static SchemaRpc> {
+fn schema_rpc(rpc: Rpc) -> Option<&'static SchemaRpc> {
     SCHEMA.rpcs.iter().find(|known| known.path == rpc.row().path)
 }
 
 /// Starts converting a response message of `length` bytes for the RPC with this route number.
-pub fn message(route: u16, length: usize) -> Box<dyn JsonMessage> {
-    let rpc = of(Rpc::ALL[usize::from(route)]);
+pub fn response_converter(route: u16, length: usize) -> Box<dyn JsonMessage> {
+    let rpc = schema_rpc(Rpc::ALL[usize::from(route)]);
     Box::new(write::MessageToJson::new(&SCHEMA, rpc.map(|rpc| &rpc.response.0[..]), length))
 }
 
 /// Converts a status to JSON. Clients written for etcd 3.5 and earlier expect the message in `error`.
-pub fn status(code: Code, text: &str) -> Vec<u8> {
+pub fn status_json(code: Code, text: &str) -> Vec<u8> {
     let mut out = b"{\"error\":".to_vec();
-    write::text(text, &mut out);
+    write::write_string(text, &mut out);
     out.push(b',');
     code_and_message(code, text, &mut out);
     out
 }
 
 /// The line that ends a stream with an error.
-pub fn last_line(code: Code, text: &str) -> Vec<u8> {
+pub fn stream_error_line(code: Code, text: &str) -> Vec<u8> {
     let mut out = b"{\"error\":{".to_vec();
     code_and_message(code, text, &mut out);
     out.extend_from_slice(b"}\n");
@@ -155,7 +155,7 @@ pub fn last_line(code: Code, text: &str) -> Vec<u8> {
 /// Writes the two status fields that etcd exposes, and closes their object.
 fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
     write!(out, "\"code\":{},\"message\":", code as u32).expect("memory takes all");
-    write::text(text, out);
+    write::write_string(text, out);
     out.push(b'}');
 }
 
@@ -171,7 +171,7 @@ pub fn rejection(path: &str, status: u16) -> (u16, &'static str, String) {
         503 => (Code::Unavailable, "etcdserver: too many requests are in flight, try again later"),
         _ => (Code::InvalidArgument, reason(status)),
     };
-    let json = String::from_utf8(self::status(code, text)).expect("JSON is text");
+    let json = String::from_utf8(self::status_json(code, text)).expect("JSON is text");
     (http_status(code), "application/json", json)
 }
 

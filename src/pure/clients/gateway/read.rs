@@ -137,7 +137,7 @@ impl<'s> JsonReader<'s, '_> {
             return Err(self.tokens.error(token.at, &text));
         }
         if is_message {
-            return self.inner(number, field);
+            return self.begin_nested(number, field);
         }
         self.scalar(number, field)?;
         Ok(NextInMessage::Next)
@@ -151,7 +151,7 @@ impl<'s> JsonReader<'s, '_> {
         field: &'s SchemaField,
     ) -> Result<NextInMessage<'s>, String> {
         if self.tokens.peek() != b']' {
-            return self.inner(number, field);
+            return self.begin_nested(number, field);
         }
         self.tokens.next()?;
         message.items = None;
@@ -159,7 +159,7 @@ impl<'s> JsonReader<'s, '_> {
     }
 
     /// Consumes the opening brace of a nested message.
-    fn inner(&mut self, number: u32, field: &'s SchemaField) -> Result<NextInMessage<'s>, String> {
+    fn begin_nested(&mut self, number: u32, field: &'s SchemaField) -> Result<NextInMessage<'s>, String> {
         let first = self.tokens.next()?;
         if first.is(b'{') {
             Ok(NextInMessage::Inner(number, &field.kind))
@@ -184,15 +184,15 @@ impl<'s> JsonReader<'s, '_> {
                 ("string", Some(()))
             }
             ("bytes", JsonTokenKind::Text(text)) => {
-                ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes)))
+                ("bytes", decode_base64(text).map(|bytes| out.put_bytes(&bytes)))
             }
             ("bool", JsonTokenKind::Bool(value)) => {
                 out.put(u64::from(*value));
                 ("bool", Some(()))
             }
-            ("int64", _) => ("int64", fitting(&token).map(|value| out.put(sign_extended(value)))),
-            ("uint64", _) => ("uint64", fitting(&token).map(|value| out.put(value))),
-            ("uint32", _) => ("uint32", fitting::<u32>(&token).map(|value| out.put(value.into()))),
+            ("int64", _) => ("int64", integer_of(&token).map(|value| out.put(sign_extended(value)))),
+            ("uint64", _) => ("uint64", integer_of(&token).map(|value| out.put(value))),
+            ("uint32", _) => ("uint32", integer_of::<u32>(&token).map(|value| out.put(value.into()))),
             (kind, found) => match (self.schema.enums.get(kind), found) {
                 (Some(values), JsonTokenKind::Text(text)) => {
                     let found = values.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
@@ -299,7 +299,7 @@ fn camel(name: &str) -> Cow<'_, str> {
 }
 
 /// The value of a number, or of a string that begins with one, if it fits the field's type.
-fn fitting<T: TryFrom<i128>>(token: &JsonToken<'_>) -> Option<T> {
+fn integer_of<T: TryFrom<i128>>(token: &JsonToken<'_>) -> Option<T> {
     let value = match &token.kind {
         JsonTokenKind::Number => integer(token.raw),
         JsonTokenKind::Text(text) if text.trim().len() == text.len() => integer(text.as_bytes()),
@@ -312,7 +312,7 @@ fn fitting<T: TryFrom<i128>>(token: &JsonToken<'_>) -> Option<T> {
 
 /// Decodes base64 as Go does after protojson has chosen the alphabet and whether there is padding. Line
 /// breaks are ignored, but count for this choice.
-fn decode(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     const fn config(padding: DecodePaddingMode) -> GeneralPurposeConfig {
         GeneralPurposeConfig::new().with_decode_padding_mode(padding).with_decode_allow_trailing_bits(true)
     }

@@ -39,13 +39,13 @@ impl JsonScanner<'_> {
         self.json.get(self.at).copied()
     }
 
-    fn seen(&mut self) -> Result<u8, String> {
-        self.peek().ok_or_else(end)
+    fn peek_or_eof(&mut self) -> Result<u8, String> {
+        self.peek().ok_or_else(eof_error)
     }
 
     /// Consumes the next byte, even if it is whitespace.
     fn next(&mut self) -> Result<u8, String> {
-        let byte = self.json.get(self.at).copied().ok_or_else(end)?;
+        let byte = self.json.get(self.at).copied().ok_or_else(eof_error)?;
         self.at += 1;
         Ok(byte)
     }
@@ -54,7 +54,7 @@ impl JsonScanner<'_> {
     fn value(&mut self) -> Result<(), String> {
         let mut open: Vec<ClosingBracket> = Vec::new();
         loop {
-            let first = self.seen()?;
+            let first = self.peek_or_eof()?;
             if let b'[' | b'{' = first {
                 self.at += 1;
                 if open.len() == JSON_LEVELS_MAX {
@@ -62,7 +62,7 @@ impl JsonScanner<'_> {
                 }
                 let kind = if first == b'[' { ClosingBracket::List } else { ClosingBracket::Object };
                 open.push(kind);
-                if self.seen()? != kind as u8 {
+                if self.peek_or_eof()? != kind as u8 {
                     if kind == ClosingBracket::Object {
                         self.key()?;
                     }
@@ -74,7 +74,7 @@ impl JsonScanner<'_> {
             // A value has ended, or the next byte ends an empty list or object.
             loop {
                 let Some(&kind) = open.last() else { return Ok(()) };
-                let next = self.seen()?;
+                let next = self.peek_or_eof()?;
                 if next == kind as u8 {
                     self.at += 1;
                     open.pop();
@@ -96,12 +96,12 @@ impl JsonScanner<'_> {
 
     /// Consumes an object's key and the colon.
     fn key(&mut self) -> Result<(), String> {
-        let first = self.seen()?;
+        let first = self.peek_or_eof()?;
         if first != b'"' {
             return Err(unexpected(first, "looking for beginning of object key string"));
         }
         self.string()?;
-        match self.seen()? {
+        match self.peek_or_eof()? {
             b':' => self.at += 1,
             other => return Err(unexpected(other, "after object key")),
         }
@@ -196,7 +196,7 @@ impl JsonScanner<'_> {
     }
 }
 
-fn end() -> String {
+fn eof_error() -> String {
     "unexpected EOF".to_owned()
 }
 

@@ -49,12 +49,12 @@ pub struct AcceptedUpgrade {
 /// True if the request is a WebSocket upgrade.
 pub fn is_upgrade(request: &HttpRequest) -> bool {
     request.version == HttpVersion::Http11
-        && lists(request, "connection", "upgrade")
-        && lists(request, "upgrade", "websocket")
+        && header_includes(request, "connection", "upgrade")
+        && header_includes(request, "upgrade", "websocket")
 }
 
 /// True if a header's comma-separated values include `wanted`.
-fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
+fn header_includes(request: &HttpRequest, field: &str, wanted: &str) -> bool {
     let values = request.fields.iter().filter(|(name, _)| name == field);
     let mut words = values.flat_map(|(_, value)| value.split(|byte| *byte == b','));
     words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
@@ -72,7 +72,7 @@ pub fn open(request: &HttpRequest, page: OriginTrust, has_certificate: bool) -> 
     }
     let key = request.field("sec-websocket-key").unwrap_or_default();
     let is_key = KEY.decode(key).is_ok_and(|key| key.len() == KEY_BYTES);
-    if !lists(request, "sec-websocket-version", "13") || !is_key {
+    if !header_includes(request, "sec-websocket-version", "13") || !is_key {
         return Err(400);
     }
     let (rpc, cookie) = (rpc_at(&request.path), cookie(request));

@@ -20,7 +20,7 @@ fn request(path: &str, body: &str) -> HttpRequest {
 }
 
 fn read(path: &str, body: &str) -> Result<Vec<Bytes>, GatewayError> {
-    begin(&request(path, body), 1 << 20).map(|begun| begun.messages)
+    parse_request(&request(path, body), 1 << 20).map(|begun| begun.messages)
 }
 
 fn one(path: &str, body: &str) -> Bytes {
@@ -183,7 +183,7 @@ fn requests_of_a_stream_follow_each_other() {
 #[test]
 fn paths_and_methods_are_etcds() {
     let rejected = |request| {
-        let (http, status) = begin(&request, 100).expect_err("it is refused");
+        let (http, status) = parse_request(&request, 100).expect_err("it is refused");
         (http, status.code as u32)
     };
     assert_eq!(rejected(request("/v3/kv/ranges", "")), (404, 5));
@@ -228,7 +228,7 @@ fn header_fields_are_metadata() {
         ("accept", "*/*"),
     ];
     let fields = fields.map(|(name, value)| (name.to_owned(), Bytes::from_static(value.as_bytes()))).to_vec();
-    let meta = begin(&HttpRequest { fields, ..request("/v3/kv/range", "") }, 100).unwrap().meta;
+    let meta = parse_request(&HttpRequest { fields, ..request("/v3/kv/range", "") }, 100).unwrap().meta;
     assert_eq!(meta.token().map(|token| &token[..]), Some(&b"Bearer x"[..]));
     assert_eq!(
         (meta.require_leader, meta.via_gateway, meta.client_version()),
@@ -263,7 +263,7 @@ fn header_fields_are_rejected_as_in_grpc_gateway() {
         ),
     ] {
         let fields = vec![(name.to_owned(), Bytes::from_static(value.as_bytes()))];
-        let begun = begin(&HttpRequest { fields, ..request("/v3/kv/range", "") }, 100);
+        let begun = parse_request(&HttpRequest { fields, ..request("/v3/kv/range", "") }, 100);
         let found =
             begun.as_ref().map(|begun| begun.timeout).map_err(|(http, status)| (*http, &status.text[..]));
         assert_eq!(found, expected, "{name}: {value}");
@@ -281,7 +281,7 @@ fn whole(mut message: Box<dyn JsonMessage>, bytes: &[u8]) -> String {
 
 #[test]
 fn responses_are_written_as_protojson_writes_them() {
-    let written = |rpc: Rpc, bytes: &[u8]| whole(message(rpc as u16, bytes.len()), bytes);
+    let written = |rpc: Rpc, bytes: &[u8]| whole(response_converter(rpc as u16, bytes.len()), bytes);
     assert_eq!(written(Rpc::Put, b""), "{}");
     // This is a header with revision 5, two pairs, and the count 2.
     let range = b"\x0a\x02\x18\x05\x12\x05\x0a\x03a\xffb\x12\x04\x0a\x00\x18\x02\x18\x01\x20\x02";
@@ -294,10 +294,10 @@ fn responses_are_written_as_protojson_writes_them() {
     assert_eq!(written(Rpc::Alarm, alarms), r#"{"alarms":[{"memberID":"7","alarm":"NOSPACE"},{"alarm":9}]}"#);
     assert_eq!(written(Rpc::HashKV, b"\x10\xff\xff\xff\xff\x0f"), r#"{"hash":4294967295}"#);
     assert_eq!(
-        status(Code::NotFound, "a \"b\"\n"),
+        status_json(Code::NotFound, "a \"b\"\n"),
         br#"{"error":"a \"b\"\n","code":5,"message":"a \"b\"\n"}"#
     );
-    assert_eq!(last_line(Code::NotFound, "a"), b"{\"error\":{\"code\":5,\"message\":\"a\"}}\n");
+    assert_eq!(stream_error_line(Code::NotFound, "a"), b"{\"error\":{\"code\":5,\"message\":\"a\"}}\n");
 }
 
 /// Everything that is written can be parsed again.
@@ -327,10 +327,10 @@ fn responses_may_be_written_in_any_parts() {
         message.extend([&[0x12, 7 + length, 0x0a, 1, length, 0x18, 2, 0x2a, length][..], &value].concat());
     }
     message.extend(b"\x18\x01\x20\x02");
-    let expected = whole(super::message(Rpc::Range as u16, message.len()), &message);
+    let expected = whole(super::response_converter(Rpc::Range as u16, message.len()), &message);
     assert!(expected.ends_with(r#"}],"more":true,"count":"2"}"#), "{expected}");
     for _ in 0..500 {
-        let mut writer = super::message(Rpc::Range as u16, message.len());
+        let mut writer = super::response_converter(Rpc::Range as u16, message.len());
         let (mut rest, mut out) = (&message[..], Vec::new());
         let most = 1 + prng.below(40) as usize;
         while !writer.write(1 + prng.below(20) as usize, &mut out) {

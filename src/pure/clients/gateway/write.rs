@@ -101,7 +101,7 @@ impl MessageToJson {
             self.input.skip(head_len);
             message.left -= head_len;
             message.begin_field((key >> 3) as u32, field, out);
-            scalar(self.schema, field, number, out);
+            write_scalar(self.schema, field, number, out);
             return true;
         }
         let length = usize::try_from(number).expect("a length");
@@ -122,7 +122,7 @@ impl MessageToJson {
             let mut bytes = vec![0; length];
             self.input.peek(&mut bytes);
             self.input.skip(length);
-            short(self.schema, field, &bytes, out);
+            write_string_or_packed(self.schema, field, &bytes, out);
         } else {
             out.push(b'"');
             self.value = Some(BytesValue { left: length, ..BytesValue::default() });
@@ -186,7 +186,7 @@ impl MessageCursor {
         }
         self.last = Some(number);
         self.is_list = field.repeated;
-        text(&field.name, out);
+        write_string(&field.name, out);
         out.push(b':');
         if self.is_list {
             out.push(b'[');
@@ -210,14 +210,14 @@ impl BytesValue {
             bytes = &bytes[1..];
         }
         if self.kept_len == 3 {
-            base64(&self.kept, out);
+            write_base64(&self.kept, out);
             self.kept_len = 0;
         }
         let (whole, rest) = bytes.split_at(bytes.len() / 3 * 3);
-        base64(whole, out);
+        write_base64(whole, out);
         self.keep(rest);
         if self.left == 0 {
-            base64(&self.kept[..self.kept_len], out);
+            write_base64(&self.kept[..self.kept_len], out);
             out.push(b'"');
         }
         input.skip(length);
@@ -271,7 +271,7 @@ impl PieceInput {
 }
 
 /// Appends a number, a boolean or an enum value.
-fn scalar(schema: &Schema, field: &SchemaField, number: u64, out: &mut Vec<u8>) {
+fn write_scalar(schema: &Schema, field: &SchemaField, number: u64, out: &mut Vec<u8>) {
     let written = match field.kind.as_str() {
         "int64" => write!(out, "\"{}\"", number.cast_signed()),
         "uint64" => write!(out, "\"{number}\""),
@@ -289,9 +289,9 @@ fn scalar(schema: &Schema, field: &SchemaField, number: u64, out: &mut Vec<u8>) 
 }
 
 /// Appends a string, or the numbers of a packed list.
-fn short(schema: &Schema, field: &SchemaField, bytes: &[u8], out: &mut Vec<u8>) {
+fn write_string_or_packed(schema: &Schema, field: &SchemaField, bytes: &[u8], out: &mut Vec<u8>) {
     if field.kind == "string" {
-        text(&String::from_utf8_lossy(bytes), out);
+        write_string(&String::from_utf8_lossy(bytes), out);
         return;
     }
     let mut is_first = true;
@@ -299,17 +299,17 @@ fn short(schema: &Schema, field: &SchemaField, bytes: &[u8], out: &mut Vec<u8>) 
         if !std::mem::take(&mut is_first) {
             out.push(b',');
         }
-        scalar(schema, field, number, out);
+        write_scalar(schema, field, number, out);
     })
     .expect("our own messages can be read");
 }
 
 /// Appends a string in quotes.
-pub(super) fn text(text: &str, out: &mut Vec<u8>) {
+pub(super) fn write_string(text: &str, out: &mut Vec<u8>) {
     serde_json::to_writer(out, text).expect("memory takes all");
 }
 
-fn base64(bytes: &[u8], out: &mut Vec<u8>) {
+fn write_base64(bytes: &[u8], out: &mut Vec<u8>) {
     let begin = out.len();
     out.resize(begin + bytes.len().div_ceil(3) * 4, 0);
     STANDARD.encode_slice(bytes, &mut out[begin..]).expect("it has the length that base64 takes");

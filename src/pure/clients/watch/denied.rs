@@ -55,8 +55,8 @@ impl WatchHub {
         if !was_held {
             let next_revision = match self.flow_of(number) {
                 (Some(flow), registry) => {
-                    let reached = flow.finish(registry, number);
-                    flow.leave(registry, number);
+                    let reached = flow.flush_watcher(registry, number);
+                    flow.remove_watcher(registry, number);
                     reached + 1
                 }
                 (None, registry) => registry.watchers[number].next_revision,

@@ -82,7 +82,7 @@ impl EagerProgress {
 
     /// Records that the stream's connection has read this revision. False if the stream has no recent progress
     /// request.
-    pub(crate) fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
+    pub(crate) fn record_read(&mut self, key: StreamKey, read: Revision) -> bool {
         let Some(&requester) = self.streams.get(&key) else { return false };
         if read > requester.read {
             self.set(key, ProgressRequester { read, ..requester });
@@ -149,7 +149,7 @@ fn notify(registry: &mut WatcherRegistry, key: StreamKey, delivered: Revision) {
     for (number, serial) in stream.notified.clone() {
         let watcher = &registry.watchers[number];
         if watcher.serial == serial && watcher.last_event < delivered {
-            registry.notify(number, revision);
+            registry.notify_progress(number, revision);
         }
     }
 }

@@ -135,11 +135,11 @@ impl WatchFlow {
 
     /// The first revision of which a watcher that joins now gets all events.
     pub(crate) fn next_for_joiners(&self) -> Revision {
-        self.floor.max(self.next + i64::from(self.is_inside()))
+        self.floor.max(self.next + i64::from(self.is_mid_revision()))
     }
 
     /// True in the middle of a revision, when some watchers may have its events and others may not.
-    pub(crate) fn is_inside(&self) -> bool {
+    pub(crate) fn is_mid_revision(&self) -> bool {
         self.phase != FlowPhase::Reading
     }
 
@@ -167,7 +167,7 @@ impl WatchFlow {
 
     /// Continues at the revision `next`. The flow must not be in the middle of a revision.
     pub(crate) fn seek(&mut self, next: Revision) {
-        assert!(!self.is_inside(), "a revision is delivered whole");
+        assert!(!self.is_mid_revision(), "a revision is delivered whole");
         self.next = next;
         self.cursor.seek(next);
         self.records.clear();
@@ -177,11 +177,11 @@ impl WatchFlow {
     /// Discards what was read ahead from a replaced store. The current revision is finished from its collected
     /// records. `floor` is the new store's compact revision, or -1 if it is to be ignored.
     pub(crate) fn store_replaced(&mut self, floor: Revision) {
-        if !self.is_inside() {
+        if !self.is_mid_revision() {
             self.records.clear();
         }
         self.ahead.clear();
-        self.cursor = LogCursor::at(self.next + i64::from(self.is_inside()));
+        self.cursor = LogCursor::at(self.next + i64::from(self.is_mid_revision()));
         self.shows_previous &= self.next > floor;
         (self.floor, self.checked) = (floor.max(self.floor), 0);
     }
@@ -199,7 +199,7 @@ impl WatchFlow {
         // The watchers of a closed stream are about to be removed.
         let is_open = registry.streams.get(watcher.stream.0).is_some();
         if watcher.place == WatcherState::Synced && watcher.next_revision < first && is_open {
-            self.leave(registry, number);
+            self.remove_watcher(registry, number);
             let watcher = &mut registry.watchers[number];
             // Patroni 4.0.6 ignores the cancellation, and recovers only if the stream ends.
             watcher.is_behind_early = true;
@@ -223,11 +223,11 @@ impl WatchFlow {
             if work.is_spent() {
                 return SliceStep::More;
             }
-            if !self.is_inside() && registry.synced_count == 0 {
+            if !self.is_mid_revision() && registry.synced_count == 0 {
                 self.seek(view.revision() + 1);
                 break;
             }
-            if self.next < self.floor && !self.is_inside() {
+            if self.next < self.floor && !self.is_mid_revision() {
                 work.charge(1);
                 self.cross_gap(registry);
                 continue;
@@ -258,13 +258,13 @@ impl WatchFlow {
             if work.is_spent() {
                 return SliceStep::More;
             }
-            if !self.is_inside() {
+            if !self.is_mid_revision() {
                 if self.members.is_empty() {
                     let records = std::mem::take(&mut self.turn_records);
                     if self.place != WatcherState::Resumed && records > 0 {
                         self.pause = SweepPause::after(records, registry.config.pause_per_record);
                     }
-                    let Some(first) = self.start(registry, head) else {
+                    let Some(first) = self.start_revision(registry, head) else {
                         if !self.is_idle() {
                             // These records would keep their segments alive while the sweep is idle.
                             self.seek(self.next);
@@ -283,14 +283,14 @@ impl WatchFlow {
                     continue;
                 }
                 if self.next > head.delivered() {
-                    if head.is_inside() {
+                    if head.is_mid_revision() {
                         return SliceStep::More;
                     }
-                    if !self.take_in(registry, self.next, work) {
+                    if !self.admit_waiting(registry, self.next, work) {
                         return SliceStep::More;
                     }
                     self.end_slice(registry);
-                    self.leave_one(registry, head.next);
+                    self.move_one_to_head(registry, head.next);
                     work.charge(1);
                     continue;
                 }
@@ -298,7 +298,7 @@ impl WatchFlow {
                     && let Some(&number) = self.members.last()
                 {
                     self.end_slice(registry);
-                    self.leave(registry, number);
+                    self.remove_watcher(registry, number);
                     registry.wait(number, self.next);
                     work.charge(1);
                     continue;
@@ -312,7 +312,7 @@ impl WatchFlow {
     }
 
     /// The revision at which an empty sweep starts. `None` if no watcher waits for it, or while it pauses.
-    pub(crate) fn start(&self, registry: &WatcherRegistry, head: &WatchFlow) -> Option<Revision> {
+    pub(crate) fn start_revision(&self, registry: &WatcherRegistry, head: &WatchFlow) -> Option<Revision> {
         let near = (head.delivered() - registry.config.near_revisions, 0);
         let mut waiting = match self.place {
             WatcherState::Resumed => return registry.next_resumed(),
@@ -333,7 +333,7 @@ impl WatchFlow {
     /// Skips the next revision at the head if it has a single record, whose key has no watcher. True if it
     /// did. Most revisions are like this when there are many watchers and each has keys of its own.
     fn skip_unwatched(&mut self, registry: &WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> bool {
-        if self.is_inside() || !self.records.is_empty() {
+        if self.is_mid_revision() || !self.records.is_empty() {
             return false;
         }
         let is_end = self.ahead.len() <= 1 && self.read_ahead(registry, view, work);
@@ -366,7 +366,7 @@ impl WatchFlow {
             match self.phase {
                 FlowPhase::Reading => match self.read(registry, view, last, work) {
                     SliceStep::Done(Some(revision)) => {
-                        if self.place != WatcherState::Synced && !self.take_in(registry, revision, work) {
+                        if self.place != WatcherState::Synced && !self.admit_waiting(registry, revision, work) {
                             return SliceStep::More;
                         }
                         self.next = revision;
@@ -377,7 +377,7 @@ impl WatchFlow {
                     SliceStep::Done(None) => {
                         // There is nothing left up to `last`, because revision 1 has no record and compacted
                         // history has gaps. Watchers that start there continue after it.
-                        if self.place != WatcherState::Synced && !self.take_in(registry, last, work) {
+                        if self.place != WatcherState::Synced && !self.admit_waiting(registry, last, work) {
                             return SliceStep::More;
                         }
                         self.next = last + 1;
@@ -567,7 +567,7 @@ impl WatchFlow {
         let watcher = &mut registry.watchers[number];
         let Some(stream) = registry.streams.get_mut(watcher.stream.0) else { return };
         let bytes_max =
-            if self.place == WatcherState::Synced { space.of(stream) } else { space.of_sweep(stream) };
+            if self.place == WatcherState::Synced { space.head_limit(stream) } else { space.sweep_limit(stream) };
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {
@@ -591,7 +591,7 @@ impl WatchFlow {
             return;
         }
         self.flush(registry, at);
-        self.leave(registry, number);
+        self.remove_watcher(registry, number);
         registry.block(number, self.next);
     }
 
@@ -618,7 +618,7 @@ impl WatchFlow {
 
     /// Queues what was gathered for a watcher that is about to be held. Returns the revision up to which
     /// it then has all events.
-    pub(crate) fn finish(&mut self, registry: &mut WatcherRegistry, number: u32) -> Revision {
+    pub(crate) fn flush_watcher(&mut self, registry: &mut WatcherRegistry, number: u32) -> Revision {
         if registry.watchers[number].entry != NONE {
             self.flush(registry, registry.watchers[number].entry);
         }
@@ -663,7 +663,7 @@ impl WatchFlow {
     /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
     /// everything stays for the next slice.
     pub(crate) fn end_slice(&mut self, registry: &mut WatcherRegistry) {
-        if self.is_inside() {
+        if self.is_mid_revision() {
             return;
         }
         for at in 0..self.entries.len() {
@@ -683,7 +683,7 @@ impl WatchFlow {
     }
 
     /// Removes a watcher from this flow, together with the events that were gathered for it.
-    pub(crate) fn leave(&mut self, registry: &mut WatcherRegistry, number: u32) {
+    pub(crate) fn remove_watcher(&mut self, registry: &mut WatcherRegistry, number: u32) {
         let watcher = &mut registry.watchers[number];
         let (key, entry, member) = (watcher.stream, watcher.entry, watcher.member);
         watcher.entry = NONE;
@@ -706,13 +706,13 @@ impl WatchFlow {
 
     /// Adds the waiting watchers that start between the current revision and `last`. False if some are left for
     /// the next slice.
-    fn take_in(&mut self, registry: &mut WatcherRegistry, last: Revision, work: &mut WorkBudget) -> bool {
+    fn admit_waiting(&mut self, registry: &mut WatcherRegistry, last: Revision, work: &mut WorkBudget) -> bool {
         while let Some(&(_, number)) = registry.waiting.range((self.next, 0)..=(last, NONE)).next() {
             if work.is_spent() {
                 return false;
             }
             work.charge(1);
-            registry.enter(number, self.place, self.members.len() as u32);
+            registry.enter_sweep(number, self.place, self.members.len() as u32);
             self.members.push(number);
         }
         true
@@ -723,7 +723,7 @@ impl WatchFlow {
     fn cancel_one(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {
-                self.leave(registry, member);
+                self.remove_watcher(registry, member);
                 member
             }
             None => match registry.waiting.first() {
@@ -736,10 +736,10 @@ impl WatchFlow {
     }
 
     /// Moves one watcher from the sweep to the head, which the sweep has reached.
-    fn leave_one(&mut self, registry: &mut WatcherRegistry, next: Revision) {
+    fn move_one_to_head(&mut self, registry: &mut WatcherRegistry, next: Revision) {
         if let Some(&number) = self.members.last() {
-            self.leave(registry, number);
-            registry.join(number, next);
+            self.remove_watcher(registry, number);
+            registry.join_head(number, next);
         }
     }
 }

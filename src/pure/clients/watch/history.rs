@@ -20,7 +20,7 @@ impl WatchHub {
     pub fn pinned(&self) -> Option<Revision> {
         let registry = &self.registry;
         let head = (registry.synced_count > 0).then(|| self.head.delivered());
-        if registry.behind_count == 0 && !self.sweeps().into_iter().any(WatchFlow::is_inside) {
+        if registry.behind_count == 0 && !self.sweeps().into_iter().any(WatchFlow::is_mid_revision) {
             return head;
         }
         let sweeps = || self.sweeps().into_iter();
@@ -31,7 +31,7 @@ impl WatchHub {
             .filter(|_| !registry.has_bug(super::WatchBug::Unpinned))
             .map(|pinned| pinned.max(registry.history_start));
         // A sweep finishes the revision that it has started, even if its pin is released meanwhile.
-        sweeps().filter(|sweep| sweep.is_inside()).map(WatchFlow::delivered).chain(behind).chain(head).min()
+        sweeps().filter(|sweep| sweep.is_mid_revision()).map(WatchFlow::delivered).chain(behind).chain(head).min()
     }
 
     /// Advances `history_start` to the revision that the cleaner may have reached.

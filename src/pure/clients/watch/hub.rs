@@ -150,7 +150,7 @@ impl WatchHub {
         view: &KvView,
     ) -> Option<i64> {
         // This drains the watchers of closed streams even if many streams are created between two slices.
-        self.take_out(&mut WorkBudget::new(CLOSED_PER_CREATE));
+        self.remove_closed_watchers(&mut WorkBudget::new(CLOSED_PER_CREATE));
         let stream = self.registry.streams.get(key.0)?;
         let start_key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
         let interval = match &request.range_end[..] {
@@ -228,7 +228,7 @@ impl WatchHub {
     /// Brings the history and the head up to the view, before a watcher is added or resumed.
     pub(super) fn prepare_for_watcher(&mut self, view: &KvView) {
         self.advance_history(view);
-        if self.registry.synced_count == 0 && !self.head.is_inside() {
+        if self.registry.synced_count == 0 && !self.head.is_mid_revision() {
             // No watcher needs the revisions in between, so none of them is pinned.
             self.head.seek(view.revision() + 1);
         }
@@ -281,7 +281,7 @@ impl WatchHub {
         if self.registry.config.has_eager_progress && stream.notified_count > 0 {
             self.eager.note_request(key, view.revision(), now);
         }
-        if self.head.is_inside() {
+        if self.head.is_mid_revision() {
             self.registry.mark_progress_due(key);
         } else {
             self.registry.try_progress(key, self.head.delivered());
@@ -291,7 +291,7 @@ impl WatchHub {
     /// Records that a stream's connection has learned the view's revision from a read, so its client may be
     /// waiting for that progress. False if reads do not matter until its next progress request.
     pub fn note_read(&mut self, key: StreamKey, view: &KvView) -> bool {
-        self.eager.has_read(key, view.revision())
+        self.eager.record_read(key, view.revision())
     }
 
     /// Switches to another store. Watchers get the revisions in between, or are cancelled if the store has
@@ -318,7 +318,7 @@ impl WatchHub {
             let used_before = work.used();
             let was_spent = work.is_spent();
             let steps = [
-                self.quantum(work, |hub, work| hub.run_chores(work)),
+                self.run_quantum(work, |hub, work| hub.run_chores(work)),
                 self.run_flow(
                     |hub| &mut hub.head.wait,
                     work,
@@ -347,7 +347,7 @@ impl WatchHub {
         for sweep in [&mut self.near, &mut self.far, &mut self.resumed] {
             sweep.end_slice(&mut self.registry);
         }
-        if !self.head.is_inside() {
+        if !self.head.is_mid_revision() {
             for key in std::mem::take(&mut self.registry.progress_due) {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {
                     stream.is_progress_due = false;
@@ -373,9 +373,9 @@ impl WatchHub {
     /// True if `pump` would do something with this view.
     pub fn has_work(&self, view: &KvView) -> bool {
         let flows_have_work = (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
-            || self.head.is_inside()
+            || self.head.is_mid_revision()
             || self.sweeps().into_iter().any(|sweep| {
-                let may_start = || sweep.start(&self.registry, &self.head).is_some();
+                let may_start = || sweep.start_revision(&self.registry, &self.head).is_some();
                 (!sweep.is_idle() || self.registry.behind_count > 0 && may_start()) && sweep.wait.is_over()
             })
             || !self.registry.progress_due.is_empty();
@@ -430,7 +430,7 @@ impl WatchHub {
     /// The most bytes of copied messages that may wait for the stream's client, in addition to what is queued
     /// here.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
-        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied(stream))
+        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied_limit(stream))
     }
 
     /// The number of a stream's watches, including those that a compaction has cancelled and its client has
@@ -469,7 +469,7 @@ impl WatchHub {
         self.ending.handle_timeout(&mut self.registry, now);
         self.near.pause.handle_timeout(now);
         self.far.pause.handle_timeout(now);
-        if self.head.is_inside() {
+        if self.head.is_mid_revision() {
             return;
         }
         self.eager.handle_timeout(&mut self.registry, self.head.delivered(), now, work);
@@ -492,7 +492,7 @@ impl WatchHub {
 
     /// True if a new revision may matter to a watcher. Watchers that are behind do not wait for one, because
     /// they either have work already, or their clients have to read first.
-    pub fn has_watchers(&self) -> bool {
+    pub fn has_synced_watchers(&self) -> bool {
         self.registry.synced_count > 0
     }
 
@@ -581,14 +581,14 @@ impl WatchHub {
 
     fn remove(&mut self, number: u32) {
         if let (Some(flow), registry) = self.flow_of(number) {
-            flow.leave(registry, number);
+            flow.remove_watcher(registry, number);
         }
         self.registry.remove(number);
     }
 
     /// Runs `part` with its own budget of `QUANTUM_UNITS`, even if `work` is spent, and charges what it used to
     /// `work`.
-    fn quantum(
+    fn run_quantum(
         &mut self,
         work: &mut WorkBudget,
         part: impl FnOnce(&mut WatchHub, &mut WorkBudget) -> SliceStep<()>,
@@ -611,10 +611,10 @@ impl WatchHub {
         if !wait(self).is_over() {
             return SliceStep::More;
         }
-        self.quantum(work, |hub, work| {
+        self.run_quantum(work, |hub, work| {
             let step = run(hub, work);
             if let Some(fetch) = work.take_fetch() {
-                *wait(hub) = fetch.wait();
+                *wait(hub) = fetch.waiter();
                 hub.fetches.push(fetch);
             }
             step
@@ -627,7 +627,7 @@ impl WatchHub {
     }
 
     /// Removes watchers of closed streams, each for one unit of work.
-    fn take_out(&mut self, work: &mut WorkBudget) {
+    fn remove_closed_watchers(&mut self, work: &mut WorkBudget) {
         while let Some(numbers) = self.closing.front_mut() {
             let Some(number) = numbers.next() else {
                 self.closing.pop_front();
@@ -643,7 +643,7 @@ impl WatchHub {
 
     /// Removes watchers of closed streams, and resumes blocked watchers whose streams have space.
     fn run_chores(&mut self, work: &mut WorkBudget) -> SliceStep<()> {
-        self.take_out(work);
+        self.remove_closed_watchers(work);
         if !self.closing.is_empty() {
             return SliceStep::More;
         }
@@ -652,7 +652,7 @@ impl WatchHub {
                 return SliceStep::More;
             }
             work.charge(1);
-            if !self.registry.release_one(key) {
+            if !self.registry.unblock_one(key) {
                 self.registry.released.pop_front();
             }
         }
@@ -669,7 +669,7 @@ impl WatchHub {
                 result = SliceStep::More;
             }
             if let Some(fetch) = own.take_fetch() {
-                sweep.wait = fetch.wait();
+                sweep.wait = fetch.waiter();
                 fetches.push(fetch);
             }
             work.charge(own.used());
@@ -697,7 +697,7 @@ impl WatchHub {
             let was_sent = watcher.flags.has(WatcherFlags::SENT);
             watcher.flags.set(WatcherFlags::SENT, false);
             if !was_sent {
-                self.registry.notify(number, delivered);
+                self.registry.notify_progress(number, delivered);
                 stream = self.registry.streams.get_mut(key.0).expect("it was just there");
             }
         }

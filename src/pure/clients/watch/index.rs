@@ -85,13 +85,13 @@ pub struct WatchIndex {
     /// The root of the treap, which has all other nodes.
     root: u32,
     /// The node and position of each watcher, indexed by watcher number.
-    places: Vec<WatcherState>,
+    places: Vec<WatcherPosition>,
     hasher: FixedState,
     priorities: Prng,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct WatcherState {
+struct WatcherPosition {
     node: u32,
     position: u32,
 }
@@ -184,7 +184,7 @@ impl WatchIndex {
         };
         let slot = watcher as usize;
         if self.places.len() <= slot {
-            self.places.resize(slot + 1, WatcherState { node: NIL, position: 0 });
+            self.places.resize(slot + 1, WatcherPosition { node: NIL, position: 0 });
         }
         assert_eq!(self.places[slot].node, NIL, "a watcher is in one node");
         let holders = &mut self.nodes[node].holders;
@@ -206,13 +206,13 @@ impl WatchIndex {
                 many.watchers.len() as u32 - 1
             }
         };
-        self.places[slot] = WatcherState { node, position };
+        self.places[slot] = WatcherPosition { node, position };
     }
 
     /// Removes a watcher.
     pub fn remove(&mut self, watcher: u32) {
         self.set_class(watcher, WatcherClass::Resting);
-        let WatcherState { node, position } = self.places[watcher as usize];
+        let WatcherPosition { node, position } = self.places[watcher as usize];
         self.places[watcher as usize].node = NIL;
         let holders = &mut self.nodes[node].holders;
         match holders {
@@ -238,7 +238,7 @@ impl WatchIndex {
 
     /// Moves a watcher to another flow.
     pub fn set_class(&mut self, watcher: u32, class: WatcherClass) {
-        let WatcherState { node, position } = self.places[watcher as usize];
+        let WatcherPosition { node, position } = self.places[watcher as usize];
         match &mut self.nodes[node].holders {
             NodeWatchers::None => unreachable!("the watcher's place names its node"),
             NodeWatchers::One(_, current) => *current = class,
@@ -268,7 +268,7 @@ impl WatchIndex {
     /// The class of a watcher.
     #[cfg(any(test, feature = "internals"))]
     pub fn class(&self, watcher: u32) -> WatcherClass {
-        let WatcherState { node, position } = self.places[watcher as usize];
+        let WatcherPosition { node, position } = self.places[watcher as usize];
         match &self.nodes[node].holders {
             NodeWatchers::None => unreachable!("the watcher's place names its node"),
             NodeWatchers::One(_, class) => *class,
@@ -374,7 +374,7 @@ impl WatchIndex {
     }
 
     /// Counts a hashed prefix of this length. Returns false if the length cannot be hashed.
-    fn take_length(&mut self, length: usize) -> bool {
+    fn register_prefix_length(&mut self, length: usize) -> bool {
         match self.lengths.binary_search_by_key(&length, |&(length, _)| length) {
             Ok(at) => {
                 self.lengths[at].1 += 1;
@@ -393,7 +393,7 @@ impl WatchIndex {
     fn insert_node(&mut self, interval: KeyInterval<'_>) -> u32 {
         let (kind, start, end) = match interval {
             KeyInterval::Point(key) => (NodeKind::Point, key, &b""[..]),
-            KeyInterval::Between(start, end) if is_prefix(start, end) && self.take_length(start.len()) => {
+            KeyInterval::Between(start, end) if is_prefix(start, end) && self.register_prefix_length(start.len()) => {
                 (NodeKind::Prefix, start, &b""[..])
             }
             KeyInterval::Between(start, end) => (NodeKind::Between, start, end),
@@ -466,7 +466,7 @@ impl WatchIndex {
     /// logarithmic.
     fn tree_insert(&mut self, at: u32, new: u32) -> u32 {
         if at == NIL {
-            self.pull(new);
+            self.update_greatest_end(new);
             return new;
         }
         let slot = at as usize;
@@ -476,8 +476,8 @@ impl WatchIndex {
             if self.links[left as usize].priority > self.links[slot].priority {
                 self.links[slot].left = self.links[left as usize].right;
                 self.links[left as usize].right = at;
-                self.pull(at);
-                self.pull(left);
+                self.update_greatest_end(at);
+                self.update_greatest_end(left);
                 return left;
             }
         } else {
@@ -486,12 +486,12 @@ impl WatchIndex {
             if self.links[right as usize].priority > self.links[slot].priority {
                 self.links[slot].right = self.links[right as usize].left;
                 self.links[right as usize].left = at;
-                self.pull(at);
-                self.pull(right);
+                self.update_greatest_end(at);
+                self.update_greatest_end(right);
                 return right;
             }
         }
-        self.pull(at);
+        self.update_greatest_end(at);
         at
     }
 
@@ -507,7 +507,7 @@ impl WatchIndex {
         } else {
             self.links[slot].right = self.tree_remove(self.links[slot].right, gone);
         }
-        self.pull(at);
+        self.update_greatest_end(at);
         at
     }
 
@@ -522,18 +522,18 @@ impl WatchIndex {
         if self.links[left as usize].priority > self.links[right as usize].priority {
             let merged = self.tree_merge(self.links[left as usize].right, right);
             self.links[left as usize].right = merged;
-            self.pull(left);
+            self.update_greatest_end(left);
             left
         } else {
             let merged = self.tree_merge(left, self.links[right as usize].left);
             self.links[right as usize].left = merged;
-            self.pull(right);
+            self.update_greatest_end(right);
             right
         }
     }
 
     /// Recalculates the greatest end of a subtree from its children.
-    fn pull(&mut self, at: u32) {
+    fn update_greatest_end(&mut self, at: u32) {
         let mut greatest = at;
         for child in [self.links[at as usize].left, self.links[at as usize].right] {
             let Some(links) = self.links.get(child as usize) else { continue };

@@ -1,7 +1,7 @@
 //! The watchers and streams of a shard, and the flow that serves each watcher.
 //!
 //! Owns: watchers, streams, the index, and the order in which waiting watchers are served.
-//! Takes: changes to a watcher's state (`WatcherState`). Gives: counts, and streams that have become ready.
+//! Takes: changes to a watcher's state (`WatcherPosition`). Gives: counts, and streams that have become ready.
 //! Always true: a watcher's state, its class in the index, the registry's counts and its stream's counts agree. A
 //! waiting watcher is in `waiting` under its next revision, and a blocked one is in its stream's list.
 //! Not here: records and events.
@@ -373,7 +373,7 @@ impl WatcherRegistry {
             self.watchers[number].flags.set(WatcherFlags::FUTURE, true);
             self.streams.get_mut(key.0).expect("the caller found it").future.insert((next_revision, number));
         }
-        self.join(number, next_revision.max(head_next));
+        self.join_head(number, next_revision.max(head_next));
     }
 
     /// Sets the revision that the cleaner keeps for a stream's blocked watchers.
@@ -407,7 +407,7 @@ impl WatcherRegistry {
 
     /// Queues the last blocked watcher of a stream for the sweep of resumed watchers, and releases the stream's pin
     /// after the final one. Returns true if there are more.
-    pub(crate) fn release_one(&mut self, key: StreamKey) -> bool {
+    pub(crate) fn unblock_one(&mut self, key: StreamKey) -> bool {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
         let more = !stream.blocked.is_empty();
@@ -455,7 +455,7 @@ impl WatcherRegistry {
     }
 
     /// Moves a waiting watcher into the sweep `place`, at position `member` of that sweep's list.
-    pub(crate) fn enter(&mut self, number: u32, place: WatcherState, member: u32) {
+    pub(crate) fn enter_sweep(&mut self, number: u32, place: WatcherState, member: u32) {
         self.stop_waiting(number);
         let watcher = &mut self.watchers[number];
         watcher.place = place;
@@ -464,7 +464,7 @@ impl WatcherRegistry {
     }
 
     /// Moves a watcher that has left its sweep to the flow at the newest revision.
-    pub(crate) fn join(&mut self, number: u32, next_revision: Revision) {
+    pub(crate) fn join_head(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
         watcher.next_revision = next_revision;
@@ -504,11 +504,11 @@ impl WatcherRegistry {
     }
 
     /// Queues a progress notification for a watcher if it is synced, has started, and its stream has space.
-    pub(crate) fn notify(&mut self, number: u32, delivered: Revision) {
+    pub(crate) fn notify_progress(&mut self, number: u32, delivered: Revision) {
         let Watcher { stream: key, id, .. } = self.watchers[number];
         if self.watchers[number].is_synced_at(delivered)
             && let Some(stream) = self.streams.get(key.0)
-            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().of(stream))
+            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().head_limit(stream))
         {
             self.push(key, QueuedMessage::Progress { watch_id: id, revision: delivered });
         }
@@ -575,7 +575,7 @@ impl WatcherRegistry {
             stream.progress = None;
             return;
         }
-        if !stream.admits(MESSAGE_OVERHEAD_BYTES, space.of(stream)) {
+        if !stream.admits(MESSAGE_OVERHEAD_BYTES, space.head_limit(stream)) {
             // This is called again when a message has been taken.
             return;
         }

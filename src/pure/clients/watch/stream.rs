@@ -106,32 +106,32 @@ pub(super) struct WatchQueueBudget {
 impl WatchQueueBudget {
     /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
     /// much at a time.
-    pub(crate) fn share(&self, stream: &WatchStream) -> usize {
+    pub(crate) fn stalled_limit(&self, stream: &WatchStream) -> usize {
         let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
     }
 
     /// The bytes of copied messages that may wait for a stream's client; at least one.
-    pub(crate) fn copied(&self, stream: &WatchStream) -> usize {
-        (self.share(stream) / 2).max(1)
+    pub(crate) fn copied_limit(&self, stream: &WatchStream) -> usize {
+        (self.stalled_limit(stream) / 2).max(1)
     }
 
     /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream. A stalled stream
     /// gets its own limit, capped by a part of the remaining shared budget. While it has few messages, it may
     /// instead use half of what is free beyond the first half of that budget.
-    pub(crate) fn of(&self, stream: &WatchStream) -> usize {
+    pub(crate) fn head_limit(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
         }
         let has_few = stream.queue.len() < self.stalled_messages;
         let spare = if has_few { self.left_bytes.saturating_sub(self.all_bytes / 2) / 2 } else { 0 };
-        self.share(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
+        self.stalled_limit(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
     }
 
     /// The bytes that a sweep may have queued on a stream. The client has been slow before, so this is capped at
     /// what it may leave unread.
-    pub(crate) fn of_sweep(&self, stream: &WatchStream) -> usize {
-        self.share(stream).min(self.of(stream))
+    pub(crate) fn sweep_limit(&self, stream: &WatchStream) -> usize {
+        self.stalled_limit(stream).min(self.head_limit(stream))
     }
 }
 

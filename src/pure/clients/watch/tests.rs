@@ -1122,7 +1122,7 @@ fn a_closed_stream_leaves_nothing() {
     assert!(scene.all().is_empty());
     assert_eq!(scene.hub.poll_ready(), None);
     assert_eq!(scene.hub.counts(), WatchCounts { events_sent: 0, ..WatchCounts::default() });
-    assert!(!scene.hub.has_watchers() && scene.hub.pinned().is_none());
+    assert!(!scene.hub.has_synced_watchers() && scene.hub.pinned().is_none());
 }
 
 /// However many streams are opened and closed between two slices, at most two streams' worth of watchers remain.
@@ -1195,7 +1195,7 @@ fn a_thousand_stalled_streams_keep_their_bound_and_miss_nothing() {
     }
     let counts = crowd.scene.hub.counts();
     assert_eq!((counts.slow_watchers, counts.became_unsynced), (STREAMS, STREAMS as u64));
-    assert!(!crowd.scene.hub.has_watchers(), "nobody waits for a put");
+    assert!(!crowd.scene.hub.has_synced_watchers(), "nobody waits for a put");
     crowd.scene.hub.verify();
     let mut revisions = vec![Vec::new(); STREAMS];
     for _ in 0..10 {
@@ -1385,7 +1385,7 @@ fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
     scene.create(on("a"));
     scene.log.put("a", b"old");
     let cache = std::sync::Arc::<etchd_stdx::fetch::cold::Cache>::default();
-    let cut = scene.log.store.cut();
+    let cut = scene.log.store.seal_for_checkpoint();
     scene.log.put("b", b"in memory");
     scene.all();
     while scene.hub.poll_message(cold, usize::MAX).is_some() {}

@@ -85,7 +85,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
 
 /// The response to `/version`, for clients and peers: this member's version, and the cluster version once it is
 /// decided.
-pub fn versions(member: &str, cluster: Option<&str>) -> String {
+pub fn version_json(member: &str, cluster: Option<&str>) -> String {
     format!(
         "{{\"etcdserver\":\"{member}\",\"etcdcluster\":\"{}\",\"storage\":\"{}\"}}",
         cluster.unwrap_or("not_decided"),

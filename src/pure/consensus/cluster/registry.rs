@@ -63,16 +63,16 @@ impl DiscoveryRegistry {
     }
 
     /// The RangeRequest for the size.
-    pub fn request_size(&self) -> Vec<u8> {
-        range(&self.size_key(), b"")
+    pub fn size_request(&self) -> Vec<u8> {
+        range_request(&self.size_key(), b"")
     }
 
     /// The RangeRequest for all members that have registered.
-    pub fn query_members(&self) -> Vec<u8> {
+    pub fn members_request(&self) -> Vec<u8> {
         let prefix = format!("{}/members", self.directory);
         let mut end = prefix.clone().into_bytes();
         *end.last_mut().expect("it ends with a letter") += 1;
-        range(&prefix, &end)
+        range_request(&prefix, &end)
     }
 
     /// The PutRequest that registers this member. `member` has the form of `--initial-cluster`.
@@ -118,7 +118,7 @@ pub fn size(entries: &[DiscoveryEntry]) -> Result<usize, SizeError> {
     text.parse().ok().filter(|size| *size > 0).ok_or(SizeError::Bad)
 }
 
-fn range(key: &str, end: &[u8]) -> Vec<u8> {
+fn range_request(key: &str, end: &[u8]) -> Vec<u8> {
     let mut request = Vec::new();
     put_bytes_field(&mut request, 1, key.as_bytes());
     put_bytes_field(&mut request, 2, end);
@@ -163,9 +163,9 @@ mod tests {
         assert_eq!(directory("t"), "/_etcd/registry/t");
         assert_eq!(directory("/a//b/./c/../"), "/_etcd/registry/a/b");
         let registry = DiscoveryRegistry::new("t", 0xab);
-        assert_eq!(registry.request_size(), b"\x0a\x1e/_etcd/registry/t/_config/size");
+        assert_eq!(registry.size_request(), b"\x0a\x1e/_etcd/registry/t/_config/size");
         assert_eq!(
-            registry.query_members(),
+            registry.members_request(),
             b"\x0a\x19/_etcd/registry/t/members\x12\x19/_etcd/registry/t/membert"
         );
         assert_eq!(registry.register_request("a=b"), b"\x0a\x1c/_etcd/registry/t/members/ab\x12\x03a=b");

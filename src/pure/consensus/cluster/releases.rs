@@ -62,7 +62,7 @@ fn release(version: &str) -> Option<(usize, u64)> {
 }
 
 /// The first releases that apply requests as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`.
-pub fn fitting(has_users: bool) -> String {
+pub fn first_compatible_releases(has_users: bool) -> String {
     let first = |minor: usize| {
         let patches = RULES.iter().filter(|rule| rule.matters(has_users)).map(|rule| rule.since[minor]);
         format!("3.{}.{}", MINORS[minor], patches.max().unwrap_or(0))
@@ -71,7 +71,7 @@ pub fn fitting(has_users: bool) -> String {
 }
 
 /// Describes the requests, if any, that one of these etcd versions would apply although etchd rejects them.
-pub fn other_rules(versions: &[&str], has_users: bool) -> Option<String> {
+pub fn divergence_warning(versions: &[&str], has_users: bool) -> Option<String> {
     let lacks = |rule: &ReleaseChange| versions.iter().find(|version| rule.is_missing_in(version, has_users));
     let version = RULES.iter().find_map(lacks)?;
     let texts: Vec<&str> = RULES.iter().filter(|rule| lacks(rule).is_some()).map(|rule| rule.text).collect();
@@ -80,7 +80,7 @@ pub fn other_rules(versions: &[&str], has_users: bool) -> Option<String> {
          releases without these bugs are {}.",
         visible(version),
         texts.join("; it "),
-        fitting(has_users)
+        first_compatible_releases(has_users)
     ))
 }
 
@@ -98,7 +98,7 @@ mod tests {
             ("3.6.14-0", true, true),
             ("3.8.0", true, true),
         ] {
-            let fits = |has_users| other_rules(&["3.7.4", version], has_users).is_none();
+            let fits = |has_users| divergence_warning(&["3.7.4", version], has_users).is_none();
             assert_eq!((fits(false), fits(true)), (without_users, with_users), "{version}");
         }
     }

@@ -151,7 +151,7 @@ impl StreamDecoder {
                 _ => {
                     let tag_bytes = usize::from(self.channel == StreamKind::Append);
                     let Some(frame) = self.input.take_framed(tag_bytes)? else { return Ok(None) };
-                    if let Some(message) = self.whole_message(&frame)? {
+                    if let Some(message) = self.decode_whole_message(&frame)? {
                         return Ok(Some(message));
                     }
                 }
@@ -171,7 +171,7 @@ impl StreamDecoder {
 
     /// Decodes a frame that holds a complete message, and updates the position of an append stream. `None` for a
     /// link heartbeat or an ignored message type.
-    fn whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, PeerWireError> {
+    fn decode_whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, PeerWireError> {
         let Some(MessageEnvelope { message, .. }) = decode_message(frame)? else { return Ok(None) };
         match self.channel {
             StreamKind::Append if message.kind != MessageKind::Append => return Err(PeerWireError::Value),

@@ -51,7 +51,7 @@ impl PeerCall {
     }
 
     /// Returns the next response in the input once it is complete.
-    pub(super) fn next(
+    pub(super) fn take_completed(
         &mut self,
         now: Monotonic,
         id: ConnectionId,

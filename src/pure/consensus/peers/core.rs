@@ -24,13 +24,13 @@ pub(super) struct PeerState {
 
 impl PeerState {
     /// Makes the next timeout fire at `at` or earlier.
-    pub(super) fn wake(&mut self, at: Monotonic) {
+    pub(super) fn wake_by(&mut self, at: Monotonic) {
         self.next_timeout = self.next_timeout.min(at);
     }
 
     /// Opens a connection to a known member.
     pub(super) fn dial(&mut self, now: Monotonic, to: MemberId, role: ConnectionRole) -> ConnectionId {
-        let url = self.members.known[&to].urls.pick().to_owned();
+        let url = self.members.known[&to].urls.current().to_owned();
         let connection = self.connections.insert(now, role, url.clone());
         self.effects.push_back(PeerEffect::Dial { connection, url });
         connection

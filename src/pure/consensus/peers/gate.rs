@@ -3,7 +3,7 @@
 use super::connections::StreamId;
 use super::core::PeerState;
 use super::effects::PeerEffect;
-use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, cluster_of, hex};
+use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, cluster_of, parse_member_id};
 use super::members::MemberContact;
 use super::queries::{PeerQuery, QueryKind};
 use crate::cluster::major_minor;
@@ -44,26 +44,26 @@ pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute
     let path = request.path.as_str();
     match path {
         "/raft" => {
-            only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message)
+            require_method("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message)
         }
         "/raft/snapshot" => {
-            only("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Snapshot)
+            require_method("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Snapshot)
         }
         "/raft/probing" => Ok(PeerRoute::Query(PeerQuery::Clock)),
-        "/members" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Members)),
-        "/version" => only("GET", request).map(|()| PeerRoute::Query(PeerQuery::Versions)),
+        "/members" => require_method("GET", request).map(|()| PeerRoute::Query(PeerQuery::Members)),
+        "/version" => require_method("GET", request).map(|()| PeerRoute::Query(PeerQuery::Versions)),
         "/downgrade/enabled" => {
-            only("GET", request).map(|()| PeerRoute::Query(PeerQuery::IsDowngradeEnabled))
+            require_method("GET", request).map(|()| PeerRoute::Query(PeerQuery::IsDowngradeEnabled))
         }
         "/members/hashkv" => admit_hash_kv(core, request),
-        "/leases" => lease(request, QueryKind::RenewLease),
-        "/leases/internal" => lease(request, QueryKind::LeaseTimeToLive),
+        "/leases" => admit_lease_query(request, QueryKind::RenewLease),
+        "/leases/internal" => admit_lease_query(request, QueryKind::LeaseTimeToLive),
         _ => {
             if let Some(rest) = path.strip_prefix("/raft/stream/") {
                 admit_stream(core, rest, request)
             } else if let Some(id) = path.strip_prefix("/members/promote/") {
-                only("POST", request)?;
-                promotion(id, request).map_err(|rejected| rejected.named(&core.config))
+                require_method("POST", request)?;
+                promotion(id, request).map_err(|rejected| rejected.with_cluster_id(&core.config))
             } else {
                 Err(PeerHttpResponse::error(404, "404 page not found"))
             }
@@ -74,7 +74,7 @@ pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute
 /// Checks the headers that a peer must send before its messages are accepted. Records its URLs, so that it can be
 /// replied to before the local log lists it as a member.
 fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpResponse> {
-    let version = |name| match text(request, name) {
+    let version = |name| match header_text(request, name) {
         // etcd treats a missing version header as 2.0.
         "" => Some((2, 0)),
         text => major_minor(text),
@@ -84,18 +84,18 @@ fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpR
     let server = version("x-server-version");
     let cluster = version("x-min-cluster-version");
     if server.is_none() || server < oldest || cluster.is_none() || cluster > ours {
-        return Err(PeerHttpResponse::error(412, "incompatible version").named(&core.config));
+        return Err(PeerHttpResponse::error(412, "incompatible version").with_cluster_id(&core.config));
     }
-    if text(request, "x-etcd-cluster-id") != format!("{:x}", core.config.cluster) {
+    if header_text(request, "x-etcd-cluster-id") != format!("{:x}", core.config.cluster) {
         if let (Some(member), Some(cluster)) =
-            (hex(text(request, "x-server-from")), cluster_of(request.field("x-etcd-cluster-id")))
+            (parse_member_id(header_text(request, "x-server-from")), cluster_of(request.field("x-etcd-cluster-id")))
         {
             core.members.note_stranger(member, cluster);
         }
-        return Err(PeerHttpResponse::error(412, "cluster ID mismatch").named(&core.config));
+        return Err(PeerHttpResponse::error(412, "cluster ID mismatch").with_cluster_id(&core.config));
     }
-    let urls = text(request, "x-peerurls");
-    if let Some(id) = hex(text(request, "x-server-from"))
+    let urls = header_text(request, "x-peerurls");
+    if let Some(id) = parse_member_id(header_text(request, "x-server-from"))
         && !urls.is_empty()
     {
         core.members.add_remote(&MemberContact { id, urls: urls.split(',').map(str::to_owned).collect() });
@@ -107,20 +107,20 @@ fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpR
 /// log, and the request must be addressed to this member. An unknown sender that addresses this member is reported
 /// as [`PeerEffect::UnknownPeer`].
 fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
-    only("GET", request)?;
-    admit_member(core, request).map_err(|response| response.versioned(&core.config))?;
+    require_method("GET", request)?;
+    admit_member(core, request).map_err(|response| response.with_version(&core.config))?;
     let PeerState { config, members, effects, .. } = core;
-    let rejected = |status, text| Err(PeerHttpResponse::error(status, text).named(config).versioned(config));
+    let rejected = |status, text| Err(PeerHttpResponse::error(status, text).with_cluster_id(config).with_version(config));
     let (channel, id) = match rest.split_once('/') {
         Some(("msgapp", id)) if !id.contains('/') => (StreamKind::Append, id),
         Some(("message", id)) if !id.contains('/') => (StreamKind::Message, id),
         _ => return rejected(404, "invalid path"),
     };
-    let Some(to) = hex(id) else { return rejected(404, "invalid from") };
+    let Some(to) = parse_member_id(id) else { return rejected(404, "invalid from") };
     if members.is_removed(to) {
         return rejected(410, "removed member");
     }
-    let is_for_this_member = text(request, "x-raft-to") == format!("{:x}", config.member.0);
+    let is_for_this_member = header_text(request, "x-raft-to") == format!("{:x}", config.member.0);
     if !members.is_in_log(to) {
         if is_for_this_member {
             effects.push_back(PeerEffect::UnknownPeer(to));
@@ -135,23 +135,23 @@ fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<P
 
 /// Accepts a GET, unless it names another cluster. The cluster id may be missing.
 fn admit_hash_kv(core: &PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
-    only("GET", request)?;
-    let cluster = text(request, "x-etcd-cluster-id");
+    require_method("GET", request)?;
+    let cluster = header_text(request, "x-etcd-cluster-id");
     if !cluster.is_empty() && cluster != format!("{:x}", core.config.cluster) {
         return Err(PeerHttpResponse::error(412, "cluster ID mismatch"));
     }
     Ok(PeerRoute::QueryBody(QueryKind::HashKv))
 }
 
-fn only(method: &'static str, request: &Request) -> Result<(), PeerHttpResponse> {
+fn require_method(method: &'static str, request: &Request) -> Result<(), PeerHttpResponse> {
     if request.method == method {
         return Ok(());
     }
     Err(PeerHttpResponse::error(405, "Method Not Allowed").with("Allow", method.into()))
 }
 
-/// Routes a lease query, which must be a POST. Unlike [`only`], it sends no `Allow` header, as in etcd.
-fn lease(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
+/// Routes a lease query, which must be a POST. Unlike [`require_method`], it sends no `Allow` header, as in etcd.
+fn admit_lease_query(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
     if request.method == "POST" {
         Ok(PeerRoute::QueryBody(requests))
     } else {
@@ -163,13 +163,13 @@ fn lease(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpRe
 fn promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {
-        let token = text(request, "authorization").to_owned();
+        let token = header_text(request, "authorization").to_owned();
         return Ok(PeerRoute::Query(PeerQuery::Promote { member, token }));
     }
     Err(PeerHttpResponse::error(404, &format!("member {id} not found in cluster")))
 }
 
 /// Returns the value of a header, or an empty string if it is missing.
-fn text<'a>(request: &'a Request, name: &str) -> &'a str {
+fn header_text<'a>(request: &'a Request, name: &str) -> &'a str {
     request.field(name).and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default()
 }

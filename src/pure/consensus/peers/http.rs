@@ -90,12 +90,12 @@ impl PeerHttpResponse {
     }
 
     /// Adds the cluster's id. New members learn the id from it.
-    pub(super) fn named(self, config: &PeerConfig) -> PeerHttpResponse {
+    pub(super) fn with_cluster_id(self, config: &PeerConfig) -> PeerHttpResponse {
         self.with("X-Etcd-Cluster-Id", format!("{:x}", config.cluster))
     }
 
     /// Adds this member's version.
-    pub(super) fn versioned(self, config: &PeerConfig) -> PeerHttpResponse {
+    pub(super) fn with_version(self, config: &PeerConfig) -> PeerHttpResponse {
         self.with("X-Server-Version", config.version.clone())
     }
 
@@ -128,12 +128,12 @@ pub(super) fn rejection(Http1Error(status): Http1Error) -> PeerHttpResponse {
 }
 
 /// Parses an id as it is written in paths and header fields. 0 is not an id.
-pub(super) fn hex(text: &str) -> Option<MemberId> {
+pub(super) fn parse_member_id(text: &str) -> Option<MemberId> {
     let is_hex = !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     u64::from_str_radix(text, 16).ok().filter(|id| is_hex && *id != 0).map(MemberId)
 }
 
 /// Returns the cluster that a header field names.
 pub(super) fn cluster_of(field: Option<&[u8]>) -> Option<u64> {
-    std::str::from_utf8(field?).ok().and_then(hex).map(|id| id.0)
+    std::str::from_utf8(field?).ok().and_then(parse_member_id).map(|id| id.0)
 }

@@ -89,13 +89,13 @@ impl PeerUrls {
         PeerUrls { all: all[..all.len().min(URLS_MAX)].to_vec(), picked: 0, rejected: BTreeSet::new() }
     }
 
-    pub(super) fn pick(&self) -> &str {
+    pub(super) fn current(&self) -> &str {
         &self.all[self.picked]
     }
 
     /// Records a failure of `url`, and switches to the next URL if it is still the current one.
     pub(super) fn handle_failure(&mut self, url: &str, why: DialFailed) {
-        if self.pick() == url {
+        if self.current() == url {
             self.picked = (self.picked + 1) % self.all.len();
         }
         match why {
@@ -105,7 +105,7 @@ impl PeerUrls {
     }
 
     /// Records that this URL accepted a connection.
-    pub(super) fn handle_listener(&mut self, url: &str) {
+    pub(super) fn handle_connected(&mut self, url: &str) {
         self.rejected.remove(url);
     }
 }
@@ -131,7 +131,7 @@ impl PeerTable {
     }
 
     /// Drops the peers that have left according to the log's member lists, and returns them.
-    pub(super) fn retain(&mut self, members: &[MemberContact], removed: &[MemberId]) -> Vec<MemberId> {
+    pub(super) fn remove_departed(&mut self, members: &[MemberContact], removed: &[MemberId]) -> Vec<MemberId> {
         self.has_changed = true;
         self.removed = removed.iter().copied().collect();
         let has_left = |id: &MemberId, peer: &Peer| {

@@ -151,7 +151,7 @@ impl PeerTransport {
     /// Sets the current members of the cluster and all members that it has ever removed. `members` may include
     /// this member. Opens connections to new members, and closes those to members that have left.
     pub fn set_members(&mut self, now: Monotonic, members: &[MemberContact], removed: &[MemberId]) {
-        for id in self.core.members.retain(members, removed) {
+        for id in self.core.members.remove_departed(members, removed) {
             self.sender.forget(id);
             self.receiver.forget(id);
             self.prober.forget(id);
@@ -160,11 +160,11 @@ impl PeerTransport {
         }
         for member in members.iter().filter(|member| member.id != self.core.config.member) {
             if self.core.members.add_from_log(member) {
-                self.receiver.want(now, member.id);
+                self.receiver.request_streams(now, member.id);
                 self.prober.add(now, member.id);
             }
         }
-        self.core.wake(now);
+        self.core.wake_by(now);
     }
 
     /// Adds a peer that the log does not list yet, so that it can be replied to at the given URLs. Known peers are
@@ -178,8 +178,8 @@ impl PeerTransport {
     pub fn add_reported(&mut self, reported: &MemberContact) {
         self.add_remote(reported);
         if self.core.members.known.contains_key(&reported.id) {
-            self.receiver.want(Monotonic::default(), reported.id);
-            self.core.wake(Monotonic::default());
+            self.receiver.request_streams(Monotonic::default(), reported.id);
+            self.core.wake_by(Monotonic::default());
         }
     }
 
@@ -322,13 +322,13 @@ impl PeerTransport {
         state.heard_at = now;
         state.output.handle_written();
         if let Some(peer) = state.member().and_then(|to| self.core.members.known.get_mut(&to)) {
-            peer.urls.handle_listener(&state.url);
+            peer.urls.handle_connected(&state.url);
         }
         let ConnectionRole::Calling(call) = &mut state.role else { return };
         // Exclude the round trips of the handshake, of which TLS has several.
         call.began_at = now;
         if let PeerCall { to, purpose: CallPurpose::Query(kind), .. } = *call {
-            self.requester.begin(&mut self.core, now, connection, PoolId { to, kind });
+            self.requester.handle_connected(&mut self.core, now, connection, PoolId { to, kind });
         }
     }
 
@@ -400,7 +400,7 @@ impl PeerTransport {
             let Some(at) = self.due_at(connection) else { continue };
             let PeerConnection { role, output, .. } = &self.core.connections.all[&connection];
             match *role {
-                _ if at > now => self.core.wake(at),
+                _ if at > now => self.core.wake_by(at),
                 ConnectionRole::Sending(stream) if output.busy_since.is_none() => {
                     self.sender.send_heartbeat(&mut self.core, stream);
                 }
@@ -442,7 +442,7 @@ impl PeerTransport {
         core.connections.touch(connection).call().input.extend_from_slice(bytes);
         loop {
             let state = core.connections.touch(connection);
-            let Ok(done) = state.call().next(now, connection) else { return AfterInput::Close };
+            let Ok(done) = state.call().take_completed(now, connection) else { return AfterInput::Close };
             let Some(done) = done else { return AfterInput::Keep };
             state.is_outstanding = false;
             let next = match state.call().purpose {
@@ -526,7 +526,7 @@ impl PeerTransport {
             effects.extend(self.snapshots.want_part(to));
         }
         if let Some(at) = self.due_at(connection) {
-            self.core.wake(at);
+            self.core.wake_by(at);
         }
     }
 

@@ -49,7 +49,7 @@ impl PeerProber {
                     core.members.note_event(member, PeerEvent::Silent(member));
                 }
             }
-            core.wake(*at);
+            core.wake_by(*at);
         }
     }
 

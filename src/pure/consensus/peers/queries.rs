@@ -85,15 +85,15 @@ impl QueryKind {
     /// The response with which etcd rejects a malformed body.
     pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, PeerHttpResponse> {
         let query = match self {
-            QueryKind::HashKv => hash_kv(body),
-            QueryKind::RenewLease => lease(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok(),
-            QueryKind::LeaseTimeToLive => lease_time_to_live(body).ok(),
+            QueryKind::HashKv => decode_hash_kv(body),
+            QueryKind::RenewLease => decode_lease_request(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok(),
+            QueryKind::LeaseTimeToLive => decode_lease_time_to_live(body).ok(),
         };
         query.ok_or_else(|| PeerHttpResponse::error(400, "error unmarshalling request"))
     }
 }
 
-fn hash_kv(body: &[u8]) -> Option<PeerQuery> {
+fn decode_hash_kv(body: &[u8]) -> Option<PeerQuery> {
     let Json::Object(request) = serde_json::from_slice(body).ok()? else { return None };
     let revision = request.get("revision").map_or(Some(0), Json::as_i64)?;
     Some(PeerQuery::HashKv { revision })
@@ -106,7 +106,7 @@ struct LeaseRequest {
     with_keys: bool,
 }
 
-fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
+fn decode_lease_request(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
     let mut requested = LeaseRequest::default();
     let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next()? {
@@ -120,19 +120,19 @@ fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
 }
 
 /// Decodes a LeaseInternalRequest, which is an envelope around a LeaseTimeToLiveRequest.
-fn lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
+fn decode_lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
     let mut reader = FieldReader::new(message);
     let mut requested = LeaseRequest::default();
     while let Some(field) = reader.next()? {
         if let (1, FieldValue::Bytes(request)) = (field.number, field.value) {
-            requested = lease(request)?;
+            requested = decode_lease_request(request)?;
         }
     }
     Ok(PeerQuery::LeaseTimeToLive { lease: requested.id, with_keys: requested.with_keys })
 }
 
 impl PeerQuery {
-    pub(super) fn kind(&self) -> QueryClass {
+    pub(super) fn class(&self) -> QueryClass {
         match self {
             PeerQuery::RenewLease(_) => QueryClass::Renewal,
             PeerQuery::LeaseTimeToLive { with_keys: false, .. } => QueryClass::TimeToLive,

@@ -66,10 +66,10 @@ impl PeerQueryClient {
         self.last_id += 1;
         let id = QueryId(self.last_id);
         if core.members.known.contains_key(&to) {
-            let key = PoolId { to, kind: query.kind() };
+            let key = PoolId { to, kind: query.class() };
             let pool = self.pools.entry(key).or_default();
             pool.waiting.push_back(WaitingQuery { id, query, given_up_at: now + core.config.call_timeout() });
-            pool.send(core, now, key);
+            pool.send_waiting(core, now, key);
         } else {
             fail(core, [id], CallFailed::Lost);
         }
@@ -83,7 +83,7 @@ impl PeerQueryClient {
     }
 
     /// Handles a query connection that has just opened.
-    pub(super) fn begin(
+    pub(super) fn handle_connected(
         &mut self,
         core: &mut PeerState,
         now: Monotonic,
@@ -94,7 +94,7 @@ impl PeerQueryClient {
         pool.opening = None;
         pool.open.insert(connection, VecDeque::new());
         expect_response(core, now, connection, None);
-        pool.send(core, now, key);
+        pool.send_waiting(core, now, key);
     }
 
     /// Reports the response to the connection's oldest query, and sends waiting ones. An unsolicited response
@@ -115,7 +115,7 @@ impl PeerQueryClient {
             return AfterInput::Close;
         }
         expect_response(core, now, done.connection, (!requested.is_empty()).then_some(kind));
-        pool.send(core, now, key);
+        pool.send_waiting(core, now, key);
         AfterInput::Keep
     }
 
@@ -150,7 +150,7 @@ impl PeerQueryClient {
 impl QueryPool {
     /// Sends the waiting queries on the least loaded connections, and opens another one if all are busy. Queries
     /// that have waited too long fail instead.
-    fn send(&mut self, core: &mut PeerState, now: Monotonic, PoolId { to, kind }: PoolId) {
+    fn send_waiting(&mut self, core: &mut PeerState, now: Monotonic, PoolId { to, kind }: PoolId) {
         let busy = if kind.is_pipelined() { PIPELINED_BUSY } else { 1 };
         let most = if kind.is_pipelined() { PIPELINED_MAX } else { 1 };
         while let Some(first) = self.waiting.front() {

@@ -36,7 +36,7 @@ struct InboundStream {
 
 impl StreamReceiver {
     /// Starts requesting a peer's streams at `at`, unless they are already wanted.
-    pub(super) fn want(&mut self, at: Monotonic, member: MemberId) {
+    pub(super) fn request_streams(&mut self, at: Monotonic, member: MemberId) {
         for channel in [StreamKind::Append, StreamKind::Message] {
             self.wanted.entry(StreamId { member, channel }).or_insert(at);
         }
@@ -51,7 +51,7 @@ impl StreamReceiver {
         for (id, dial_at) in &mut self.wanted {
             match self.streams.entry(*id) {
                 Entry::Occupied(_) => {}
-                Entry::Vacant(_) if *dial_at > now => core.wake(*dial_at),
+                Entry::Vacant(_) if *dial_at > now => core.wake_by(*dial_at),
                 Entry::Vacant(missing) => {
                     *dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
                     missing.insert(InboundStream::dial(core, now, *id));
@@ -64,7 +64,7 @@ impl StreamReceiver {
     pub(super) fn end(&mut self, core: &mut PeerState, now: Monotonic, id: StreamId) {
         self.streams.remove(&id);
         let Some(dial_at) = self.wanted.get(&id) else { return };
-        core.wake(*dial_at);
+        core.wake_by(*dial_at);
         let mut theirs = self.streams.iter().filter(|(other, _)| other.member == id.member);
         core.members.note_streams(now, id.member, theirs.any(|(_, stream)| stream.body.is_some()));
     }

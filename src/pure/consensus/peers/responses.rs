@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 
 use super::http::PeerHttpResponse;
-use crate::cluster::{Member, context, versions};
+use crate::cluster::{Member, context, version_json};
 use etchd_protocol::wire::protobuf::{
     FieldReader, FieldValue, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
 };
@@ -69,22 +69,22 @@ impl PeerResponse {
                 let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*time));
                 PeerHttpResponse::ok("text/plain; charset=utf-8", body.into_bytes())
             }
-            PeerResponse::Members(members) => PeerHttpResponse::ok("application/json", listed(members)),
+            PeerResponse::Members(members) => PeerHttpResponse::ok("application/json", members_json(members)),
             PeerResponse::ClusterVersion(cluster) => {
-                PeerHttpResponse::ok("application/json", versions(version, cluster.as_deref()).into_bytes())
+                PeerHttpResponse::ok("application/json", version_json(version, cluster.as_deref()).into_bytes())
             }
             PeerResponse::IsDowngradeEnabled(is_enabled) => {
                 PeerHttpResponse::ok("text/plain", is_enabled.to_string().into_bytes())
             }
             PeerResponse::HashKv { present, hash } => {
-                let mut body = format!("{{\"header\":{{{}}}", number("revision", *present));
+                let mut body = format!("{{\"header\":{{{}}}", json_field("revision", *present));
                 for (name, value) in [
                     ("hash", i64::from(hash.hash)),
                     ("compact_revision", hash.compact_revision),
                     ("hash_revision", hash.revision),
                 ] {
                     body += if value == 0 { "" } else { "," };
-                    body += &number(name, value);
+                    body += &json_field(name, value);
                 }
                 PeerHttpResponse::ok("application/json", (body + "}").into_bytes())
             }
@@ -192,12 +192,12 @@ fn read_lease(response: &[u8]) -> Option<LeaseLeft> {
 }
 
 /// Formats a JSON field. Like Go, it leaves out fields that are zero.
-fn number(name: &str, value: i64) -> String {
+fn json_field(name: &str, value: i64) -> String {
     if value == 0 { String::new() } else { format!("\"{name}\":{value}") }
 }
 
 /// Encodes the members as a JSON array, sorted by id.
-fn listed(members: &[Member]) -> Vec<u8> {
+fn members_json(members: &[Member]) -> Vec<u8> {
     let mut members: Vec<&Member> = members.iter().collect();
     members.sort_unstable_by_key(|member| member.id);
     let members: Vec<Vec<u8>> = members.into_iter().map(context::encode).collect();

@@ -95,7 +95,7 @@ impl MessageSender {
 
     /// Starts a stream that a peer has requested. It replaces an older one of the same kind.
     pub(super) fn begin_stream(&mut self, core: &mut PeerState, connection: ConnectionId, stream: StreamId) {
-        let mut head = PeerHttpResponse::empty(200).named(&core.config).versioned(&core.config);
+        let mut head = PeerHttpResponse::empty(200).with_cluster_id(&core.config).with_version(&core.config);
         head = head.with("X-Etchd-Marks-Locks", "2".into()).with("X-Etchd-Release", RELEASE.into());
         if core.config.avoids_leading {
             head = head.with("X-Etchd-Avoids-Leading", "1".into());

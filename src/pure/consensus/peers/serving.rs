@@ -137,7 +137,7 @@ impl ServedConnection {
                     let Err(rejected) = incoming.receive(core, now, &mut self.input) else {
                         return AfterInput::Keep;
                     };
-                    Err(rejected.named(&core.config))
+                    Err(rejected.with_cluster_id(&core.config))
                 }
                 ServingPhase::Snapshot(_) | ServingPhase::Over { .. } => return AfterInput::Keep,
             };
@@ -213,7 +213,7 @@ impl ServedConnection {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
         let is_named = query.concerns_cluster();
-        let is_pipelined = query.kind().is_pipelined();
+        let is_pipelined = query.class().is_pipelined();
         self.pending.push_back(PendingResponse { response: None, keeps_connection, is_named, is_pipelined });
         self.phase = ServingPhase::Head;
         core.effects.push_back(PeerEffect::Requested { request, query });
@@ -230,7 +230,7 @@ impl ServedConnection {
     ) -> AfterInput {
         let pending = &mut self.pending[(number - self.written) as usize];
         let response = reply.to_response(&core.config.version);
-        pending.response = Some(if pending.is_named { response.named(&core.config) } else { response });
+        pending.response = Some(if pending.is_named { response.with_cluster_id(&core.config) } else { response });
         self.write_responses(core, now);
         self.serve(core, now)
     }
@@ -246,7 +246,7 @@ impl ServedConnection {
         if matches!(self.phase, ServingPhase::Snapshot(_)) {
             let response = result
                 .map_or_else(|text| PeerHttpResponse::error(500, text), |()| PeerHttpResponse::empty(204));
-            self.send_response(core, now, response.named(&core.config), false);
+            self.send_response(core, now, response.with_cluster_id(&core.config), false);
         }
     }
 
@@ -292,13 +292,13 @@ impl ServedConnection {
 /// connection is closed, as in etcd.
 fn take_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
     let Ok(envelope) = decode_message(body) else {
-        return Ok(PeerHttpResponse::error(400, "error unmarshalling raft message").named(&core.config));
+        return Ok(PeerHttpResponse::error(400, "error unmarshalling raft message").with_cluster_id(&core.config));
     };
     if let Some(envelope) = envelope {
         core.members.count(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
         if !core.deliver(envelope.message) {
-            return Err(PeerHttpResponse::error(500, "error processing raft message").named(&core.config));
+            return Err(PeerHttpResponse::error(500, "error processing raft message").with_cluster_id(&core.config));
         }
     }
-    Ok(PeerHttpResponse::empty(204).named(&core.config))
+    Ok(PeerHttpResponse::empty(204).with_cluster_id(&core.config))
 }

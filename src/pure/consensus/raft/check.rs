@@ -57,31 +57,31 @@ pub(super) fn check_envelope(
     if message.to != own || !known_sender || message.from == MemberId::NONE {
         return Err(MessageRejected::Misaddressed);
     }
-    possible(forwarded == (message.term == Term(0)), "an unexpected or missing term")?;
+    ensure_possible(forwarded == (message.term == Term(0)), "an unexpected or missing term")?;
     let numbers =
         [message.term.0, message.log_term.0, message.index.0, message.commit.0, message.reject_hint.0];
-    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a term or index out of range")
+    ensure_possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a term or index out of range")
 }
 
 /// Checks a message with a valid envelope against this member's state.
 pub(super) fn check_content(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     match message.kind {
         MessageKind::Propose => check_proposals(message),
-        MessageKind::ReadIndex => possible(message.entries.len() == 1, "a read without a context"),
+        MessageKind::ReadIndex => ensure_possible(message.entries.len() == 1, "a read without a context"),
         MessageKind::ReadIndexResponse => {
-            possible(message.entries.len() == 1, "a read index without a context")
+            ensure_possible(message.entries.len() == 1, "a read index without a context")
         }
         MessageKind::Append => check_append(message, own),
         MessageKind::Heartbeat => check_heartbeat(message, own),
         MessageKind::Snapshot => check_snapshot(message, own),
         MessageKind::AppendResponse => {
-            check_member(message, own)?;
+            check_known_sender(message, own)?;
             let counts = own.leads && message.term == own.term;
             let held = message.index.max(message.reject_hint);
-            possible(!counts || held <= own.last, "a response beyond the end of the leader's log")
+            ensure_possible(!counts || held <= own.last, "a response beyond the end of the leader's log")
         }
         MessageKind::HeartbeatResponse | MessageKind::VoteResponse | MessageKind::PreVoteResponse => {
-            check_member(message, own)
+            check_known_sender(message, own)
         }
         MessageKind::Vote | MessageKind::PreVote | MessageKind::TransferLeader | MessageKind::TimeoutNow => {
             Ok(())
@@ -89,40 +89,40 @@ pub(super) fn check_content(message: &Message, own: OwnState<'_>) -> Result<(), 
     }
 }
 
-fn possible(is_so: bool, why: &'static str) -> Result<(), MessageRejected> {
+fn ensure_possible(is_so: bool, why: &'static str) -> Result<(), MessageRejected> {
     if is_so { Ok(()) } else { Err(MessageRejected::Impossible(why)) }
 }
 
-fn check_member(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
+fn check_known_sender(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRejected::UnknownSender) }
 }
 
 /// Requires at least one entry. Each must be a non-empty request or a valid membership change.
 fn check_proposals(message: &Message) -> Result<(), MessageRejected> {
-    possible(!message.entries.is_empty(), "an empty proposal")?;
+    ensure_possible(!message.entries.is_empty(), "an empty proposal")?;
     let known = message.entries.iter().all(|entry| match entry.kind {
         EntryKind::Normal => !entry.payload.is_empty(),
         EntryKind::ConfChange => ConfChange::decode(&entry.payload).is_some(),
         EntryKind::ConfChangeV2 => false,
     });
-    possible(known, "a proposal that no member could apply")
+    ensure_possible(known, "a proposal that no member could apply")
 }
 
-fn one_leader(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
-    possible(!own.leads || message.term != own.term, "a second leader in the same term")
+fn check_single_leader(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
+    ensure_possible(!own.leads || message.term != own.term, "a second leader in the same term")
 }
 
 /// Requires consecutive entries whose terms ascend up to the message's, and no second leader in this term.
 fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
-    one_leader(message, own)?;
+    check_single_leader(message, own)?;
     // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
     // entry.
-    possible((message.index == LogIndex(0)) == (message.log_term == Term(0)), "an entry without a term")?;
+    ensure_possible((message.index == LogIndex(0)) == (message.log_term == Term(0)), "an entry without a term")?;
     let (mut term, mut index) = (message.log_term, message.index);
     for entry in &message.entries {
-        possible(entry.index.0 == index.0 + 1, "entries with a gap")?;
-        possible(term <= entry.term && entry.term <= message.term, "terms out of order")?;
-        possible(entry.term != Term(0), "an entry without a term")?;
+        ensure_possible(entry.index.0 == index.0 + 1, "entries with a gap")?;
+        ensure_possible(term <= entry.term && entry.term <= message.term, "terms out of order")?;
+        ensure_possible(entry.term != Term(0), "an entry without a term")?;
         term = entry.term;
         index = entry.index;
     }
@@ -132,7 +132,7 @@ fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejec
 /// Rejects a second leader in this term, and a commit index beyond this member's log, which shows that the log was
 /// lost.
 fn check_heartbeat(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
-    one_leader(message, own)?;
+    check_single_leader(message, own)?;
     // A heartbeat of an older term gets a response, but its commit index is ignored.
     if own.term <= message.term && own.last < message.commit {
         return Err(MessageRejected::LogLost);
@@ -142,21 +142,21 @@ fn check_heartbeat(message: &Message, own: OwnState<'_>) -> Result<(), MessageRe
 
 /// Requires a valid term, index and membership, and no second leader in this term.
 fn check_snapshot(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
-    one_leader(message, own)?;
+    check_single_leader(message, own)?;
     let meta = message
         .snapshot
         .as_ref()
         .ok_or(MessageRejected::Impossible("a snapshot message without a snapshot"))?;
     let is_term = Term(0) < meta.term && meta.term <= message.term;
-    possible(
+    ensure_possible(
         is_term && LogIndex(0) < meta.index && meta.index.0 < NUMBER_MAX,
         "a snapshot with an invalid term or index",
     )?;
     let ConfState { voters, learners } = &meta.conf_state;
-    possible(!voters.is_empty(), "a cluster without voters")?;
+    ensure_possible(!voters.is_empty(), "a cluster without voters")?;
     let mut ids: Vec<MemberId> = voters.iter().chain(learners).copied().collect();
     ids.sort_unstable();
-    possible(
+    ensure_possible(
         ids[0] != MemberId::NONE && ids.windows(2).all(|pair| pair[0] < pair[1]),
         "a duplicate or zero member ID",
     )

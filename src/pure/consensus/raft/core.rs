@@ -275,7 +275,7 @@ impl Raft {
 
     fn new(config: RaftConfig, log: RaftLog) -> Raft {
         let (applied, last) = (log.applied(), log.last().1);
-        let engine = elections::engine(&config, log);
+        let engine = elections::new_engine(&config, log);
         let leadership = LeadershipState::of(&engine);
         let elections = ElectionTimer::new(&config);
         Raft {
@@ -636,7 +636,7 @@ impl Raft {
     }
 
     /// Returns true if all of this member's state is durable.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_all_durable(&self) -> bool {
         let given = self.snapshot.is_none() && self.given == self.last_index();
         !self.disk.is_busy() && given && self.promised == (self.engine.term, self.engine.vote)
     }

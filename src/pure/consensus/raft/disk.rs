@@ -81,7 +81,7 @@ impl PendingWrites {
 
     /// Records a submitted write and returns its ticket. `promises` is true if all messages must wait for it, as
     /// for a new term or vote.
-    pub(super) fn give(&mut self, write: PendingWrite, promises: bool) -> PersistTicket {
+    pub(super) fn record_submitted(&mut self, write: PendingWrite, promises: bool) -> PersistTicket {
         self.given = PersistTicket(self.given.0 + 1);
         if promises {
             self.promise = self.given;
@@ -94,7 +94,7 @@ impl PendingWrites {
     /// Removes the writes that are reported as durable at the tick `now`, and returns how far the log is durable.
     /// An entry that a write in flight overwrites does not count: the disk is about to lose it, and a later write
     /// may bring back the same index and term.
-    pub(super) fn report(
+    pub(super) fn record_persisted(
         &mut self,
         persisted: PersistedPosition,
         now: u64,
@@ -123,7 +123,7 @@ impl PendingWrites {
     }
 
     /// Returns the commit index that is durable once all writes in flight complete.
-    pub(super) fn given_commit(&self) -> LogIndex {
+    pub(super) fn submitted_commit(&self) -> LogIndex {
         self.open.back().map_or(self.durable_commit, |(_, write)| write.commit)
     }
 
@@ -133,12 +133,12 @@ impl PendingWrites {
     }
 
     /// Returns the ticket that a message has to wait for if it depends on the term and the vote.
-    pub(super) fn promise(&self) -> Option<PersistTicket> {
+    pub(super) fn vote_barrier(&self) -> Option<PersistTicket> {
         (self.done < self.promise).then_some(self.promise)
     }
 
     /// Returns the ticket that a message has to wait for if it depends on the log.
-    pub(super) fn all(&self) -> Option<PersistTicket> {
+    pub(super) fn log_barrier(&self) -> Option<PersistTicket> {
         (self.done < self.given).then_some(self.given)
     }
 

@@ -83,7 +83,7 @@ impl ElectionTimer {
             led_at: 0,
             responded,
         };
-        elections.draw();
+        elections.draw_timeout();
         elections
     }
 
@@ -103,12 +103,12 @@ impl ElectionTimer {
             self.fast_election = None;
         }
         self.responded.clear();
-        self.draw();
+        self.draw_timeout();
     }
 
     /// Draws a timeout between one and two election timeouts, plus `reluctance`. While a fast election lasts, its
     /// timeout is used instead.
-    fn draw(&mut self) {
+    fn draw_timeout(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let fast_election = self.fast_election.filter(|fast_election| self.now < fast_election.until);
         self.timeout = fast_election
@@ -117,7 +117,7 @@ impl ElectionTimer {
 }
 
 /// Creates the engine with etcd's Raft settings.
-pub(super) fn engine(config: &RaftConfig, log: RaftLog) -> ::raft::Raft<RaftLog> {
+pub(super) fn new_engine(config: &RaftConfig, log: RaftLog) -> ::raft::Raft<RaftLog> {
     let never = usize::MAX;
     let settings = ::raft::Config {
         id: config.id.0,
@@ -160,7 +160,7 @@ impl Raft {
                 }
             }
             // A slow disk is no reason to increment the term again, which would only add more writes.
-            RaftRole::PreCandidate | RaftRole::Candidate if !self.is_quiet() => {}
+            RaftRole::PreCandidate | RaftRole::Candidate if !self.is_all_durable() => {}
             RaftRole::Follower | RaftRole::PreCandidate | RaftRole::Candidate => {
                 self.engine.tick();
                 // A candidate without pre-vote resets the engine's election timer with each term. A member with a
@@ -206,9 +206,9 @@ impl Raft {
     }
 
     /// Goes back to the usual election timeout after [`Raft::handle_peer_dead`].
-    pub fn doubt_death(&mut self) {
+    pub fn cancel_fast_election(&mut self) {
         if self.elections.fast_election.take().is_some() {
-            self.elections.draw();
+            self.elections.draw_timeout();
         }
     }
 
@@ -220,7 +220,7 @@ impl Raft {
         let knows_unapplied = log.before().1 <= log.applied();
         let trusts_members = !self.config.doubts_members && !self.doubts_sole_vote();
         let has_own_log = self.config.repair.is_none();
-        self.engine.promotable() && self.is_quiet() && knows_unapplied && trusts_members && has_own_log
+        self.engine.promotable() && self.is_all_durable() && knows_unapplied && trusts_members && has_own_log
     }
 
     /// Returns true while this member's list of voters may be wrong (see [`RaftConfig::doubts_members`]).
@@ -244,7 +244,7 @@ impl Raft {
         let message =
             eraftpb::Message { msg_type: MessageType::MsgHup, from: self.config.id.0, ..Default::default() };
         self.step(message);
-        self.elections.draw();
+        self.elections.draw_timeout();
     }
 
     /// Records how fast the other voters' disks are, and expires old heartbeat responses.

@@ -25,7 +25,7 @@ impl Raft {
         if persisted.index.0 < self.engine.raft_log.persisted {
             return Err(PersistedRejected::OutOfOrder);
         }
-        let settled = self.disk.report(persisted, self.elections.now())?;
+        let settled = self.disk.record_persisted(persisted, self.elections.now())?;
         if let Some(index) = settled.snapshot {
             self.engine.on_persist_snap(index.0);
         }
@@ -241,7 +241,7 @@ impl Raft {
         if self.injected_bugs.skips_commit_write {
             return (self.persisted(), self.committed());
         }
-        (self.disk.durable_commit(), self.disk.given_commit())
+        (self.disk.durable_commit(), self.disk.submitted_commit())
     }
 
     /// Emits one write with the new entries, the hard state and any snapshot. A new commit index alone causes a
@@ -274,7 +274,7 @@ impl Raft {
             now: self.elections.now(),
             copied: None,
         };
-        let ticket = self.disk.give(write, promises);
+        let ticket = self.disk.record_submitted(write, promises);
         let hard_state = self.hard_state();
         self.effects.push_back(RaftEffect::Persist(PersistRequest { ticket, snapshot, hard_state, entries }));
     }
@@ -341,7 +341,7 @@ impl Raft {
             MessageKind::Vote | MessageKind::PreVote => true,
             _ => false,
         };
-        if speaks_for_log { self.disk.all() } else { self.disk.promise() }
+        if speaks_for_log { self.disk.log_barrier() } else { self.disk.vote_barrier() }
     }
 
     /// Returns the index up to which entries may be applied: they are committed, and durable here or allowed early.

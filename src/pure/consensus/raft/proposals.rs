@@ -35,7 +35,7 @@ pub(super) struct DeferredProposals {
 impl Raft {
     /// Returns the bytes of proposals that wait for the next leader.
     #[cfg(any(test, feature = "testing"))]
-    pub fn stranded_bytes(&self) -> usize {
+    pub fn deferred_bytes(&self) -> usize {
         self.deferred.bytes
     }
 

@@ -6,7 +6,7 @@
 //! The leader confirms its leadership with a round of heartbeats, which carry their own context, never the
 //! requester's. etcd retries a request with the same context until it gets a response. A late heartbeat response
 //! for the first attempt could then confirm the second attempt, and with it every earlier read, although another
-//! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::number`]), and
+//! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::prefix_context`]), and
 //! strips it from the response.
 
 use std::collections::VecDeque;
@@ -33,13 +33,13 @@ pub(super) struct PendingReads {
     numbered: u64,
 }
 
-/// Bytes that [`PendingReads::number`] puts in front of a context: the term and a number, 8 bytes each.
+/// Bytes that [`PendingReads::prefix_context`] puts in front of a context: the term and a number, 8 bytes each.
 const NUMBER_BYTES: usize = 16;
 
 impl PendingReads {
     /// Makes a read's context unique across all reads of all leaders. A term has only one leader, whose process
     /// counts the reads, and a member that restarts can only lead in a later term.
-    fn number(&mut self, term: Term, message: &mut Message) {
+    fn prefix_context(&mut self, term: Term, message: &mut Message) {
         self.numbered += 1;
         let entry = &mut message.entries[0];
         let parts = [&term.0.to_be_bytes()[..], &self.numbered.to_be_bytes(), &entry.payload];
@@ -111,7 +111,7 @@ impl Raft {
     pub(super) fn serve_reads(&mut self) {
         if !self.reads.early.is_empty() && self.knows_committed() {
             for mut message in std::mem::take(&mut self.reads.early) {
-                self.reads.number(self.term(), &mut message);
+                self.reads.prefix_context(self.term(), &mut message);
                 self.step(convert::message(message));
             }
         }

@@ -27,7 +27,7 @@ pub struct VoteFloor {
 
 impl VoteFloor {
     /// The floor of a member that knows its last term but not its last entry.
-    pub fn above(term: Term) -> VoteFloor {
+    pub fn above_term(term: Term) -> VoteFloor {
         VoteFloor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
     }
 
@@ -144,7 +144,7 @@ impl Raft {
         let silent_max = if settles_for_majority { repair.voters.len() / 2 } else { 0 };
         if repair.floor.is_none() && repair.silent_voters().count() <= silent_max {
             let highest = repair.voters.values().copied().flatten().max();
-            repair.floor = highest.map(|term| VoteFloor::above(term.max(Term(self.engine.term))));
+            repair.floor = highest.map(|term| VoteFloor::above_term(term.max(Term(self.engine.term))));
             self.settle();
         }
     }
@@ -186,7 +186,7 @@ impl Raft {
         if self.term() < floor.term {
             self.engine.become_follower(floor.term.0, 0);
         }
-        let has_later_term = self.promised.0 > floor.term.0 && self.disk.promise().is_none();
+        let has_later_term = self.promised.0 > floor.term.0 && self.disk.vote_barrier().is_none();
         if has_later_term && self.durable_last() >= Some(floor.last) {
             self.config.repair = None;
         }

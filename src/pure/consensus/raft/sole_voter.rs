@@ -95,7 +95,7 @@ impl Raft {
             }
         };
         self.handle_unknown_peer(message.from);
-        if self.is_sole() && self.ignores(message, is_from_leader) {
+        if self.is_sole() && self.ignores_rival(message, is_from_leader) {
             return Err(MessageRejected::SoleVoter);
         }
         if is_from_leader && message.term >= self.term() {
@@ -119,7 +119,7 @@ impl Raft {
     /// True if this sole voter must drop a message from another leader or candidate. It drops all once it leads or
     /// with `--force-new-cluster`. Before that, it drops those of a leader whose term is not later than one in
     /// which it voted for itself, and those of an unknown candidate unless it started empty.
-    fn ignores(&self, message: &Message, is_from_leader: bool) -> bool {
+    fn ignores_rival(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.responds_to_foreign_leader {
             return false;

@@ -488,7 +488,7 @@ pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
 
 /// Decodes a batch that the writer has formed: its entries in order, and the hard state if there is one. Returns
 /// `None` if the bytes are a segment header instead.
-pub fn contents(batch: &[u8]) -> Option<(Vec<Entry>, Option<HardState>)> {
+pub fn batch_contents(batch: &[u8]) -> Option<(Vec<Entry>, Option<HardState>)> {
     let header = BatchHeader::decode(batch)?;
     let (mut entries, mut hard_state) = (Vec::new(), None);
     decode_frames(&header, batch, |frame, _| match frame.kind {

@@ -63,7 +63,7 @@ pub(super) struct FreshSpec {
 /// Builds a fresh segment with one batch for each group of frames, and the point at which a writer resumes after
 /// it. The identity and the hard state precede the first group's frames. If there is no group, one batch holds only
 /// these two.
-pub(super) fn frame_fresh(
+pub(super) fn build_fresh_segment(
     config: &WalConfig,
     spec: &FreshSpec,
     mut groups: Vec<Vec<WalFrame<'_>>>,
@@ -146,7 +146,7 @@ pub(super) fn frame_fresh(
 }
 
 /// Splits entries into groups of at most one batch's size.
-pub(super) fn grouped<'a>(config: &WalConfig, entries: &'a [Entry]) -> Vec<Vec<WalFrame<'a>>> {
+pub(super) fn group_into_batches<'a>(config: &WalConfig, entries: &'a [Entry]) -> Vec<Vec<WalFrame<'a>>> {
     let mut groups: Vec<Vec<WalFrame<'_>>> = Vec::new();
     let mut payload_bytes = 0;
     for entry in entries {

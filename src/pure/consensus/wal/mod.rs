@@ -24,7 +24,7 @@ mod tests;
 
 pub use end_mark::{END_MARK_FILE, EndMark};
 pub use format::{
-    FORMAT_VERSION, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, WalIdentity, contents, repair_header,
+    FORMAT_VERSION, Lsn, REPAIR_SEGMENT, SEGMENT_HEADER_BYTES, WalIdentity, batch_contents, repair_header,
 };
 pub use fresh::FreshSegment;
 pub use injected_bugs::WalBugs;

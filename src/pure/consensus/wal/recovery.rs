@@ -25,7 +25,7 @@ use super::format::{
     SegmentHead, SegmentHeader, WalFrame, WalIdentity, is_corrupt_header, is_corrupt_in_first_sector,
     is_zero, walk_frames,
 };
-use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
+use super::fresh::{FreshSegment, FreshSpec, TailBatch, build_fresh_segment, group_into_batches, kept_frames};
 use super::{EndMark, NEXT_SEGMENT_DIVISOR, ResumePoint, SegmentSpan, WalConfig};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
@@ -243,7 +243,7 @@ impl NoLog {
             hard_state,
             last: entries.last().map_or(applied, |entry| (entry.term, entry.index)),
         };
-        let (fresh, mut resume) = frame_fresh(config, &spec, grouped(config, entries));
+        let (fresh, mut resume) = build_fresh_segment(config, &spec, group_into_batches(config, entries));
         resume.unused.clone_from(&self.unused);
         (fresh, resume)
     }
@@ -491,9 +491,9 @@ impl WalRecovery {
         if self.stop.is_none() && header.first_lsn <= self.lsn && self.lsn < end {
             if header.first_lsn < self.lsn {
                 // Two headers claim the same range, which no crash leaves behind.
-                return Err(self.corrupt(number, 0, WalCorruption::Content));
+                return Err(self.corruption_error(number, 0, WalCorruption::Content));
             }
-            offset = self.walk(&header, end, &image)?;
+            offset = self.replay_segment(&header, end, &image)?;
             self.tail.iter_mut().for_each(|batch| batch.bytes = Bytes::copy_from_slice(&batch.bytes));
         } else if self.stop.is_none() && self.lsn < header.first_lsn && header.first_lsn < end {
             self.stop = Some(self.stop_at_gap(number));
@@ -502,7 +502,7 @@ impl WalRecovery {
             self.scan_for_claims(&header, &image, offset);
             // There is no need to read on, unless a missing header may be the reason for the stop.
             if self.segments[self.at..].iter().all(|segment| !segment.headless) {
-                self.evaluate(stop)?;
+                self.check_stop(stop)?;
             }
         }
         Ok(())
@@ -536,7 +536,7 @@ impl WalRecovery {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
         let number =
-            highest.checked_add(1).ok_or_else(|| self.corrupt(highest, 0, WalCorruption::ForeignSegment))?;
+            highest.checked_add(1).ok_or_else(|| self.corruption_error(highest, 0, WalCorruption::ForeignSegment))?;
         let stop = self.stop.unwrap_or_else(|| self.stop_at_gap(highest));
         let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| ScanStop {
             segment,
@@ -545,30 +545,30 @@ impl WalRecovery {
             clean: false,
             was_whole: false,
         });
-        self.evaluate(blamed)?;
+        self.check_stop(blamed)?;
         let unreached =
             mark.filter(|mark| self.ends_before(*mark) && !self.config.injected_bugs.ignores_end_mark());
         if unreached.is_some_and(|mark| !mark.is_copy || self.salt.is_none()) {
             let corruption =
                 if blamed.clean || self.salt.is_none() { WalCorruption::LostEnd } else { blamed.corruption };
-            return Err(self.corrupt(blamed.segment, blamed.offset, corruption));
+            return Err(self.corruption_error(blamed.segment, blamed.offset, corruption));
         }
         let (Some(salt), Some(identity)) = (self.salt, self.state.identity) else {
             if self.salt.is_some() && self.lsn > Lsn(0) {
-                return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
+                return Err(self.corruption_error(stop.segment, stop.offset, WalCorruption::Content));
             }
             let unused = sizes_of(&self.segments, |segment| segment.used.is_none());
             return Ok(RecoveryOutcome::NoLog(NoLog { number, unused }));
         };
         if self.state.hard_state.commit > self.state.last.1 {
-            return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
+            return Err(self.corruption_error(stop.segment, stop.offset, WalCorruption::Content));
         }
         // Headers after the end may have raised the claims.
         self.trim_tail();
         let first_lsn = self.tail.front().map_or(self.lsn, |batch| batch.header.lsn);
         if self.durable_to < first_lsn {
             // The recorded position is inside a batch.
-            return Err(self.corrupt(stop.segment, stop.offset, WalCorruption::Content));
+            return Err(self.corruption_error(stop.segment, stop.offset, WalCorruption::Content));
         }
         // If the segment's header was never synced, it may be missing at the next start, together with what
         // it claims.
@@ -585,7 +585,7 @@ impl WalRecovery {
             last: self.state.last,
         };
         let (mut fresh, mut resume) =
-            frame_fresh(&self.config, &spec, self.tail.iter().map(kept_frames).collect());
+            build_fresh_segment(&self.config, &spec, self.tail.iter().map(kept_frames).collect());
         // A segment whose batches are being moved is never recycled: until the fresh segment has its header, it
         // holds their only copy. Nor is a segment that is overridden only by a header that may never have been
         // synced.
@@ -685,7 +685,7 @@ impl WalRecovery {
 
     /// Reads the batches of one segment and returns the offset at which it stopped. Sets `stop` unless the
     /// segment's part of the WAL was read to its end.
-    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, WalError> {
+    fn replay_segment(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, WalError> {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         self.segment_first_lsn = header.first_lsn;
         self.segment_header_is_durable = false;
@@ -788,7 +788,7 @@ impl WalRecovery {
         let before = self.state.last;
         for frame in frames {
             if !self.state.accept(frame) {
-                return Err(self.corrupt(batch.segment, offset, WalCorruption::Content));
+                return Err(self.corruption_error(batch.segment, offset, WalCorruption::Content));
             }
         }
         self.durable_to = self.durable_to.max(batch.durable_to);
@@ -848,7 +848,7 @@ impl WalRecovery {
                 self.suspect = Some(number);
             }
             if !is_early(&batch) && !self.config.injected_bugs.cuts_at_corruption() {
-                return Err(self.corrupt(number, 0, WalCorruption::SegmentHeader));
+                return Err(self.corruption_error(number, 0, WalCorruption::SegmentHeader));
             }
         }
         Ok(())
@@ -856,10 +856,10 @@ impl WalRecovery {
 
     /// Fails if reading stopped below a position that was claimed to be durable, or at a batch that was once
     /// complete.
-    fn evaluate(&self, stop: ScanStop) -> Result<(), WalError> {
+    fn check_stop(&self, stop: ScanStop) -> Result<(), WalError> {
         let is_corruption = self.lsn < self.durable_to || stop.was_whole;
         if is_corruption && !self.config.injected_bugs.cuts_at_corruption() {
-            return Err(self.corrupt(stop.segment, stop.offset, stop.corruption));
+            return Err(self.corruption_error(stop.segment, stop.offset, stop.corruption));
         }
         Ok(())
     }
@@ -873,7 +873,7 @@ impl WalRecovery {
         ScanStop { segment, offset: 0, corruption, clean: self.segments.is_empty(), was_whole: false }
     }
 
-    fn corrupt(&self, segment: u64, offset: u64, corruption: WalCorruption) -> WalError {
+    fn corruption_error(&self, segment: u64, offset: u64, corruption: WalCorruption) -> WalError {
         let (lsn, durable_to) = (self.lsn, self.durable_to);
         WalError::Corrupt(CorruptionSite { segment, offset, lsn, durable_to, corruption })
     }

@@ -191,7 +191,7 @@ impl BatchPosition {
                 log.repaired += usize::from(whole.is_some());
             }
             if let Some(frame) = whole.as_ref().and_then(|bytes| read_frame(bytes)) {
-                log.take(&frame);
+                log.apply_frame(&frame);
                 at += frame_bytes(frame.payload.len());
                 end = at;
                 continue;
@@ -240,7 +240,7 @@ fn repaired_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes
 
 impl SalvagedLog {
     /// Records an intact frame. An entry also clears `is_cut`, which covers only losses after the last entry.
-    fn take(&mut self, frame: &WalFrame<'_>) {
+    fn apply_frame(&mut self, frame: &WalFrame<'_>) {
         match frame.kind {
             FrameKind::Identity => self.identity = frame.identity().or(self.identity),
             FrameKind::HardState => self.hard_state = frame.hard_state().unwrap_or(self.hard_state),

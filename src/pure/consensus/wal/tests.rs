@@ -436,7 +436,7 @@ impl World {
 
     fn idle(&mut self) -> Check {
         while self.write()?.is_some() {}
-        self.writer().idle_batch();
+        self.writer().request_idle_batch();
         self.write()?;
         Ok(())
     }
@@ -1087,10 +1087,10 @@ fn a_commit_index_alone_waits_for_company_and_an_idle_batch_takes_it_along() {
     writer.set_hard_state(state(1));
     assert!(!writer.has_pending() && writer.needs_idle_batch());
     assert_eq!(drain(&mut writer), [0; 0]);
-    writer.idle_batch();
+    writer.request_idle_batch();
     assert_eq!(drain(&mut writer), [1]);
     assert!(!writer.needs_idle_batch(), "once is enough");
-    writer.idle_batch();
+    writer.request_idle_batch();
     assert_eq!(drain(&mut writer), [0; 0]);
     // A vote is a promise and does not wait.
     writer.set_hard_state(HardState { term: Term(2), ..state(1) });

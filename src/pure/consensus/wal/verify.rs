@@ -67,7 +67,7 @@ impl IntactWalState {
     /// Scans a segment for the identity, the membership changes and the WAL's end. The end is known only if the
     /// last segment in use ends cleanly, and has a hard state after its last corruption. Segments must be added in
     /// the order of their numbers. `image` is `None` if the file cannot be read.
-    pub fn add(&mut self, config: &WalConfig, number: u64, image: Option<&[u8]>) {
+    pub fn add_segment(&mut self, config: &WalConfig, number: u64, image: Option<&[u8]>) {
         let Some(image) = image else { return self.end = None };
         let segment = header_of(number, image);
         // The last hard state and entry since the last corruption. An earlier hard state may be outdated.
@@ -121,7 +121,7 @@ impl IntactWalState {
                 let is_end = is_end && segment.durable_to <= lsn || config.injected_bugs.ends_at_corruption();
                 is_end.then_some((
                     previous?,
-                    last.map_or(VoteFloor::above(term), |last| VoteFloor { term, last }),
+                    last.map_or(VoteFloor::above_term(term), |last| VoteFloor { term, last }),
                 ))
             });
         }
@@ -170,8 +170,8 @@ mod tests {
 
     fn remains(image: &[u8]) -> IntactWalState {
         let mut remains = IntactWalState::default();
-        remains.add(&WalConfig::standard(), 1, Some(image));
-        remains.add(&WalConfig::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
+        remains.add_segment(&WalConfig::standard(), 1, Some(image));
+        remains.add_segment(&WalConfig::standard(), 2, Some(&[0; 2 * BLOCK_BYTES]));
         remains
     }
 
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn only_batches_after_the_corruption_prove_the_end() {
         let exact = Some(VoteFloor { term: Term(5), last: (Term(4), LogIndex(4)) });
-        let floors = [None, exact, exact, exact, exact, Some(VoteFloor::above(Term(5))), None];
+        let floors = [None, exact, exact, exact, exact, Some(VoteFloor::above_term(Term(5))), None];
         for ((block, expected), offset) in floors.into_iter().enumerate().zip([30, 80].into_iter().cycle()) {
             let mut image = segment();
             image[block * BLOCK_BYTES + offset] ^= 1;

@@ -290,14 +290,14 @@ impl WalWriter {
     }
 
     /// Returns true if the end of the WAL is durable but nothing on disk proves it, so corruption there would look
-    /// like a torn write. The node calls [`WalWriter::idle_batch`] when this has lasted for 1 s.
+    /// like a torn write. The node calls [`WalWriter::request_idle_batch`] when this has lasted for 1 s.
     pub fn needs_idle_batch(&self) -> bool {
         self.claimed < self.needs_proof_to && self.flight.is_none() && !self.has_pending()
     }
 
     /// Makes the next [`WalWriter::poll_write`] return an empty batch, which proves that everything before it is
     /// durable.
-    pub fn idle_batch(&mut self) {
+    pub fn request_idle_batch(&mut self) {
         self.idle_due = self.needs_idle_batch();
     }
 
@@ -337,7 +337,7 @@ impl WalWriter {
             && self.flight.as_ref().is_none_or(|flight| flight.opens.is_none())
         {
             self.spare.push((next.number, 0));
-            self.next = NextSegment::Wanted(self.need(next.number + 1));
+            self.next = NextSegment::Wanted(self.new_segment_request(next.number + 1));
         }
         self.want_segment();
     }
@@ -356,17 +356,17 @@ impl WalWriter {
     /// full or corrupt.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
         // A checkpoint can start the WAL at the next segment only once that has a batch.
-        let has_next = matches!(self.next, NextSegment::Ready(next) if self.fits(next));
+        let has_next = matches!(self.next, NextSegment::Ready(next) if self.holds_next_entry(next));
         let leaves_segment = self.is_in_corrupt_segment() && has_next;
         let lacks_batch = !self.corrupt.is_empty() && !self.segment.has_identity;
         let due = self.has_pending() || self.idle_due || leaves_segment || lacks_batch;
         if self.poisoned || self.flight.is_some() || !due {
             return None;
         }
-        let write = match self.plan().filter(|_| !leaves_segment) {
+        let write = match self.plan_batch().filter(|_| !leaves_segment) {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
-                NextSegment::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
+                NextSegment::Ready(next) if self.holds_next_entry(next) => Some(self.form_header(next, out)),
                 NextSegment::Ready(_)
                 | NextSegment::NotNeeded
                 | NextSegment::Wanted(_)
@@ -537,7 +537,7 @@ impl WalWriter {
             return;
         }
         // By now there may be a spare segment to recycle. Otherwise a smaller one may fit.
-        let mut need = self.need(failed.number);
+        let mut need = self.new_segment_request(failed.number);
         if need.recycled.is_none() {
             let half = block_aligned((failed.bytes / 2) as usize) as u64;
             need.bytes = half.max(self.config.segment_bytes_first).max(self.first_entry_bytes());
@@ -611,7 +611,7 @@ impl WalWriter {
 
     /// Decides what goes into the next batch of the current segment. Returns `None` if not even one entry
     /// fits.
-    fn plan(&self) -> Option<BatchPlan> {
+    fn plan_batch(&self) -> Option<BatchPlan> {
         let rest = usize::try_from(self.segment.bytes - self.segment.offset).unwrap_or(usize::MAX);
         let mut used = BATCH_HEADER_BYTES;
         let write_state = self.hard_state != self.hard_state_formed || !self.segment.has_identity;
@@ -711,7 +711,7 @@ impl WalWriter {
             #[cfg(any(test, feature = "testing"))]
             skip_sync: self.config.injected_bugs.skips_sync(self.batch_number),
         };
-        self.take_off(&write, header.durable_to, needs_proof, None);
+        self.mark_in_flight(&write, header.durable_to, needs_proof, None);
         self.segment.offset += plan.bytes as u64;
         self.segment.has_identity = true;
         self.lsn = self.lsn.plus(plan.bytes as u64);
@@ -742,13 +742,13 @@ impl WalWriter {
             #[cfg(any(test, feature = "testing"))]
             skip_sync: false,
         };
-        self.take_off(&write, self.lsn, false, Some(next));
+        self.mark_in_flight(&write, self.lsn, false, Some(next));
         write
     }
 
     /// `claims` is the position that the write proves durable. `needs_proof` is true if it holds something to
     /// acknowledge, and `opens` is set if it is a segment's header.
-    fn take_off(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
+    fn mark_in_flight(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
         assert!(self.flight.is_none(), "at most one write is in flight");
         self.writes += 1;
         self.flight = Some(BatchInFlight {
@@ -769,14 +769,14 @@ impl WalWriter {
     fn want_segment(&mut self) {
         match self.next {
             NextSegment::NotNeeded => {
-                let stuck = self.has_pending() && self.plan().is_none();
+                let stuck = self.has_pending() && self.plan_batch().is_none();
                 let is_due = self.segment.offset >= self.segment.bytes / NEXT_SEGMENT_DIVISOR;
                 if stuck || is_due || self.is_in_corrupt_segment() {
-                    self.next = NextSegment::Wanted(self.need(self.segment.number.max(self.highest) + 1));
+                    self.next = NextSegment::Wanted(self.new_segment_request(self.segment.number.max(self.highest) + 1));
                 }
             }
-            NextSegment::Ready(next) if !self.fits(next) => {
-                self.next = NextSegment::Wanted(self.need(next.number + 1))
+            NextSegment::Ready(next) if !self.holds_next_entry(next) => {
+                self.next = NextSegment::Wanted(self.new_segment_request(next.number + 1))
             }
             NextSegment::Ready(_)
             | NextSegment::Wanted(_)
@@ -787,14 +787,14 @@ impl WalWriter {
 
     /// Builds the request for the segment `number`, large enough for the next entry. A spare of that size is taken
     /// for recycling.
-    fn need(&mut self, number: u64) -> NeedSegment {
+    fn new_segment_request(&mut self, number: u64) -> NeedSegment {
         let bytes = self.config.segment_bytes.max(self.first_entry_bytes());
         let spare = self.spare.iter().position(|(_, size)| *size == bytes);
         let recycled = spare.map(|position| self.spare.remove(position).0);
         NeedSegment { number, bytes, recycled }
     }
 
-    fn fits(&self, next: NeedSegment) -> bool {
+    fn holds_next_entry(&self, next: NeedSegment) -> bool {
         self.first_entry_bytes() <= next.bytes
     }
 

@@ -348,7 +348,7 @@ impl Http1Session {
     }
 
     /// Ends a response, and closes the connection unless it is kept alive.
-    fn note_response(&mut self, response: ResponseState) {
+    fn finish_response(&mut self, response: ResponseState) {
         self.head_bytes = 0;
         self.phase = if !response.keep || self.stopping { Http1Phase::Closed } else { Http1Phase::Responded };
     }
@@ -517,7 +517,7 @@ impl HttpWriter for Http1Session {
         if !response.bodyless && length > 0 {
             self.tail = Some(body);
         }
-        self.note_response(response);
+        self.finish_response(response);
     }
 
     /// Begins a chunked response. For HTTP/1.0, closing the connection marks the end of the response.
@@ -576,7 +576,7 @@ impl HttpWriter for Http1Session {
         if response.version == HttpVersion::Http11 && !response.bodyless {
             self.output.extend_from_slice(b"0\r\n\r\n");
         }
-        self.note_response(response);
+        self.finish_response(response);
     }
 
     /// Ends the connection, even in the middle of a response.

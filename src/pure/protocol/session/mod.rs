@@ -725,7 +725,7 @@ impl Session {
     }
 
     /// Adds how often the client has hit each limit since the last call, in the order of [`ClientLimit::ALL`].
-    pub fn drain_bounds(&mut self, totals: &mut [u64; ClientLimit::ALL.len()]) {
+    pub fn drain_limit_counts(&mut self, totals: &mut [u64; ClientLimit::ALL.len()]) {
         self.bounds.drain_into(totals);
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.bounds().drain_into(totals),

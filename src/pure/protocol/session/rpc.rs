@@ -144,7 +144,7 @@ impl StreamCall {
     /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
     fn message_bytes(&self) -> usize {
         let cold = self.cold.as_ref().map_or(0, |cold| {
-            cold.held_input.capacity() + cold.http.as_ref().map_or(0, |http| http.message_bytes())
+            cold.held_input.capacity() + cold.http.as_ref().map_or(0, |http| http.body_capacity())
         });
         self.assembler.kept_bytes() + cold
     }
@@ -212,11 +212,11 @@ impl RpcSession {
             }
             self.drop_dead_events();
             if self.unread.is_empty() && self.wants_read() {
-                self.read(now, part);
+                self.parse_frames(now, part);
             } else {
                 self.connection.account.charge(MemoryPurpose::Events, part.len());
                 self.unread.push_back(part.to_vec());
-                self.connection.hold(now, true);
+                self.connection.set_input_held(now, true);
             }
         }
     }
@@ -229,11 +229,11 @@ impl RpcSession {
         }
         if let Some(part) = self.unread.pop_front() {
             self.connection.account.release(MemoryPurpose::Events, part.len());
-            self.read(now, &part);
+            self.parse_frames(now, &part);
         }
         if self.unread.is_empty() {
             self.unread = VecDeque::new();
-            self.connection.hold(now, false);
+            self.connection.set_input_held(now, false);
         }
         true
     }
@@ -243,14 +243,14 @@ impl RpcSession {
     }
 
     /// Parses frames and handles their events. A connection that closes as a result has all its requests cancelled.
-    fn read(&mut self, now: Monotonic, bytes: &[u8]) {
+    fn parse_frames(&mut self, now: Monotonic, bytes: &[u8]) {
         let mut input = bytes;
         while let Some(received) = self.connection.handle_bytes(now, &mut input, &mut self.head) {
             match received {
-                H2Event::Head { stream, key, end } => self.opened(now, stream, key, end, &mut input),
-                H2Event::Data { key, bytes, end } => self.data(key, bytes, end),
-                H2Event::End { key } => self.ended(key),
-                H2Event::Gone { stream, app } => self.gone(stream, app),
+                H2Event::Head { stream, key, end } => self.handle_head(now, stream, key, end, &mut input),
+                H2Event::Data { key, bytes, end } => self.handle_data(key, bytes, end),
+                H2Event::End { key } => self.handle_end(key),
+                H2Event::Gone { stream, app } => self.handle_gone(stream, app),
             }
         }
         self.delayed_until = self.connection.delayed_until(now);
@@ -301,7 +301,7 @@ impl RpcSession {
         let unread = mem::take(&mut self.unread).iter().map(Vec::len).sum();
         self.connection.account.release(MemoryPurpose::Events, unread);
         for (stream, call) in self.connection.take_all() {
-            self.gone(stream, call);
+            self.handle_gone(stream, call);
         }
     }
 
@@ -310,7 +310,7 @@ impl RpcSession {
         while let Some(stream) = self.deadlines.pop_due(now) {
             self.deadline_passed(stream, now);
         }
-        self.check_long(now);
+        self.check_long_stall(now);
         self.connection.handle_timeout(now);
         self.delayed_until = self.connection.delayed_until(now);
         if self.connection.is_closed() {
@@ -336,7 +336,7 @@ impl RpcSession {
     #[inline]
     fn poll_space(&mut self) -> Option<StreamId> {
         while let Some(stream) = self.connection.poll_space() {
-            if self.pass_space(stream) {
+            if self.resume_json_response(stream) {
                 return Some(stream);
             }
         }
@@ -366,7 +366,7 @@ impl RpcSession {
                 self.held_calls.push_back(pending);
                 continue;
             }
-            if let Some(event) = self.take(pending) {
+            if let Some(event) = self.take_event(pending) {
                 return Some(event);
             }
         }
@@ -412,7 +412,7 @@ impl RpcSession {
     /// does the request, and the result is `Undone`. Returns `None` if the request ended before the application saw
     /// it, so that no work is done for it. A request that the application knows gets all of its events.
     #[inline(always)]
-    fn take(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
+    fn take_event(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
         self.release_window(window_bytes);
         self.connection.account.release(MemoryPurpose::Events, pending.memory());
@@ -428,7 +428,7 @@ impl RpcSession {
         }
         let key = self.connection.find(stream)?;
         if what == EventKind::Http {
-            return self.give_http(key, stream, message);
+            return self.take_http_event(key, stream, message);
         }
         if what == EventKind::Message {
             // No stream window is returned for the only message of a request, because nothing follows it.
@@ -618,14 +618,14 @@ impl RpcSession {
             && let Some(call) = self.connection.reset(key, code)
         {
             self.ended_streams += 1;
-            self.forget(&call);
+            self.release_memory(&call);
         }
     }
 
     /// Handles the headers of a request: passes a non-gRPC one on as HTTP, rejects an invalid one with trailers,
     /// and reports a client stream at once. If a unary message follows in `input`, that is consumed too. `end` is
     /// true if the request has no body.
-    fn opened(&mut self, now: Monotonic, stream: StreamId, key: SlabKey, end: bool, input: &mut &[u8]) {
+    fn handle_head(&mut self, now: Monotonic, stream: StreamId, key: SlabKey, end: bool, input: &mut &[u8]) {
         if self.accepts_http
             && let Some(request) = self.head.take_http()
         {
@@ -659,11 +659,11 @@ impl RpcSession {
             self.connection.account.charge(MemoryPurpose::Messages, meta_bytes);
             self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
             if !end {
-                self.bound_request(key);
+                self.enforce_memory_limits(key);
             }
         }
         if end {
-            return self.ended(key);
+            return self.handle_end(key);
         }
         if accepted.kind == RpcKind::Unary {
             self.read_only_message(stream, key, accepted.route, input);
@@ -688,7 +688,7 @@ impl RpcSession {
 
     /// Passes a DATA frame's bytes to the HTTP body or the message assembler, or buffers them while the stream is
     /// held.
-    fn data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
+    fn handle_data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         match self.connection.app_mut(key) {
             Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
             Some(call) if call.is_held() => {
@@ -701,7 +701,7 @@ impl RpcSession {
                 // Only the connection's window is given back. The stream's window stays smaller by these
                 // bytes.
                 self.connection.credit(bytes.len() as i64);
-                self.bound_request(key);
+                self.enforce_memory_limits(key);
             }
             Some(_) | None => self.take_data(key, bytes, end, bytes.len()),
         }
@@ -738,7 +738,7 @@ impl RpcSession {
                 Ok(None) => {}
                 Ok(Some(framed)) => {
                     let length = PREFIX_BYTES + framed.bytes.len();
-                    let held = self.message(key, framed);
+                    let held = self.handle_message(key, framed);
                     owed -= held as i64;
                     owed_stream += length - held;
                     self.release_long(long);
@@ -759,15 +759,15 @@ impl RpcSession {
             self.connection.credit_stream(key, owed_stream);
         }
         if end {
-            self.ended(key);
+            self.handle_end(key);
         } else {
-            self.bound_request(key);
+            self.enforce_memory_limits(key);
         }
-        self.open_window(key);
+        self.request_long_window(key);
     }
 
     /// Rejects a request that holds memory if its connection, its client or the shard is over its limit.
-    fn bound_request(&mut self, key: SlabKey) {
+    fn enforce_memory_limits(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let request_bytes = call.request_bytes();
         let own = call.message_bytes() + call.meta.text_bytes() + request_bytes;
@@ -779,7 +779,7 @@ impl RpcSession {
             && !account.has_space(MemoryPurpose::Requests)
             && account.held(MemoryPurpose::Requests) > request_bytes
         {
-            return self.overflow(key, ClientLimit::KeptBytes);
+            return self.reset_for_memory(key, ClientLimit::KeptBytes);
         }
         match self.connection.pressure.rejects(own, account.unfinished()) {
             None => {}
@@ -793,12 +793,12 @@ impl RpcSession {
                 self.connection.bounds.note(ClientLimit::ClientBytes);
                 self.fail(key, &Status::new(Code::ResourceExhausted, MemoryPressure::CLIENT_TEXT));
             }
-            Some(bound) => self.overflow(key, bound),
+            Some(bound) => self.reset_for_memory(key, bound),
         }
     }
 
     /// Releases a request's memory from the connection's account.
-    fn forget(&mut self, call: &StreamCall) {
+    fn release_memory(&mut self, call: &StreamCall) {
         self.connection
             .account
             .release(MemoryPurpose::Messages, call.message_bytes() + call.meta.text_bytes());
@@ -815,7 +815,7 @@ impl RpcSession {
 
     /// Queues the event for a complete message. A server stream's only message waits for the end of the request,
     /// and a second one fails it. Returns the number of bytes whose window is held by an event.
-    fn message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
+    fn handle_message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
         if let Err(status) = check_flag(framed.flag, call.encoding) {
             self.fail(key, &status);
@@ -844,14 +844,14 @@ impl RpcSession {
                 held
             }
             (RpcKind::Unary, _) => {
-                self.notify(key, framed);
+                self.queue_call(key, framed);
                 held
             }
         }
     }
 
     /// Queues the event for a request with one message.
-    fn notify(&mut self, key: SlabKey, framed: FramedMessage) {
+    fn queue_call(&mut self, key: SlabKey, framed: FramedMessage) {
         let stream = self.connection.stream_of(key).expect("called for a live stream");
         self.connection.app_mut(key).expect("called for a live stream").phase = CallPhase::Reported;
         self.push_message(stream, EventKind::Call, framed);
@@ -859,7 +859,7 @@ impl RpcSession {
 
     /// Handles the client's half-close: reports a server stream's call or `HalfClosed`, and fails a request whose
     /// message is missing or incomplete. A held stream only records it.
-    fn ended(&mut self, key: SlabKey) {
+    fn handle_end(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
         if call.http().is_some() {
@@ -869,7 +869,7 @@ impl RpcSession {
             call.cold().held_end = true;
             return;
         }
-        let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_inside());
+        let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_mid_message());
         match (kind, phase) {
             (_, CallPhase::Responded) | (RpcKind::Unary, CallPhase::Reported) => {}
             // grpc-go reports these errors with the code Unknown for unary requests, and with Internal for
@@ -885,7 +885,7 @@ impl RpcSession {
                 // The event may wait for a long time, so it holds the connection's window from now on.
                 let held = PREFIX_BYTES + framed.bytes.len();
                 self.connection.credit(-(held as i64));
-                self.notify(key, framed);
+                self.queue_call(key, framed);
             }
             (RpcKind::ServerStream, CallPhase::Waiting) => {
                 let text = "cardinality violation: received no request message from non-client-streaming RPC";
@@ -898,8 +898,8 @@ impl RpcSession {
 
     /// Releases the memory of a stream that was reset or lost. Queues `Cancelled` if the application knows the
     /// request and has not responded.
-    fn gone(&mut self, stream: StreamId, call: StreamCall) {
-        self.forget(&call);
+    fn handle_gone(&mut self, stream: StreamId, call: StreamCall) {
+        self.release_memory(&call);
         if call.phase == CallPhase::Reported && call.delivered {
             self.push(stream, EventKind::Cancelled);
         }
@@ -907,7 +907,7 @@ impl RpcSession {
     }
 
     /// Resets a request because the connection or the shard holds too much memory for its clients.
-    fn overflow(&mut self, key: SlabKey, bound: ClientLimit) {
+    fn reset_for_memory(&mut self, key: SlabKey, bound: ClientLimit) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         // No work was done for a request that the application has not seen, so the client may retry it.
         let code = match self.connection.app(key).expect("alive").phase {
@@ -916,7 +916,7 @@ impl RpcSession {
         };
         self.connection.bounds.note(bound);
         if let Some(call) = self.connection.reset(key, code) {
-            self.gone(stream, call);
+            self.handle_gone(stream, call);
         }
         self.connection.charge_reset();
     }

@@ -76,7 +76,7 @@ impl WebSocket {
             + self.reader.as_ref().map_or(0, |reader| reader.held_bytes())
     }
 
-    fn append(&mut self, text: Vec<u8>) {
+    fn append_text(&mut self, text: Vec<u8>) {
         if let Some(reader) = &mut self.reader {
             reader.append(text);
         }
@@ -157,7 +157,7 @@ impl Http1Session {
                 }
                 Ok(Some((frame, bytes))) => {
                     used += bytes;
-                    self.take_frame(&mut socket, frame)
+                    self.handle_socket_frame(&mut socket, frame)
                 }
                 Err(fault) => Err(fault),
             };
@@ -205,7 +205,7 @@ impl Http1Session {
     }
 
     /// Handles a frame. Returns true if the client has closed the connection.
-    fn take_frame(&mut self, socket: &mut WebSocket, frame: SocketFrame) -> Result<bool, CloseReason> {
+    fn handle_socket_frame(&mut self, socket: &mut WebSocket, frame: SocketFrame) -> Result<bool, CloseReason> {
         let protocol = |text| Err(CloseReason(websocket::PROTOCOL_ERROR, text));
         match (frame.kind, &mut socket.partial) {
             (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),
@@ -218,12 +218,12 @@ impl Http1Session {
                 partial.extend_from_slice(&frame.payload);
                 if frame.is_last {
                     let message = socket.partial.take().unwrap_or_default();
-                    socket.append(message);
+                    socket.append_text(message);
                 }
             }
             (kind::CONTINUATION, None) => return protocol("continuation after FIN"),
             (_, Some(_)) => return protocol("data before FIN"),
-            (_, None) if frame.is_last => socket.append(frame.payload),
+            (_, None) if frame.is_last => socket.append_text(frame.payload),
             (_, None) => socket.partial = Some(frame.payload),
         }
         Ok(false)
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use crate::session::json::tests::WRITER;
     use crate::session::{Session, SessionConfig, Transmit};
-    use crate::wire::websocket::masked;
+    use crate::wire::websocket::masked_frame;
     use etchd_stdx::time::Monotonic;
 
     const NOW: Monotonic = Monotonic(1);
@@ -329,7 +329,7 @@ mod tests {
     fn messages_are_requests_and_responses_are_messages() {
         let (mut session, stream) = session(RpcKind::ClientStream);
         assert_eq!(events(&mut session), ["request"]);
-        let two = [masked(0x81, b"a b"), masked(0x82, b"c"), masked(0x89, b"hi")].concat();
+        let two = [masked_frame(0x81, b"a b"), masked_frame(0x82, b"c"), masked_frame(0x89, b"hi")].concat();
         for byte in two {
             session.handle_bytes(NOW, &[byte]);
             assert!(session.wants_read());
@@ -339,10 +339,10 @@ mod tests {
         session.send_message(stream, b"12");
         assert_eq!(sent(&mut session), b"\x81\x0e{\"result\":7**}");
         // A message in parts, with a PING in its middle.
-        let parts = [masked(0x01, b"lon"), masked(0x89, b""), masked(0x80, b"g")].concat();
+        let parts = [masked_frame(0x01, b"lon"), masked_frame(0x89, b""), masked_frame(0x80, b"g")].concat();
         session.handle_bytes(NOW, &parts);
         assert_eq!(events(&mut session), ["message b\"long\""]);
-        session.handle_bytes(NOW, &masked(0x88, b"\x03\xe8bye"));
+        session.handle_bytes(NOW, &masked_frame(0x88, b"\x03\xe8bye"));
         assert_eq!(events(&mut session), ["cancelled"]);
         assert_eq!(sent(&mut session), b"\x8a\x00\x88\x02\x03\xe8");
         assert!(session.wants_close());
@@ -352,10 +352,10 @@ mod tests {
     #[test]
     fn a_text_that_is_no_request_ends_the_requests() {
         let (mut session, _) = session(RpcKind::ClientStream);
-        session.handle_bytes(NOW, &[masked(0x81, b"a bad b"), masked(0x81, b"c")].concat());
+        session.handle_bytes(NOW, &[masked_frame(0x81, b"a bad b"), masked_frame(0x81, b"c")].concat());
         assert_eq!(events(&mut session), ["request", "message b\"a\"", "half-closed"]);
         let (mut session, _) = self::session(RpcKind::ClientStream);
-        session.handle_bytes(NOW, &masked(0x81, b"huge"));
+        session.handle_bytes(NOW, &masked_frame(0x81, b"huge"));
         assert_eq!(events(&mut session), ["request", "cancelled"]);
         assert_eq!(sent(&mut session), b"\x81\x12{\"error\":{8:huge}}\x88\x02\x03\xe8");
     }
@@ -363,13 +363,13 @@ mod tests {
     #[test]
     fn an_rpc_with_one_request_gets_a_response_and_ends() {
         let (mut session, stream) = session(RpcKind::Unary);
-        session.handle_bytes(NOW, &[masked(0x81, b"a"), masked(0x81, b"b")].concat());
+        session.handle_bytes(NOW, &[masked_frame(0x81, b"a"), masked_frame(0x81, b"b")].concat());
         assert_eq!(events(&mut session), ["call b\"a\""]);
         session.send_unary(stream, b"123");
         assert_eq!(sent(&mut session), b"\x81\x047***\x88\x02\x03\xe8");
         assert!(session.wants_close());
         let (mut session, _) = self::session(RpcKind::Unary);
-        session.handle_bytes(NOW, &masked(0x81, b"bad"));
+        session.handle_bytes(NOW, &masked_frame(0x81, b"bad"));
         assert_eq!(events(&mut session), [""; 0]);
         assert_eq!(sent(&mut session), b"\x81\x0d{3:bad for 7}\x88\x02\x03\xe8");
     }
@@ -377,7 +377,7 @@ mod tests {
     #[test]
     fn a_long_response_is_one_message_in_parts() {
         let (mut session, stream) = session(RpcKind::Unary);
-        session.handle_bytes(NOW, &masked(0x81, b"a"));
+        session.handle_bytes(NOW, &masked_frame(0x81, b"a"));
         assert_eq!(events(&mut session).len(), 1);
         session.send_unary(stream, &[0; 50_000]);
         let (mut rest, mut stars, mut kinds) = (sent(&mut session), 0, Vec::new());
@@ -398,10 +398,10 @@ mod tests {
     #[test]
     fn faults_end_the_connection_with_a_reason() {
         for (bytes, text) in [
-            (masked(0x80, b"x"), &b"continuation after FIN"[..]),
-            ([masked(0x01, b"x"), masked(0x81, b"x")].concat(), b"data before FIN"),
+            (masked_frame(0x80, b"x"), &b"continuation after FIN"[..]),
+            ([masked_frame(0x01, b"x"), masked_frame(0x81, b"x")].concat(), b"data before FIN"),
             (vec![0x81, 0x00], b"bad MASK"),
-            (masked(0x88, b"\x00\x05"), b"bad close code"),
+            (masked_frame(0x88, b"\x00\x05"), b"bad close code"),
         ] {
             let (mut session, _) = session(RpcKind::ClientStream);
             session.handle_bytes(NOW, &bytes);

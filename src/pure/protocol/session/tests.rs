@@ -21,7 +21,7 @@ use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::grpc::message::{PREFIX_BYTES, prefix};
 use crate::wire::grpc::request;
 use crate::wire::h2::frame::{PREFACE, flag, kind, setting};
-use crate::wire::h2::testkit::{TestFrame, data, fields, frames, headers, hello, raw, window_update};
+use crate::wire::h2::testkit::{TestFrame, data, fields, frames, headers, hello, raw_frame, window_update};
 use etchd_stdx::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, EVENTS_WAITING_MAX, FRAME_BYTES_MAX,
     HTTP_BODY_BYTES_MAX, HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, LONG_MESSAGE_BYTES_AT_ONCE,
@@ -132,7 +132,7 @@ fn line(event: &SessionEvent) -> String {
 }
 
 fn word(frame: &TestFrame) -> Option<String> {
-    let end = if frame.ends() { " end" } else { "" };
+    let end = if frame.ends_stream() { " end" } else { "" };
     match frame.kind {
         kind::HEADERS => {
             let kept: Vec<String> =
@@ -183,8 +183,8 @@ fn a_request_that_arrives_whole_means_what_it_means_in_parts() {
         data(1, true, &changed(0, 1)),
         data(1, true, &changed(4, 6)),
         data(3, true, &message),
-        raw(kind::DATA, flag::END_STREAM | flag::PADDED, 1, &message),
-        raw(0x77, flag::END_STREAM, 1, &message),
+        raw_frame(kind::DATA, flag::END_STREAM | flag::PADDED, 1, &message),
+        raw_frame(0x77, flag::END_STREAM, 1, &message),
     ];
     let heads = [
         head(1, "Unary", &[]),
@@ -426,8 +426,8 @@ fn resets_and_disconnects_cancel_what_the_application_knows() {
         &[head(1, "Both", &[]), head(3, "Unary", &[]), head(5, "Unary", &[]), body(5, true, b"")].concat(),
     );
     assert_eq!(client.events(), ["request 1 3", "call 5 1 0"]);
-    client.send(&raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
-    client.send(&raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    client.send(&raw_frame(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
+    client.send(&raw_frame(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     assert_eq!(client.events(), ["cancelled 1"]);
     client.session.handle_disconnect();
     assert_eq!(client.events(), ["cancelled 5"]);
@@ -650,7 +650,7 @@ fn events_that_nobody_takes_are_bounded() {
         client.send(&data(1, false, &[0; 10_000]));
     }
     // The client sends a PING to find out if the connection is stuck. It has to wait like everything else.
-    client.send(&raw(kind::PING, 0, 0, &[9; 8]));
+    client.send(&raw_frame(kind::PING, 0, 0, &[9; 8]));
     assert!(!client.session.wants_read());
     let events = client.session.queues().events;
     assert!((EVENTS_WAITING_MAX..EVENTS_WAITING_MAX + 2_000).contains(&events), "{events}");
@@ -819,7 +819,7 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
                 1 => head(2 * i + 1, "Down", &[]),
                 2 => head(2 * i + 1, "Both", &[("grpc-encoding", "gzip")]),
                 3 => head(2 * i + 1, "None", &[]),
-                4 => raw(kind::RST_STREAM, 0, id, &[0; 4]),
+                4 => raw_frame(kind::RST_STREAM, 0, id, &[0; 4]),
                 5 => data(
                     id,
                     prng.chance(1, 2),
@@ -857,7 +857,7 @@ fn random_conversations_never_panic_and_agree_byte_by_byte() {
 /// The number of times that a limit was hit.
 fn reached(client: &mut Client, bound: ClientLimit) -> u64 {
     let mut totals = [0; ClientLimit::ALL.len()];
-    client.session.drain_bounds(&mut totals);
+    client.session.drain_limit_counts(&mut totals);
     totals[bound as usize]
 }
 
@@ -892,7 +892,7 @@ fn a_frame_or_block_that_is_not_finished_ends_the_connection() {
 }
 
 fn reset(stream: u32) -> Vec<u8> {
-    raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes())
+    raw_frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes())
 }
 
 #[test]
@@ -1034,7 +1034,7 @@ fn a_burst_within_what_is_advertised_is_served_whole() {
                     window += u32::from_be_bytes(frame.payload[..].try_into().unwrap()) as usize
                 }
                 kind::DATA => taken += frame.payload.len() as u32,
-                kind::HEADERS => responded += u32::from(frame.ends()),
+                kind::HEADERS => responded += u32::from(frame.ends_stream()),
                 _ => panic!("{frame:?}"),
             }
         }
@@ -1204,7 +1204,7 @@ fn padding_does_not_use_up_the_window_of_a_long_message() {
             assert!(bytes > 0, "no window is left: {window}");
             let tail = rest.split_off(bytes);
             let payload = [&[255][..], &rest, &[0; 255]].concat();
-            client.send(&raw(kind::DATA, flag::PADDED, 1, &payload));
+            client.send(&raw_frame(kind::DATA, flag::PADDED, 1, &payload));
             window -= payload.len();
             rest = tail;
             for frame in client.received() {
@@ -1255,7 +1255,7 @@ fn who_speaks_tls_where_there_is_none_is_counted() {
         let mut session = Session::new(config, Monotonic(1));
         session.handle_bytes(Monotonic(1), &[22, 3, 1, 0, 200, 1, 0]);
         let mut totals = [0; ClientLimit::ALL.len()];
-        session.drain_bounds(&mut totals);
+        session.drain_limit_counts(&mut totals);
         assert_eq!(totals[ClientLimit::Tls as usize], 1, "{protocols:?}");
     }
 }

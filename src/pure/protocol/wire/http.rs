@@ -36,7 +36,7 @@ pub struct Request {
 impl Request {
     /// The first value of a field. `name` has to be in lower case.
     pub fn field(&self, name: &str) -> Option<&[u8]> {
-        first(&self.fields, name)
+        first_field(&self.fields, name)
     }
 
     /// Approximate bytes of memory that the request takes without its body.
@@ -72,7 +72,7 @@ pub fn names_proxy(name: &[u8]) -> bool {
 }
 
 /// The first value of a field. `name` has to be in lower case.
-pub(super) fn first<'a>(fields: &'a HeaderFields, name: &str) -> Option<&'a [u8]> {
+pub(super) fn first_field<'a>(fields: &'a HeaderFields, name: &str) -> Option<&'a [u8]> {
     fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_ref())
 }
 

@@ -118,7 +118,7 @@ pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], CloseReason> {
 
 /// A frame as a client sends it. `first` is its first byte, with the FIN bit and the opcode.
 #[cfg(any(test, feature = "testing"))]
-pub fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
+pub fn masked_frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::new();
     write_frame(&mut frame, first & 0x7f, first & 0x80 != 0, payload);
     frame[1] |= 0x80;
@@ -137,7 +137,7 @@ mod tests {
     fn frames_are_read_when_they_are_complete() {
         for length in [0, 1, 125, 126, 65_535, 65_536] {
             let payload: Vec<u8> = (0..length).map(|nth| nth as u8).collect();
-            let mut input = masked(0x81, &payload);
+            let mut input = masked_frame(0x81, &payload);
             let whole = input.len();
             for part in [0, 1, 2, 5, whole - 1] {
                 assert_eq!(read_frame(&input[..part], 65_536), Ok(None), "{part} of {whole}");
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn the_limit_of_a_message_does_not_apply_to_a_ping_within_it() {
-        assert!(matches!(read_frame(&masked(0x89, b"ping"), 1), Ok(Some(_))));
+        assert!(matches!(read_frame(&masked_frame(0x89, b"ping"), 1), Ok(Some(_))));
     }
 
     #[test]

@@ -292,7 +292,7 @@ impl<'a> EtcdImport<'a> {
     pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, ImportError> {
         self.consumed.clear();
         while let Some(pair) = self.next_pair()? {
-            let record = foreign(&pair.record, pair.message);
+            let record = foreign_record(&pair.record, pair.message);
             if self.log.is_full(&record) {
                 self.next = Some(pair);
                 break;
@@ -342,7 +342,7 @@ impl<'a> EtcdImport<'a> {
     pub fn progress(&self) -> (u64, u64) {
         let read = self.log.record_bytes();
         // Both are 0 before the first record.
-        (read, (read as f64 / self.records.part()) as u64)
+        (read, (read as f64 / self.records.fraction_read()) as u64)
     }
 
     /// A checkpoint of the segments so far. It becomes the member's checkpoint together with the result
@@ -395,7 +395,7 @@ fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), Impor
     }
 }
 
-fn foreign<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
+fn foreign_record<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
     let (create, version, lease, value) = match record.change {
         ChangeKind::Put { create, version, value, lease } => (create, version, lease, value),
         ChangeKind::Delete => (0, 0, 0, &[][..]),
@@ -419,7 +419,7 @@ fn replicated(tables: EtcdTables) -> ReplicatedState {
         cluster_version: membership.cluster_version.map(Into::into),
         downgrade_target: downgrade.filter(|one| one.is_enabled).map(|one| one.target_version.into()),
         alarms,
-        auth: auth.state(),
+        auth: auth.into_auth_state(),
         removed_members: Arc::new(removed_members),
     }
 }

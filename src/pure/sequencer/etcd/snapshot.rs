@@ -128,7 +128,7 @@ pub fn defragmented_bytes(view: &View) -> u64 {
     loop {
         match pairs.next(&view.kv, &mut WorkBudget::new(u32::MAX)) {
             SliceStep::Done(NextPair::Pair(key, value)) => {
-                size.pair(key.as_ref().len(), value.as_ref().len())
+                size.add_pair(key.as_ref().len(), value.as_ref().len())
             }
             SliceStep::Done(NextPair::End) => return size.file_bytes(),
             SliceStep::More | SliceStep::Done(NextPair::EndOfBucket(_)) => {}

@@ -211,7 +211,7 @@ impl<'a> EtcdSource<'a> {
             return Err(SourceError::LogEnds { database: source.applied.1, log: log.last_index() });
         }
         source.has_v2_keys = store.is_some_and(has_v2_keys);
-        source.resume(&log, snapshot)?;
+        source.replay_log(&log, snapshot)?;
         source.torn = log.torn;
         source.member =
             Some(MemberIdentity { member: log.member, cluster: log.cluster, hard_state: log.hard_state });
@@ -220,7 +220,7 @@ impl<'a> EtcdSource<'a> {
 
     /// Reads the WAL entries that follow the database, and derives the members from both. `entries` ends at the
     /// commit index unless the member is the sole voter.
-    pub(super) fn resume(
+    pub(super) fn replay_log(
         &mut self,
         log: &EtcdWal,
         snapshot: Option<RaftSnapshot>,
@@ -249,10 +249,10 @@ impl<'a> EtcdSource<'a> {
             if place == first_new {
                 self.members_before = membership.clone();
             }
-            if is_new && entry.index > log.hard_state.commit && !is_alone(&membership, log.member) {
+            if is_new && entry.index > log.hard_state.commit && !is_sole_voter(&membership, log.member) {
                 break;
             }
-            self.take(entry, is_new, &mut membership)?;
+            self.replay_entry(entry, is_new, &mut membership)?;
         }
         if self.tail.is_empty() {
             self.members_before = membership.clone();
@@ -281,7 +281,7 @@ impl<'a> EtcdSource<'a> {
 
     /// Applies an entry to `membership` if it changes the members or the cluster version. If it `is_new`, that is,
     /// not in the database yet, it is also added to `entries`, with a payload only if it changes other state.
-    fn take(
+    fn replay_entry(
         &mut self,
         entry: Entry,
         is_new: bool,
@@ -321,6 +321,6 @@ impl<'a> EtcdSource<'a> {
 
 /// True if the member commits entries without any other member. Then everything in its WAL is valid, because
 /// clients may have received responses before the member saved the commit index.
-fn is_alone(membership: &EtcdMembership, member: MemberId) -> bool {
+fn is_sole_voter(membership: &EtcdMembership, member: MemberId) -> bool {
     membership.members.iter().all(|other| other.is_learner || other.id == member.0)
 }

@@ -143,7 +143,7 @@ fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_lo
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
     let log = EtcdWal::read(&[segment(0, &case.log)]).unwrap();
-    source.resume(&log, RaftSnapshot::decode(&case.snapshot).map(|(snapshot, _)| snapshot)).unwrap();
+    source.replay_log(&log, RaftSnapshot::decode(&case.snapshot).map(|(snapshot, _)| snapshot)).unwrap();
     assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
 }
 
@@ -586,7 +586,7 @@ fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
         let (mut snapshot, _) = RaftSnapshot::decode(&case.snapshot).unwrap();
         source.tables.membership.members.clone_from(&wrong);
         snapshot.membership.as_mut().unwrap().members = wrong;
-        source.resume(&EtcdWal::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();
+        source.replay_log(&EtcdWal::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();
         assert_eq!(votes(&source.members_before.members), MEMBER.0.to_string());
     }
 }
@@ -608,7 +608,7 @@ fn the_list_shows_which_changes_of_the_configuration_were_rejected() {
 /// and its checksum.
 fn log_file(sum: u32, records: &[(u64, Vec<u8>)]) -> (Vec<u8>, u32) {
     let (mut file, mut writer) = (Vec::new(), EtcdWalWriter { sum });
-    records.iter().for_each(|(kind, data)| writer.record(*kind, data, &mut file));
+    records.iter().for_each(|(kind, data)| writer.append_record(*kind, data, &mut file));
     (file, writer.sum)
 }
 

@@ -189,7 +189,7 @@ impl EtcdWal {
             let is_last = number + 1 == segments.len();
             let mut at = 0;
             while let Some(frame) = RecordFrame::at(&segment.bytes, at) {
-                let error = match frame.and_then(|frame| log.take(segment, &frame, &mut crc, &mut identity)) {
+                let error = match frame.and_then(|frame| log.read_record(segment, &frame, &mut crc, &mut identity)) {
                     Ok(end) => {
                         at = end;
                         continue;
@@ -213,7 +213,7 @@ impl EtcdWal {
 
     /// Verifies a record against the running `crc` and the first `identity` (member and cluster), updates both,
     /// and stores its contents. Returns the position of the next record.
-    fn take(
+    fn read_record(
         &mut self,
         segment: &EtcdWalSegment,
         frame: &RecordFrame,
@@ -236,7 +236,7 @@ impl EtcdWal {
         }
         match record.kind {
             METADATA => {
-                let [member, cluster, _] = numbers(&record.data).ok_or(RecordError::Undecodable)?;
+                let [member, cluster, _] = decode_three_varints(&record.data).ok_or(RecordError::Undecodable)?;
                 if identity.is_some_and(|identity| identity != (member, cluster)) {
                     return Err(RecordError::Identity);
                 }
@@ -361,7 +361,7 @@ impl SnapshotMetadata {
 }
 
 /// Reads a message of varint fields 1 to 3, where a missing one is 0. Returns `None` if it has any other field.
-pub(super) fn numbers(message: &[u8]) -> Option<[u64; 3]> {
+pub(super) fn decode_three_varints(message: &[u8]) -> Option<[u64; 3]> {
     let mut numbers = [0; 3];
     let mut reader = FieldReader::new(message);
     while let Some(field) = reader.next().ok()? {

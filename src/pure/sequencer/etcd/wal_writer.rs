@@ -22,9 +22,9 @@ impl EtcdWalWriter {
     /// Starts a WAL whose first entry will be entry 1, unless a snapshot record follows.
     pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> EtcdWalWriter {
         let mut writer = EtcdWalWriter { sum: 0 };
-        writer.record(CRC, &[], out);
-        writer.record(METADATA, &message_of(&[member.0, cluster]), out);
-        writer.record(SNAPSHOT, &message_of(&[0, 0]), out);
+        writer.append_record(CRC, &[], out);
+        writer.append_record(METADATA, &message_of(&[member.0, cluster]), out);
+        writer.append_record(SNAPSHOT, &message_of(&[0, 0]), out);
         writer
     }
 
@@ -38,7 +38,7 @@ impl EtcdWalWriter {
         let mut message = message_of(&[meta.index.0, meta.term.0]);
         pb::put_message_head(&mut message, 3, conf_state_len(&meta.conf_state));
         encode_conf_state(&meta.conf_state, &mut message);
-        self.record(SNAPSHOT, &message, out);
+        self.append_record(SNAPSHOT, &message, out);
     }
 
     /// Appends entries, followed by the hard state.
@@ -46,14 +46,14 @@ impl EtcdWalWriter {
         for entry in entries {
             let mut message = message_of(&[entry.kind as u64, entry.term.0, entry.index.0]);
             pb::put_bytes_field(&mut message, 4, &entry.payload);
-            self.record(ENTRY, &message, out);
+            self.append_record(ENTRY, &message, out);
         }
         if let Some(HardState { term, vote, commit }) = hard_state {
-            self.record(STATE, &message_of(&[term.0, vote.0, commit.0]), out);
+            self.append_record(STATE, &message_of(&[term.0, vote.0, commit.0]), out);
         }
     }
 
-    pub(super) fn record(&mut self, kind: u64, data: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn append_record(&mut self, kind: u64, data: &[u8], out: &mut Vec<u8>) {
         // A record without data leaves the checksum as it is.
         self.sum = crc32c::crc32c_append(self.sum, data);
         let mut record = message_of(&[kind, u64::from(self.sum)]);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::messages::RequestRejection;
 use super::reports::NodeReport;
 use super::requests::RequestWaiter;
@@ -88,7 +88,7 @@ impl ApplyProgress {
     }
 
     /// True if a slice would find work.
-    pub(super) fn has_work(&self, core: &NodeState) -> bool {
+    pub(super) fn has_work(&self, core: &SharedNodeState) -> bool {
         (self.is_running() || !core.committed.is_empty()) && self.may_go_on()
     }
 
@@ -110,7 +110,7 @@ impl ApplyProgress {
     /// entry is left, or the next one has to wait for memory or for a fetch.
     pub(super) fn next(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         memory: &mut MemoryPolicy,
         work: &mut WorkBudget,
     ) -> Option<ApplyStep> {
@@ -125,7 +125,7 @@ impl ApplyProgress {
     #[inline]
     fn resume(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         memory: &mut MemoryPolicy,
         work: &mut WorkBudget,
     ) -> Option<ApplyStep> {
@@ -206,7 +206,7 @@ impl ApplyProgress {
     /// Continues the entry that is half applied. Returns `Applied` once it has ended.
     fn step(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         running: RunningEntry,
         work: &mut WorkBudget,
     ) -> Option<ApplyStep> {
@@ -224,7 +224,7 @@ impl ApplyProgress {
     }
 
     /// Prefetches the keys of the next plain puts in one batch.
-    fn prefetch(&mut self, core: &mut NodeState) {
+    fn prefetch(&mut self, core: &mut SharedNodeState) {
         let next = core.committed.iter().take(LOOK_AHEAD);
         self.prefetched = LogIndex(core.applied.0 + next.len() as u64);
         core.applier.prefetch(next.filter_map(|entry| log_payload::peek_put_key(&entry.payload)));
@@ -235,7 +235,7 @@ impl ApplyProgress {
     /// request in the current format.
     fn apply_other(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         entry: Entry,
         request: Option<InternalRequest>,
         work: &mut WorkBudget,
@@ -268,7 +268,7 @@ impl ApplyProgress {
     /// Begins an operation that may take several slices. Returns its outcome if it has already ended.
     fn begin(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         index: LogIndex,
         request: InternalRequest,
     ) -> Option<ApplyStep> {
@@ -289,7 +289,7 @@ impl ApplyProgress {
 
 /// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6. Other v2
 /// requests are dropped. Panics if the entry cannot be decoded.
-fn apply_legacy(core: &mut NodeState, entry: &Entry, work: &mut WorkBudget) -> ApplyOutcome {
+fn apply_legacy(core: &mut SharedNodeState, entry: &Entry, work: &mut WorkBudget) -> ApplyOutcome {
     match entries::decode(entry) {
         Ok(EntryContent::Operation(operation)) => {
             let caller = Caller { name: ROOT, revision: core.applier.auth().revision() };
@@ -311,7 +311,7 @@ fn apply_legacy(core: &mut NodeState, entry: &Entry, work: &mut WorkBudget) -> A
 
 /// Applies an operation in one piece. Its work is bounded by its size.
 fn apply_at_once(
-    core: &mut NodeState,
+    core: &mut SharedNodeState,
     caller: Caller<'_>,
     operation: LogOperation,
     work: &mut WorkBudget,
@@ -330,7 +330,7 @@ fn apply_at_once(
 }
 
 /// Applies the injected bug M14: a transaction from a client of another member loses its reads.
-fn with_bugs(core: &NodeState, mut request: InternalRequest) -> InternalRequest {
+fn with_bugs(core: &SharedNodeState, mut request: InternalRequest) -> InternalRequest {
     if core.bugs().reads_for_own_only
         && core.requests.waiter(request.id).is_none()
         && let LogOperation::Txn(txn) = &mut request.operation

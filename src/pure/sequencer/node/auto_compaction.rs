@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::reports::NodeReport;
 use super::requests::RequestWaiter;
 use super::settings::AutoCompaction;
@@ -51,14 +51,14 @@ impl AutoCompactor {
             compacted: 0,
             noted: VecDeque::new(),
         };
-        compactor.note(revision);
+        compactor.sample_revision(revision);
         compactor.next = now + compactor.interval();
         compactor
     }
 
     /// Restarts once the member has replayed its log, or when the setting has changed. All existing history counts
     /// as new.
-    pub(super) fn begin(&mut self, core: &NodeState) {
+    pub(super) fn begin(&mut self, core: &SharedNodeState) {
         *self = AutoCompactor::new(
             core.config.settings.auto_compaction,
             core.applier.store().revision(),
@@ -77,7 +77,7 @@ impl AutoCompactor {
     }
 
     /// In periodic mode, records the current revision and drops the sample that has left the retention period.
-    fn note(&mut self, revision: Revision) {
+    fn sample_revision(&mut self, revision: Revision) {
         let AutoCompaction::Periodic(retention) = self.kept else { return };
         let notes_max = retention.as_nanos() / self.interval().as_nanos() + 1;
         self.noted.push_back(revision);
@@ -102,7 +102,7 @@ impl AutoCompactor {
                 self.noted.front().copied().filter(|_| now.since(self.succeeded_at) >= pause)
             }
         };
-        self.note(revision);
+        self.sample_revision(revision);
         due.filter(|due| leads && *due != self.compacted)
     }
 
@@ -117,7 +117,7 @@ impl AutoCompactor {
     }
 
     /// Proposes a compaction if one is due and the previous one is no longer in flight.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         let (present, leads, now) = (core.applier.store().revision(), core.leads(), core.now);
         let Some(revision) = self.poll(present, leads && self.awaited_until <= now, now) else { return };
         self.awaited_until = now + core.request_timeout();
@@ -130,7 +130,7 @@ impl AutoCompactor {
     /// as far, this counts as a success.
     pub(super) fn ended(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         revision: Revision,
         since: Monotonic,
         outcome: &ApplyOutcome,

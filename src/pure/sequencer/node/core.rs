@@ -49,10 +49,10 @@ pub(super) enum StopState {
 }
 
 /// The shared state. Only the node and its parts change it.
-pub struct NodeState {
+pub struct SharedNodeState {
     pub(super) config: NodeConfig,
     pub(super) policy: ClusterPolicy,
-    /// True if the member was started as a shadow; see [`NodeState::is_shadow`].
+    /// True if the member was started as a shadow; see [`SharedNodeState::is_shadow`].
     pub(super) started_as_shadow: bool,
     pub(super) raft: Raft,
     pub(super) applier: Applier,
@@ -105,7 +105,7 @@ pub struct NodeState {
 }
 
 /// The status of the member, for the event loop.
-impl NodeState {
+impl SharedNodeState {
     /// True once the member has published its attributes and trusts its member list, so that clients may be
     /// served.
     pub fn is_ready(&self) -> bool {
@@ -171,7 +171,7 @@ impl NodeState {
     }
 
     /// The number of entries that were applied, and the number that are known to be committed.
-    pub fn replayed(&self) -> (u64, u64) {
+    pub fn applied_and_committed(&self) -> (u64, u64) {
         (self.applied.0, self.raft.committed().0)
     }
 
@@ -220,7 +220,7 @@ impl NodeState {
     }
 }
 
-impl NodeState {
+impl SharedNodeState {
     /// The bugs that a test has injected.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn bugs(&self) -> &InjectedBugs {
@@ -306,7 +306,7 @@ impl NodeState {
     #[inline]
     pub(super) fn fetch(&mut self, work: &mut WorkBudget, wait: &mut FetchWait) {
         if let Some(fetch) = work.take_fetch() {
-            *wait = fetch.wait();
+            *wait = fetch.waiter();
             self.effects.push_back(NodeEffect::Fetch(fetch));
         }
     }
@@ -329,7 +329,7 @@ impl NodeState {
         self.wait_with_reserve(id, waiter, 0);
     }
 
-    /// Like [`NodeState::wait_for`], and reserves `bytes` of memory until then. On a sole member it has no
+    /// Like [`SharedNodeState::wait_for`], and reserves `bytes` of memory until then. On a sole member it has no
     /// deadline.
     pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
@@ -406,7 +406,7 @@ impl NodeState {
 
     /// The rejection for an abandoned request. A stopping member abandons requests early if it cannot get their
     /// results.
-    pub(super) fn late_rejection(&self) -> RequestRejection {
+    pub(super) fn timed_out_or_stopped(&self) -> RequestRejection {
         if self.stop == StopState::No { RequestRejection::TimedOut } else { RequestRejection::Stopped }
     }
 
@@ -417,7 +417,7 @@ impl NodeState {
         if lost_leader && self.stop == StopState::No {
             RequestRejection::LeaderFailed
         } else {
-            self.late_rejection()
+            self.timed_out_or_stopped()
         }
     }
 }

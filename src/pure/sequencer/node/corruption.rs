@@ -8,7 +8,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
 use super::hashes::{HashCache, HashRequester};
 use super::messages::QueryOrigin;
@@ -65,13 +65,13 @@ struct RunningComparison {
 type PeerHash = (Revision, HistoryHash);
 
 impl RunningComparison {
-    fn own(&self) -> HistoryHash {
+    fn own_hash(&self) -> HistoryHash {
         self.own.expect("the others are asked with it")
     }
 
     /// The members whose hash is comparable with this member's and differs. Empty if a mismatch is inconclusive.
-    fn others(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
-        let own = self.own();
+    fn differing_members(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
+        let own = self.own_hash();
         let theirs = self.responses.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
         let differs = move |theirs: &HistoryHash| is_comparable(&own, theirs) && theirs.hash != own.hash;
         theirs.filter(move |(_, theirs)| !self.is_vague && differs(theirs))
@@ -83,7 +83,7 @@ fn is_comparable(own: &HistoryHash, theirs: &HistoryHash) -> bool {
 }
 
 /// True if there are other members. A cluster of one member has nothing to compare, so it computes no hashes.
-fn has_others(core: &NodeState) -> bool {
+fn has_others(core: &SharedNodeState) -> bool {
     core.members().len() > 1
 }
 
@@ -97,7 +97,7 @@ impl CorruptionChecker {
     }
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
-    pub(super) fn may_serve(&mut self, core: &mut NodeState, hashes: &mut HashCache) -> bool {
+    pub(super) fn may_serve(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) -> bool {
         // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
         if !is_wanted || !has_others(core) || core.is_shadow() {
@@ -111,7 +111,7 @@ impl CorruptionChecker {
 
     /// Begins a comparison that is due. Only the leader makes the periodic ones, but any member compares during a
     /// CORRUPT alarm.
-    pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) {
         if self.running.is_some() {
             return;
         }
@@ -137,7 +137,7 @@ impl CorruptionChecker {
     /// True if a CORRUPT alarm calls for a comparison now, in which case the next one is scheduled with
     /// exponential backoff. Resets that schedule while there is no alarm that this member could repair.
     #[inline]
-    fn is_due_for_alarm(&mut self, core: &NodeState) -> bool {
+    fn is_due_for_alarm(&mut self, core: &SharedNodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
         if !(has_alarm && core.policy.self_repair && core.is_ready() && has_others(core)) || core.is_shadow()
         {
@@ -154,8 +154,8 @@ impl CorruptionChecker {
 
     /// Starts a comparison. Compactions use their known hashes. The others first request this member's hash: of
     /// the current revision (0), or of the middle of the range that is being bisected.
-    fn begin(&mut self, core: &mut NodeState, hashes: &mut HashCache, what: ComparedData) {
-        let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
+    fn begin(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache, what: ComparedData) {
+        let taken = hashes.compaction_hashes().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
         let (own, awaited, responses) = (None, 0, Vec::new());
         self.running =
@@ -163,9 +163,9 @@ impl CorruptionChecker {
         match (what, &self.alarm_search) {
             (ComparedData::Compactions, _) => self.compare_next(core),
             (ComparedData::Alarm, Some(search)) => {
-                hashes.send_request(HashRequester::Comparison, search.start.midpoint(search.end))
+                hashes.request_hash(HashRequester::Comparison, search.start.midpoint(search.end))
             }
-            _ => hashes.send_request(HashRequester::Comparison, 0),
+            _ => hashes.request_hash(HashRequester::Comparison, 0),
         }
     }
 
@@ -174,7 +174,7 @@ impl CorruptionChecker {
     }
 
     /// Compares the newest compaction that is left, or ends the comparison if there is none.
-    fn compare_next(&mut self, core: &mut NodeState) {
+    fn compare_next(&mut self, core: &mut SharedNodeState) {
         match self.running().earlier.pop() {
             Some(own) => self.compare(core, own),
             None => self.end(core),
@@ -182,7 +182,7 @@ impl CorruptionChecker {
     }
 
     /// Requests the other members' hashes of the revision for which this member has the hash `own`.
-    pub(super) fn compare(&mut self, core: &mut NodeState, own: HistoryHash) {
+    pub(super) fn compare(&mut self, core: &mut SharedNodeState, own: HistoryHash) {
         let awaited =
             core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
         let running = self.running();
@@ -198,13 +198,13 @@ impl CorruptionChecker {
     /// Handles a member's response; `None` if the query failed. The last response leads to the evaluation.
     pub(super) fn handle_hash(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         reads: &mut ReadIndex,
         member: MemberId,
         response: Option<&PeerReply>,
     ) {
         let running = self.running();
-        let theirs = response.and_then(|response| response.hash_kv(running.own().revision));
+        let theirs = response.and_then(|response| response.hash_kv(running.own_hash().revision));
         running.responses.push((member, theirs));
         running.awaited -= 1;
         match (running.awaited, running.what) {
@@ -219,15 +219,15 @@ impl CorruptionChecker {
     /// Acts on a comparison once all members have responded, and reports each difference. An outvoted member stops
     /// in order to be repaired. Otherwise the result decides startup, raises the CORRUPT alarm, or during an alarm
     /// clears it or narrows the bisection.
-    pub(super) fn evaluate(&mut self, core: &mut NodeState) {
+    pub(super) fn evaluate(&mut self, core: &mut SharedNodeState) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
-        let (what, own) = (running.what, running.own());
-        if running.others().next().is_some() {
+        let (what, own) = (running.what, running.own_hash());
+        if running.differing_members().next().is_some() {
             let view = core.applier.store_mut().view();
             let compacted = view.compact_revision();
             running.is_vague = own.revision < compacted || compacted > 0 && !view.has_keys_at(own.revision);
         }
-        for (member, theirs) in running.others() {
+        for (member, theirs) in running.differing_members() {
             core.report(NodeReport::DataDiffers { what, own, member, theirs });
         }
         match what {
@@ -266,7 +266,7 @@ impl CorruptionChecker {
                 let awaits_repair = core.policy.self_repair && core.applier.alarms().has(kind::CORRUPT);
                 let is_voter = core.raft.conf_state().voters.contains(&core.own_id());
                 self.is_start_same =
-                    running.others().next().is_none() || awaits_repair && is_voter && has_majority;
+                    running.differing_members().next().is_none() || awaits_repair && is_voter && has_majority;
                 if !self.is_start_same {
                     core.startup = StartupSequence::DataDiffers;
                 } else if core.startup == StartupSequence::Replaying {
@@ -278,7 +278,7 @@ impl CorruptionChecker {
                 let store = core.applier.store();
                 let present = (store.revision(), store.compact_revision());
                 // As in etcd, only one alarm is raised at a time.
-                if let Some(member) = first_other(running, present) {
+                if let Some(member) = first_corrupt_member(running, present) {
                     raise_alarm(core, member.0);
                 }
                 self.end(core);
@@ -289,12 +289,12 @@ impl CorruptionChecker {
 
     /// Raises alarms for the minority if the hashes of a compaction differ. If they are equal but some are
     /// missing, goes on to an earlier compaction.
-    fn check_compaction(&mut self, core: &mut NodeState) {
+    fn check_compaction(&mut self, core: &mut SharedNodeState) {
         let running = self.running();
         if running.is_vague {
             return self.end(core);
         }
-        let own = running.own();
+        let own = running.own_hash();
         let theirs = running.responses.iter().filter_map(|(member, theirs)| Some((member.0, (*theirs)?.1)));
         let theirs = theirs.filter(|(_, theirs)| is_comparable(&own, theirs));
         let theirs = theirs.map(|(member, theirs)| (member, theirs.hash));
@@ -311,7 +311,7 @@ impl CorruptionChecker {
         self.end(core);
     }
 
-    fn end(&mut self, core: &mut NodeState) {
+    fn end(&mut self, core: &mut SharedNodeState) {
         let RunningComparison { what, count, responses, .. } =
             self.running.take().expect("it has not ended before");
         let members = responses.iter().filter(|(_, theirs)| theirs.is_some()).count();
@@ -326,15 +326,15 @@ impl CorruptionChecker {
 
 /// The number of other voters with this hash. Only those of this release count, because a difference between
 /// releases is not corruption.
-fn votes_for(core: &NodeState, running: &RunningComparison, hash: u32) -> usize {
-    let own = running.own();
+fn votes_for(core: &SharedNodeState, running: &RunningComparison, hash: u32) -> usize {
+    let own = running.own_hash();
     let agrees = |theirs: PeerHash| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
     let of_release = running.responses.iter().filter(|(id, _)| core.voters_of_release.contains(id));
     of_release.filter(|(_, theirs)| theirs.is_some_and(agrees)).count()
 }
 
 /// True if this member may repair itself, because a majority of all voters agrees on another hash.
-fn is_outvoted(core: &NodeState, running: &RunningComparison) -> bool {
+fn is_outvoted(core: &SharedNodeState, running: &RunningComparison) -> bool {
     if core.bugs().follows_alarm {
         return core
             .applier
@@ -347,11 +347,11 @@ fn is_outvoted(core: &NodeState, running: &RunningComparison) -> bool {
     let is_other_release = |id: &MemberId| conf.voters.contains(id) && !core.voters_of_release.contains(id);
     let is_mixed = running.responses.iter().any(|(id, theirs)| theirs.is_some() && is_other_release(id));
     let has_majority =
-        running.others().any(|(_, theirs)| votes_for(core, running, theirs.hash) >= conf.quorum());
+        running.differing_members().any(|(_, theirs)| votes_for(core, running, theirs.hash) >= conf.quorum());
     core.policy.self_repair && !is_mixed && has_majority
 }
 
-fn clear_alarms(core: &mut NodeState) {
+fn clear_alarms(core: &mut SharedNodeState) {
     for alarm in core.applier.alarms().list(kind::CORRUPT) {
         core.report(NodeReport::ClearingCorruptAlarm);
         let request =
@@ -360,16 +360,16 @@ fn clear_alarms(core: &mut NodeState) {
     }
 }
 
-fn raise_alarm(core: &mut NodeState, member_id: u64) {
+fn raise_alarm(core: &mut SharedNodeState, member_id: u64) {
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::CORRUPT };
     core.propose(LogOperation::Alarm(alarm), None);
 }
 
 /// The first member whose data differs from the leader's, or is ahead of it. `present` is the leader's revision
 /// and compact revision.
-fn first_other(running: &RunningComparison, present: (Revision, Revision)) -> Option<MemberId> {
+fn first_corrupt_member(running: &RunningComparison, present: (Revision, Revision)) -> Option<MemberId> {
     let is_ahead = |(revision, theirs): PeerHash| revision > present.0 || theirs.compact_revision > present.1;
-    let is_other = |id| running.others().any(|(other, _)| other == id);
+    let is_other = |id| running.differing_members().any(|(other, _)| other == id);
     let mut responses = running.responses.iter();
     responses.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
 }
@@ -416,7 +416,7 @@ mod tests {
             (vec![Some((12, hash(7, 6)))], Some(1)),
             (vec![same, Some((13, hash(7, 4))), Some((12, hash(8, 4)))], Some(2)),
         ] {
-            let found = first_other(&running(&responses), (12, 5));
+            let found = first_corrupt_member(&running(&responses), (12, 5));
             assert_eq!(found, expected.map(MemberId), "{responses:?}");
         }
     }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::read_index::{ReadIndex, ReadIndexRequester};
 use super::reports::NodeReport;
 use etchd_stdx::time::Monotonic;
@@ -31,7 +31,7 @@ pub(super) struct DataAge {
 
 impl DataAge {
     /// The time of the next request, or that at which the data becomes too stale.
-    pub(crate) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
         let times = [too_old_at, (self.send_at, self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
@@ -39,7 +39,7 @@ impl DataAge {
 
     /// Requests a ReadIndex through `read_index` if one is due, and checks the age against the limit. Reports when
     /// the data becomes too stale or fresh again.
-    pub(crate) fn turn(&mut self, core: &mut NodeState, read_index: Option<&mut ReadIndex>) {
+    pub(crate) fn turn(&mut self, core: &mut SharedNodeState, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);
         let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
@@ -61,7 +61,7 @@ impl DataAge {
     }
 
     /// Handles the end of a request. `requested` is the time at which it was made, if its index is now applied.
-    pub(crate) fn note_response(&mut self, core: &mut NodeState, requested: Option<Monotonic>) {
+    pub(crate) fn note_response(&mut self, core: &mut SharedNodeState, requested: Option<Monotonic>) {
         self.open -= 1;
         let requested =
             requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
 use super::reports::NodeReport;
 use etchd_consensus::raft::{MemberId, MessageKind};
@@ -48,7 +48,7 @@ impl ForeignLeader {
 
     /// Handles a message that Raft has ignored as the sole voter. It is counted and logged at intervals. One from
     /// a leader makes this member superseded, unless it was restored or forced to continue.
-    pub(super) fn ignored(&mut self, core: &mut NodeState, from: MemberId, kind: MessageKind) {
+    pub(super) fn handle_ignored_message(&mut self, core: &mut SharedNodeState, from: MemberId, kind: MessageKind) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
         if !core.leads() || core.raft.commits_change_after(core.applied) {
             return;
@@ -70,7 +70,7 @@ impl ForeignLeader {
 
     /// Ends the exemption of a restored member once it has a second voter, and lets a superseded member serve
     /// again after `SILENT_ELECTIONS` silent election timeouts.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         // Before it is ready, the member may be replaying the membership from before the restore.
         if core.policy.is_restored && core.is_ready() && !core.raft.is_sole() {
             core.policy.is_restored = false;
@@ -92,7 +92,7 @@ impl ForeignLeader {
 /// Stops a follower that has reached its leader's term and is still the sole voter. The entry that made the leader
 /// a voter came earlier, so this member has a different one at that index. Raft misses that if both sides have led
 /// a term with the same number.
-pub(super) fn check_history(core: &mut NodeState) {
+pub(super) fn check_history(core: &mut SharedNodeState) {
     // The entries of term 1 add the first members one by one.
     if !core.leads()
         && core.raft.is_sole()

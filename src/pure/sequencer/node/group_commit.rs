@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use etchd_stdx::time::Monotonic;
 
 /// The longest wait, from the beginning of the write.
@@ -19,7 +19,7 @@ const PROPOSALS_MAX: usize = 32;
 
 /// The latest time until which the queued proposals wait, or `None` if there are none or they need not wait.
 /// `writing_since` is the start of the WAL write in flight.
-pub(super) fn waits_until(core: &NodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
+pub(super) fn waits_until(core: &SharedNodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {
         return None;

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use etchd_consensus::peers::{PeerRequest, PeerResponse};
 use etchd_stdx::types::Revision;
@@ -53,7 +53,7 @@ pub(super) type HashResult = Result<HistoryHash, OutOfReach>;
 impl HashCache {
     /// True if a compaction should be hashed. No member requests the hashes of replayed ones. A hash reads all
     /// records, so with records in files it is computed only if members compare such hashes.
-    pub(super) fn is_wanted_for_compactions(core: &NodeState) -> bool {
+    pub(super) fn is_wanted_for_compactions(core: &SharedNodeState) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }
@@ -67,25 +67,25 @@ impl HashCache {
     }
 
     /// Requests the hash of a revision. 0 stands for the current revision.
-    pub(super) fn send_request(&mut self, requester: HashRequester, revision: Revision) {
+    pub(super) fn request_hash(&mut self, requester: HashRequester, revision: Revision) {
         self.requested.push_back((requester, revision));
     }
 
     /// Drops everything that refers to the store, which a snapshot is replacing. Other members' requests fail, and
     /// this member's own restart with the new store.
-    pub(super) fn begin_install(&mut self, core: &mut NodeState) {
+    pub(super) fn begin_install(&mut self, core: &mut SharedNodeState) {
         for (requester, revision) in std::mem::take(self).requested {
             match requester {
                 HashRequester::Member(request) => {
-                    core.effects.push_back(NodeEffect::Response(request, outdated()))
+                    core.effects.push_back(NodeEffect::Response(request, response_during_install()))
                 }
-                HashRequester::Comparison | HashRequester::Shadow => self.send_request(requester, revision),
+                HashRequester::Comparison | HashRequester::Shadow => self.request_hash(requester, revision),
             }
         }
     }
 
     /// True while a hash is being computed or is queued.
-    pub(super) fn is_taking(&self) -> bool {
+    pub(super) fn is_hashing(&self) -> bool {
         self.taking.is_some() || !self.requested.is_empty()
     }
 
@@ -144,7 +144,7 @@ impl HashCache {
     }
 
     /// The hashes of the newest compactions.
-    pub(super) fn taken(&self) -> &Arc<Vec<HistoryHash>> {
+    pub(super) fn compaction_hashes(&self) -> &Arc<Vec<HistoryHash>> {
         &self.taken
     }
 }
@@ -161,6 +161,6 @@ pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse 
 
 /// The response during a snapshot install. The old state is no longer the cluster's: if a compaction has left no
 /// key, the comparing member could get a different hash from it, as with etcd.
-pub(super) fn outdated() -> PeerResponse {
+pub(super) fn response_during_install() -> PeerResponse {
     response_of(Err(OutOfReach::Compacted), 0)
 }

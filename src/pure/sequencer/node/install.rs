@@ -12,7 +12,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::{NodeEffect, ReplacedState};
 use super::reports::NodeReport;
 use super::storage::StorageManager;
@@ -54,14 +54,14 @@ enum InstallStage {
 
 impl InstallProgress {
     /// Begins to install the snapshot that Raft has accepted with this hard state.
-    pub(super) fn begin(&mut self, core: &mut NodeState, hard_state: HardState) {
+    pub(super) fn begin(&mut self, core: &mut SharedNodeState, hard_state: HardState) {
         assert!(self.stage.is_none(), "further snapshots are rejected during an install");
         self.stage = Some(InstallStage::Draining(hard_state));
         core.is_view_outdated = true;
     }
 
     /// The store's generation and the progress of the install, for views.
-    pub(super) fn shown(&self) -> (u32, InstallPhase) {
+    pub(super) fn generation_and_phase(&self) -> (u32, InstallPhase) {
         let install = match self.stage {
             None => InstallPhase::None,
             Some(_) if self.has_no_data => InstallPhase::NoData,
@@ -75,7 +75,7 @@ impl InstallProgress {
         matches!(self.stage, Some(InstallStage::Draining(_)))
     }
 
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let polls = self.is_freeing() || matches!(self.stage, Some(InstallStage::Releasing(_)));
         polls.then(|| core.now + POLL_INTERVAL)
     }
@@ -87,7 +87,7 @@ impl InstallProgress {
     /// Continues in the new WAL, and starts loading the snapshot.
     pub(super) fn wal_replaced(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         storage: &mut StorageManager,
         writer: WalWriter,
     ) {
@@ -95,7 +95,7 @@ impl InstallProgress {
         self.load(core);
     }
 
-    fn load(&mut self, core: &mut NodeState) {
+    fn load(&mut self, core: &mut SharedNodeState) {
         self.stage = Some(InstallStage::Loading);
         core.effects.push_back(NodeEffect::InstallSnapshot { has_old_state: !self.has_no_data });
     }
@@ -103,7 +103,7 @@ impl InstallProgress {
     /// Takes the new state, or drops the old one if the new one did not fit next to it.
     pub(super) fn loaded(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         storage: &mut StorageManager,
         state: Option<Box<RestoredState>>,
     ) {
@@ -126,7 +126,7 @@ impl InstallProgress {
     }
 
     /// Keeps a state that was replaced until its last view is gone, and starts the next store generation.
-    pub(super) fn retire(&mut self, core: &mut NodeState, old: Applier) {
+    pub(super) fn retire(&mut self, core: &mut SharedNodeState, old: Applier) {
         self.generation += 1;
         self.replaced.push(old);
         core.is_view_outdated = true;
@@ -136,7 +136,7 @@ impl InstallProgress {
     #[inline]
     pub(super) fn turn(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         storage: &StorageManager,
     ) -> Option<Box<RestoredState>> {
         if self.is_freeing() {
@@ -176,7 +176,7 @@ impl InstallProgress {
 
     /// Passes a replaced state without views to the background thread, once that has freed the previous one.
     #[cold]
-    fn free_replaced(&mut self, core: &mut NodeState) {
+    fn free_replaced(&mut self, core: &mut SharedNodeState) {
         self.freeing.take_if(|freeing| freeing.strong_count() == 0);
         if self.freeing.is_none()
             && let Some(unused) = self.replaced.iter_mut().position(|old| !old.store_mut().has_views())

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use super::leases::LeaseExpiry;
 use super::membership::MembershipChanges;
@@ -78,14 +78,14 @@ impl LeaderQueries {
     }
 
     /// Cancels the queries to the previous leader, so that they are retried with the next one.
-    pub(super) fn leader_changed(&self, core: &mut NodeState) {
+    pub(super) fn leader_changed(&self, core: &mut SharedNodeState) {
         if !self.requested.is_empty() {
             core.effects.push_back(NodeEffect::WithdrawQueries);
         }
     }
 
     /// Fails all queries.
-    pub(super) fn give_up_all(&mut self, core: &mut NodeState) {
+    pub(super) fn give_up_all(&mut self, core: &mut SharedNodeState) {
         let requested = std::mem::take(&mut self.requested).into_values();
         self.waiting.drain(..).chain(requested).for_each(|waiting| give_up(core, &waiting));
     }
@@ -99,9 +99,9 @@ impl LeaderQueries {
     }
 
     /// Serves the query if this member can do so now. Otherwise queues it for [`LeaderQueries::turn`].
-    pub(super) fn send_request(
+    pub(super) fn serve_or_queue(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         leases: &mut LeaseExpiry,
         reads: &mut ReadIndex,
         membership: &mut MembershipChanges,
@@ -142,7 +142,7 @@ impl LeaderQueries {
     /// follow at once.
     pub(super) fn turn(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         leases: &mut LeaseExpiry,
         reads: &mut ReadIndex,
         membership: &mut MembershipChanges,
@@ -186,7 +186,7 @@ impl LeaderQueries {
     /// Passes the leader's response on to the client. A failed query is retried, unless its client has gone.
     pub(super) fn handle_response(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         reads: &mut ReadIndex,
         number: u64,
         response: Result<peers::PeerReply, CallFailed>,
@@ -223,7 +223,7 @@ impl LeaderQueries {
 
 impl LeaderServices<'_> {
     /// Serves the query. Returns false if this member cannot, or not yet.
-    fn respond(&mut self, core: &mut NodeState, waiting: &PendingLeaderQuery) -> bool {
+    fn respond(&mut self, core: &mut SharedNodeState, waiting: &PendingLeaderQuery) -> bool {
         let PendingLeaderQuery { recipient, query, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
@@ -245,7 +245,7 @@ impl LeaderServices<'_> {
             PeerQuery::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (RenewalResult::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;
-                    if self.leases.is_time_noted(core, *id) {
+                    if self.leases.has_ttl_checkpoint(core, *id) {
                         // The next leader must not use the remaining TTL that was checkpointed in the log, so the
                         // response waits until that checkpoint is cleared.
                         let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };
@@ -293,14 +293,14 @@ impl LeaderServices<'_> {
 }
 
 /// Fails a query: with `NoLeader` if none is known, and otherwise as timed out or stopped.
-fn give_up(core: &mut NodeState, waiting: &PendingLeaderQuery) {
-    let rejection = if core.has_leader() { core.late_rejection() } else { RequestRejection::NoLeader };
+fn give_up(core: &mut SharedNodeState, waiting: &PendingLeaderQuery) {
+    let rejection = if core.has_leader() { core.timed_out_or_stopped() } else { RequestRejection::NoLeader };
     notify(core, waiting.recipient, &waiting.query, SequencerReply::Rejected(rejection));
 }
 
 /// Sends a reply to a client or to another member.
 pub(super) fn notify(
-    core: &mut NodeState,
+    core: &mut SharedNodeState,
     recipient: ReplyRecipient,
     query: &PeerQuery,
     reply: SequencerReply,
@@ -333,14 +333,14 @@ fn peer_response_of(query: &PeerQuery, reply: SequencerReply) -> PeerResponse {
 }
 
 /// Responds to a keepalive once the lease's checkpointed TTL has been cleared.
-pub(super) fn renewed(core: &mut NodeState, recipient: ReplyRecipient, lease: LeaseId) {
+pub(super) fn respond_to_renewal(core: &mut SharedNodeState, recipient: ReplyRecipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
     notify(core, recipient, &PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl));
 }
 
 /// Responds to a `Members`, `Versions` or `IsDowngradeEnabled` query, which any member can serve. Panics on
 /// others.
-pub(super) fn immediate_response(core: &NodeState, query: &PeerQuery) -> PeerResponse {
+pub(super) fn immediate_response(core: &SharedNodeState, query: &PeerQuery) -> PeerResponse {
     match query {
         PeerQuery::Members => PeerResponse::Members(core.members().to_vec()),
         PeerQuery::Versions => {

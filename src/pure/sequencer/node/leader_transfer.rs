@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::core::{NodeState, StopState};
+use super::core::{SharedNodeState, StopState};
 use super::messages::{RequestRejection, SequencerReply, Ticket};
 use super::reports::{NodeReport, TransferReason};
 use etchd_consensus::raft::{FollowerContact, MemberId, Message, MessageRejected, TransferRejected};
@@ -61,9 +61,9 @@ impl LeaderTransfer {
 
     /// Transfers leadership to the best successor. Does nothing if this member does not lead, is already
     /// transferring, or has no successor.
-    pub(super) fn begin(&mut self, core: &mut NodeState, reason: TransferReason) {
+    pub(super) fn begin(&mut self, core: &mut SharedNodeState, reason: TransferReason) {
         if !core.raft.is_between_leaders()
-            && let Some(to) = self.successor(core, reason)
+            && let Some(to) = self.choose_successor(core, reason)
         {
             let count = self.attempts.map_or(1, |attempts| attempts.count + 1);
             let lags = core.raft.match_index(to).as_ref() < self.committed.get(1);
@@ -75,7 +75,7 @@ impl LeaderTransfer {
 
     /// Chooses among the reachable voters. Writes wait until the successor has the whole log, so it matters most
     /// that it responds and keeps up.
-    fn successor(&self, core: &NodeState, reason: TransferReason) -> Option<MemberId> {
+    fn choose_successor(&self, core: &SharedNodeState, reason: TransferReason) -> Option<MemberId> {
         let has = |voter: &FollowerContact, index: Option<&LogIndex>| {
             voter.is_responsive && index.is_none_or(|index| voter.matched >= *index)
         };
@@ -110,7 +110,7 @@ impl LeaderTransfer {
 
     /// Transfers leadership if the disk is stuck, if memory `is_exhausted`, or if this member avoids leading. Call
     /// it after each Raft tick.
-    pub(super) fn tick(&mut self, core: &mut NodeState, is_exhausted: bool) {
+    pub(super) fn tick(&mut self, core: &mut SharedNodeState, is_exhausted: bool) {
         // If writes resumed before the successor's vote requests arrived, it would depose this leader and then
         // lose.
         if let Some(attempts) = self.attempts.as_mut().filter(|attempts| attempts.needs_more_time) {
@@ -136,7 +136,7 @@ impl LeaderTransfer {
     /// Raft has not accepted the message, or not yet.
     pub(super) fn take_over(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         message: Message,
     ) -> Result<(), MessageRejected> {
         let taken = core.raft.handle_message(message.from, message.clone());
@@ -146,7 +146,7 @@ impl LeaderTransfer {
     }
 
     /// Retries the request that [`LeaderTransfer::take_over`] has kept.
-    pub(super) fn retry_take_over(&mut self, core: &mut NodeState) {
+    pub(super) fn retry_take_over(&mut self, core: &mut SharedNodeState) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
                 || core.raft.handle_message(message.from, message.clone()) != Err(MessageRejected::NotReady)
@@ -155,7 +155,7 @@ impl LeaderTransfer {
 
     /// A leader that avoids leading waits at first, because the previous one may be stopping. A failed attempt
     /// blocks all writes for an election timeout, so attempts back off exponentially.
-    fn has_led_long_enough(&self, core: &NodeState) -> bool {
+    fn has_led_long_enough(&self, core: &SharedNodeState) -> bool {
         let (since, doublings) = match self.attempts {
             Some(TransferAttempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
             None => (self.leader_since, 0),
@@ -164,7 +164,7 @@ impl LeaderTransfer {
     }
 
     /// Transfers leadership to the member that an operator has named. Calls may overlap, and the last one wins.
-    pub(super) fn move_leader(&mut self, core: &mut NodeState, ticket: Ticket, to: MemberId) {
+    pub(super) fn move_leader(&mut self, core: &mut SharedNodeState, ticket: Ticket, to: MemberId) {
         if core.bugs().forgets_move_leader {
             self.calls.clear();
         }
@@ -177,12 +177,12 @@ impl LeaderTransfer {
 
     /// Completes the calls whose target now leads, and fails those with a deadline up to `until`. A stopping
     /// member does not wait for calls that another one has superseded.
-    pub(super) fn end_calls(&mut self, core: &mut NodeState, until: Monotonic) {
+    pub(super) fn end_calls(&mut self, core: &mut SharedNodeState, until: Monotonic) {
         let is_over = core.stop != StopState::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {
                 true => core.reply(call.ticket, SequencerReply::Done),
-                false if is_over || call.until <= until => core.reject(call.ticket, core.late_rejection()),
+                false if is_over || call.until <= until => core.reject(call.ticket, core.timed_out_or_stopped()),
                 false => return true,
             }
             false
@@ -196,13 +196,13 @@ impl LeaderTransfer {
     }
 
     /// Starts a transfer at shutdown, so that clients need not wait for an election.
-    pub(super) fn begin_stop(&mut self, core: &mut NodeState) {
+    pub(super) fn begin_stop(&mut self, core: &mut SharedNodeState) {
         self.begin(core, TransferReason::Stop);
         self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
     }
 
     /// True while other members may still send this stopping one requests that are meant for the leader.
-    pub(super) fn delays_stop(&self, core: &NodeState, now: Monotonic) -> bool {
+    pub(super) fn delays_stop(&self, core: &SharedNodeState, now: Monotonic) -> bool {
         self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
             // The others have learned of the new leader at about the same time, and their last messages are in
             // flight.
@@ -213,7 +213,7 @@ impl LeaderTransfer {
 }
 
 /// Starts a transfer in Raft, and reports it unless it is to this member or already in progress.
-fn transfer(core: &mut NodeState, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
+fn transfer(core: &mut SharedNodeState, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
     let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
     core.raft.transfer_leader(to)?;
     if is_new {
@@ -225,13 +225,13 @@ fn transfer(core: &mut NodeState, to: MemberId, reason: TransferReason) -> Resul
 /// True if a voter is reachable. One that has just stopped is no longer replicating, because the loss of its
 /// connections makes the leader probe it. One behind a firewall may only have the connections that it opened
 /// itself.
-fn is_reached(core: &NodeState, voter: &FollowerContact) -> bool {
+fn is_reached(core: &SharedNodeState, voter: &FollowerContact) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
 /// False if this member follows no leader and reaches too few voters, so that no request can complete before one
 /// of them returns.
-pub(super) fn may_commit(core: &NodeState) -> bool {
+pub(super) fn may_commit(core: &SharedNodeState) -> bool {
     if !core.leads() {
         return core.has_leader() || core.hears_majority();
     }

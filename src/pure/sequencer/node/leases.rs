@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::messages::{RequestRejection, SequencerReply, Ticket};
 use etchd_state::api::requests::{LeaseRevokeRequest, LogOperation};
 use etchd_state::lease::LeaseDeadlines;
@@ -36,13 +36,13 @@ pub(super) struct LeaseExpiry {
 }
 
 impl LeaseExpiry {
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let next = self.deadlines.as_ref().and_then(LeaseDeadlines::next_timeout);
         next.map(|at| core.monotonic_of(at))
     }
 
     /// Finds expired leases, and proposes checkpoints of the others' remaining TTLs.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         let Some(deadlines) = &mut self.deadlines else { return };
         let now = core.lease_time();
         let keys_of = |id| core.applier.leases().get(id).map_or(0, |lease| lease.keys.len());
@@ -60,14 +60,14 @@ impl LeaseExpiry {
     }
 
     /// True if the next leader could give this lease less than its TTL, because the log has a checkpoint for it.
-    pub(super) fn is_time_noted(&self, core: &NodeState, id: LeaseId) -> bool {
+    pub(super) fn has_ttl_checkpoint(&self, core: &SharedNodeState, id: LeaseId) -> bool {
         core.applier.leases().get(id).is_some_and(|lease| lease.remaining_ttl > 0)
             || self.noting.iter().any(|(_, ids)| ids.contains(&id))
     }
 
     /// Proposes to revoke the leases that have expired. Only the leader does this, and only in its own log.
     /// Revocations are never forwarded, because the next leader may have renewed the leases.
-    pub(super) fn propose_revokes(&mut self, core: &mut NodeState) {
+    pub(super) fn propose_revokes(&mut self, core: &mut SharedNodeState) {
         if self.expired.is_empty() || !(core.leads() || core.bugs().forwards_revokes) {
             return;
         }
@@ -80,7 +80,7 @@ impl LeaseExpiry {
     }
 
     /// Starts tracking deadlines, now that this member leads and knows all leases.
-    pub(super) fn begin_term(&mut self, core: &NodeState) {
+    pub(super) fn begin_term(&mut self, core: &SharedNodeState) {
         let now = core.lease_time();
         let deadlines = LeaseDeadlines::promote(core.applier.leases(), now, core.config.election_timeout);
         self.deadlines = Some(match core.policy.notes_lease_times {
@@ -91,7 +91,7 @@ impl LeaseExpiry {
 
     /// Drops the leader's state, and returns the keepalives that were waiting for a revoke. They must go to the
     /// next leader, which may keep their leases.
-    pub(super) fn leader_changed(&mut self, core: &NodeState) -> Vec<(Ticket, LeaseId)> {
+    pub(super) fn leader_changed(&mut self, core: &SharedNodeState) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         self.noting.clear();
         if !core.bugs().forwards_revokes {
@@ -101,7 +101,7 @@ impl LeaseExpiry {
     }
 
     /// Counts an applied grant, and on the leader starts the lease's deadline.
-    pub(super) fn granted(&mut self, core: &mut NodeState, id: LeaseId, ttl: i64) {
+    pub(super) fn granted(&mut self, core: &mut SharedNodeState, id: LeaseId, ttl: i64) {
         core.counters.leases_granted += 1;
         core.counters.lease_ttls.observe(ttl as f64);
         if let Some(deadlines) = &mut self.deadlines {
@@ -111,7 +111,7 @@ impl LeaseExpiry {
 
     /// Counts an applied revoke, drops the lease's deadline, and replies with TTL 0 to the keepalives that waited
     /// for it.
-    pub(super) fn revoked(&mut self, core: &mut NodeState, id: LeaseId) {
+    pub(super) fn revoked(&mut self, core: &mut SharedNodeState, id: LeaseId) {
         core.counters.leases_revoked += 1;
         if let Some(deadlines) = &mut self.deadlines {
             deadlines.revoked(id);
@@ -131,7 +131,7 @@ impl LeaseExpiry {
 
     /// Rejects the keepalives that wait for revocations if an alarm blocks those. In a corrupt cluster that can
     /// last indefinitely.
-    pub(super) fn alarms_changed(&mut self, core: &mut NodeState) {
+    pub(super) fn alarms_changed(&mut self, core: &mut SharedNodeState) {
         if core.applier.alarms().change_error().is_some() {
             self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, RequestRejection::Corrupt));
         }
@@ -149,7 +149,7 @@ impl LeaseExpiry {
     /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow. That
     /// counts as a stall only if keepalives are queued behind the writes of their connections. For the clients of
     /// other members, a long backlog in the log is the only sign of that.
-    pub(super) fn note_write(&mut self, core: &NodeState, began: Monotonic) {
+    pub(super) fn note_write(&mut self, core: &SharedNodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
             core.raft.last_index().0.saturating_sub(core.applied.0) >= BACKLOG_ENTRIES_MIN
@@ -165,7 +165,7 @@ impl LeaseExpiry {
     /// Renews a lease as soon as its keepalive arrives, because the response may have to wait for other members
     /// and their disks. That is safe even if this member no longer leads: a lease may always last longer than was
     /// promised to its client.
-    pub(super) fn keepalive_came(&mut self, core: &NodeState, id: LeaseId) {
+    pub(super) fn keepalive_came(&mut self, core: &SharedNodeState, id: LeaseId) {
         if let Some(deadlines) = self.deadlines.as_mut()
             && !core.is_alone
         {
@@ -180,7 +180,7 @@ impl LeaseExpiry {
 
     /// Serves as many of those requests as a turn's work budget allows, and returns true if some are left. The ids
     /// are sorted by deadline if this member knows the deadlines.
-    pub(super) fn list_ids(&mut self, core: &mut NodeState) -> bool {
+    pub(super) fn list_ids(&mut self, core: &mut SharedNodeState) -> bool {
         let mut work = WorkBudget::new(LEASE_LIST_UNITS);
         while !work.is_spent()
             && let Some(ticket) = self.listers.pop_front()

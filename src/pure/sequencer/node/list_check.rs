@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use super::fatal_error::FatalError;
 use super::messages::QueryOrigin;
@@ -48,7 +48,7 @@ impl ListCheck {
     }
 
     /// True until the list is confirmed, if it needs that.
-    pub(super) fn is_pending(&self, core: &NodeState) -> bool {
+    pub(super) fn is_pending(&self, core: &SharedNodeState) -> bool {
         self.send_at.is_some() || core.doubts_members()
     }
 
@@ -68,7 +68,7 @@ impl ListCheck {
 
     /// Starts the check once a member that doubts its list has caught up. Then evaluates the responses so far, and
     /// queries again when that is due.
-    pub(super) fn turn(&mut self, core: &mut NodeState, reads: &mut ReadIndex) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, reads: &mut ReadIndex) {
         if self.send_at.is_some() {
             match self.difference(core) {
                 Some((reporter, member)) => self.dispute(core, reads, reporter, member),
@@ -96,7 +96,7 @@ impl ListCheck {
 
     /// Lets this member proceed if enough others agree with its list, and ends the check if nothing more can be
     /// learned.
-    fn count_responses(&mut self, core: &mut NodeState) {
+    fn count_responses(&mut self, core: &mut SharedNodeState) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();
         let silent = |ids: &[MemberId]| {
@@ -115,12 +115,12 @@ impl ListCheck {
         }
         if core.doubts_members() {
             core.raft.trust_members();
-            versions::check_own(core);
+            versions::check_own_version(core);
         }
     }
 
     /// Checks whether this member merely lacks the entry that explains the difference, and makes it exit if not.
-    fn dispute(&mut self, core: &mut NodeState, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
+    fn dispute(&mut self, core: &mut SharedNodeState, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
             self.disputed = Some((member, core.now));
             return core.report(NodeReport::OtherList { reporter, member });
@@ -135,7 +135,7 @@ impl ListCheck {
     }
 
     /// Another member, and the member about which its list contradicts that of this one.
-    fn difference(&self, core: &NodeState) -> Option<(MemberId, MemberId)> {
+    fn difference(&self, core: &SharedNodeState) -> Option<(MemberId, MemberId)> {
         // A voter is never demoted, so a single list proves that a member votes, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
         let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);

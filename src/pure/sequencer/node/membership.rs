@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use super::leader_transfer::LeaderTransfer;
 use super::messages::{RequestRejection, Ticket};
@@ -64,7 +64,7 @@ impl PendingChange {
 }
 
 impl MembershipChanges {
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let again =
             self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
         [again, self.leaves_at, self.promote_at].into_iter().flatten().min()
@@ -77,7 +77,7 @@ impl MembershipChanges {
 
     /// Queues a membership change for proposal if it passes `may_change`. Otherwise notifies `waiter` of the
     /// rejection.
-    pub(super) fn change(&mut self, core: &mut NodeState, change: ConfChange, waiter: RequestWaiter) {
+    pub(super) fn change(&mut self, core: &mut SharedNodeState, change: ConfChange, waiter: RequestWaiter) {
         let Err(rejection) = MembershipChanges::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
             return self.wanted.push_back(PendingChange::new(change));
@@ -101,7 +101,7 @@ impl MembershipChanges {
     /// Queues a forwarded change that may have to wait, as if this leader had requested it. Its own removal
     /// waits for a leadership transfer. A URL update waits for the previous change, because Raft would drop
     /// it, and its sender does not retry. Returns false if the message is something else.
-    pub(super) fn take_forwarded(&mut self, core: &mut NodeState, message: &Message) -> bool {
+    pub(super) fn take_forwarded(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
             return false;
@@ -120,7 +120,7 @@ impl MembershipChanges {
 
     /// Promotes a learner. The leader proposes this if the learner has enough of the log, or the learner itself
     /// does.
-    pub(super) fn promote(&mut self, core: &mut NodeState, learner: MemberId, waiter: RequestWaiter) {
+    pub(super) fn promote(&mut self, core: &mut SharedNodeState, learner: MemberId, waiter: RequestWaiter) {
         let context = context::encode_promotion(learner.0).into();
         let id = core.requests.next_id();
         let change = ConfChange { id, kind: ConfChangeKind::AddNode, member: learner, context };
@@ -129,7 +129,7 @@ impl MembershipChanges {
 
     /// Promotes this learner as soon as it has applied everything that is committed now. The learner proposes that
     /// itself: the leader would accept such a request only from an authorized user, and a member is not a user.
-    pub(super) fn request_promotion(&mut self, core: &NodeState, reads: &mut ReadIndex, lacks_space: bool) {
+    pub(super) fn request_promotion(&mut self, core: &SharedNodeState, reads: &mut ReadIndex, lacks_space: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
         if !core.policy.requests_promotion
             || !is_learner
@@ -147,14 +147,14 @@ impl MembershipChanges {
 
     /// Schedules a retry of this learner's promotion, which failed because there is no quorum or too few members
     /// have started.
-    pub(super) fn promotion_failed(&mut self, core: &NodeState) {
+    pub(super) fn promotion_failed(&mut self, core: &SharedNodeState) {
         self.promote_at = Some(core.now + PROMOTION_RETRY);
     }
 
     /// Rejects a duplicate peer URL, a new member that could not reach this one, and the promotion of an unknown
     /// or lagging learner. With `--strict-reconfig-check`, also checks that enough members have started and are
     /// connected for a quorum.
-    fn may_change(core: &NodeState, change: &ConfChange) -> Result<(), RequestRejection> {
+    fn may_change(core: &SharedNodeState, change: &ConfChange) -> Result<(), RequestRejection> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
             member.id == own
@@ -222,7 +222,7 @@ impl MembershipChanges {
     }
 
     /// Times out the pending change of a client that has gone. If no leader has the change yet, it is dropped.
-    pub(super) fn give_up(&self, core: &mut NodeState, ticket: Ticket) {
+    pub(super) fn give_up(&self, core: &mut SharedNodeState, ticket: Ticket) {
         let is_its =
             |id: &u64| matches!(core.requests.waiter(*id), Some(RequestWaiter::Client(of)) if *of == ticket);
         if let Some(id) = self.wanted.iter().map(|wanted| wanted.change.id).find(is_its) {
@@ -232,7 +232,7 @@ impl MembershipChanges {
     }
 
     /// Passes changes to Raft, one at a time.
-    pub(super) fn turn(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         // A change without a waiter was applied or abandoned.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
@@ -249,14 +249,14 @@ impl MembershipChanges {
 
     /// Continues as the only member of the cluster, even if the cluster has others. Raft's configuration already
     /// has no other voter.
-    pub(super) fn leave_others(&mut self, core: &NodeState) {
+    pub(super) fn leave_others(&mut self, core: &SharedNodeState) {
         self.former = Some(core.raft.last_index());
     }
 
     /// Removes the next of the members left behind by `leave_others`. Returns false if none is left. They are
     /// removed one at a time before this member publishes its attributes. If this member is a learner, it first
     /// promotes itself.
-    pub(super) fn remove_next_former(&mut self, core: &mut NodeState) -> bool {
+    pub(super) fn remove_next_former(&mut self, core: &mut SharedNodeState) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
         let (kind, member, context) = match members.iter().find(|member| member.id != own) {
@@ -274,7 +274,7 @@ impl MembershipChanges {
 
     /// Applies a membership change to the state and to Raft. If it removes this member, its exit is scheduled.
     /// Returns the id of its request, if it has one, and the outcome. Panics if the change cannot be decoded.
-    pub(super) fn apply(&mut self, core: &mut NodeState, entry: &Entry) -> (Option<u64>, ApplyOutcome) {
+    pub(super) fn apply(&mut self, core: &mut SharedNodeState, entry: &Entry) -> (Option<u64>, ApplyOutcome) {
         let change = ConfChange::decode(&entry.payload);
         let (learners_max, members) = (core.policy.learners_max, core.members().len());
         let former = change.as_ref().and_then(|change| member(core, change.member));
@@ -304,7 +304,7 @@ impl MembershipChanges {
             self.leaves_at = Some(core.now + FAREWELL);
         }
         if result.is_ok() {
-            report(core, entry.index, &change, former);
+            report_change(core, entry.index, &change, former);
         }
         let outcome = result
             .map_or_else(|void| ApplyOutcome::Failed(ApplyError::Members(void)), |()| ApplyOutcome::Members);
@@ -319,7 +319,7 @@ impl MembershipChanges {
     /// Keeps a removed member running while the only remaining voter requests its vote. That voter has not learned
     /// that the removal is committed, and could never be elected alone. A message that shows the commit shortens
     /// the wait again.
-    pub(super) fn see_message(&mut self, core: &NodeState, message: &Message) {
+    pub(super) fn adjust_departure(&mut self, core: &SharedNodeState, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;
         };
@@ -331,12 +331,12 @@ impl MembershipChanges {
     }
 }
 
-fn member(core: &NodeState, id: MemberId) -> Option<Member> {
+fn member(core: &SharedNodeState, id: MemberId) -> Option<Member> {
     core.members().iter().find(|member| member.id == id.0).cloned()
 }
 
 /// Reports a change that was applied. `former` is the member as it was before, if there was one.
-fn report(core: &mut NodeState, index: LogIndex, change: &ConfChange, former: Option<Member>) {
+fn report_change(core: &mut SharedNodeState, index: LogIndex, change: &ConfChange, former: Option<Member>) {
     let changed = match (former, member(core, change.member)) {
         (None, Some(added)) => NodeReport::MemberAdded(added),
         (Some(removed), None) => NodeReport::MemberRemoved(removed),
@@ -349,24 +349,24 @@ fn report(core: &mut NodeState, index: LogIndex, change: &ConfChange, former: Op
     core.report_effect(index, changed);
 }
 
-fn removes_itself(core: &NodeState, change: &ConfChange) -> bool {
+fn removes_itself(core: &SharedNodeState, change: &ConfChange) -> bool {
     change.kind == ConfChangeKind::RemoveNode && change.member == core.own_id()
 }
 
 /// True if a learner has nine tenths of the leader's log, which is etcd's condition.
-fn is_ready_to_vote(core: &NodeState, learner: MemberId) -> bool {
+fn is_ready_to_vote(core: &SharedNodeState, learner: MemberId) -> bool {
     let has = core.raft.match_index(learner).unwrap_or(LogIndex(0));
     !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
 }
 
 /// When to resend a change, because the leader may have lost it, or had to finish another one first.
-fn send_again_at(core: &NodeState, given: Monotonic) -> Monotonic {
+fn send_again_at(core: &SharedNodeState, given: Monotonic) -> Monotonic {
     given + core.config.election_timeout / 2
 }
 
 /// Sends a change to the leader, and resends it if the previous leader may have lost it. That is harmless: the
 /// second of two equal changes has no effect, unless a later change of the same URLs came between them.
-fn send_to_leader(core: &mut NodeState, transfer: &mut LeaderTransfer, wanted: &mut PendingChange) {
+fn send_to_leader(core: &mut SharedNodeState, transfer: &mut LeaderTransfer, wanted: &mut PendingChange) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
         let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);
@@ -389,7 +389,7 @@ fn send_to_leader(core: &mut NodeState, transfer: &mut LeaderTransfer, wanted: &
 }
 
 /// Sends another member the result of the promotion that it requested.
-pub(super) fn respond_to_promotion(core: &mut NodeState, request: PeerRequest, outcome: &ApplyOutcome) {
+pub(super) fn respond_to_promotion(core: &mut SharedNodeState, request: PeerRequest, outcome: &ApplyOutcome) {
     let response = match outcome {
         ApplyOutcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
             PeerResponse::Failed { status: 412, text: NOT_LEARNER.to_owned() }

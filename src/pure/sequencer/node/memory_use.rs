@@ -102,7 +102,7 @@ impl MemoryUse {
     }
 
     /// The message that `what` does not fit, with the memory needed and the limit.
-    pub fn shortage(self, what: &str) -> String {
+    pub fn shortage_message(self, what: &str) -> String {
         let (needed, limit) = (self.needed().div_ceil(1 << 20), self.limit >> 20);
         format!("{what} needs about {needed} MiB of memory, but the memory limit is {limit} MiB")
     }

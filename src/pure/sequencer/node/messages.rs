@@ -211,7 +211,7 @@ pub enum RequestRejection {
 
 impl RequestRejection {
     /// True if the request timed out.
-    pub fn is_loss(self) -> bool {
+    pub fn is_timeout(self) -> bool {
         matches!(
             self,
             RequestRejection::TimedOut | RequestRejection::NotProposed | RequestRejection::LeaderFailed

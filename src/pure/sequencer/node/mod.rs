@@ -11,7 +11,7 @@
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
 //! [`SequencerNode`] determines the order of the steps in a turn. Each component has its own state, methods and
-//! timers, and gets the shared [`NodeState`]. If a component needs another one, the node passes it as an argument.
+//! timers, and gets the shared [`SharedNodeState`]. If a component needs another one, the node passes it as an argument.
 //! There are no cyclic dependencies between the files.
 
 mod apply;
@@ -63,7 +63,7 @@ use std::sync::Arc;
 
 pub use apply_times::ApplyStats;
 pub use config::{ClusterPolicy, CorruptionChecks, NodeConfig, ShadowConfig, VersionPolicy};
-pub use core::NodeState;
+pub use core::SharedNodeState;
 pub use counters::NodeCounters;
 pub use effects::{NodeEffect, NodeEvent, ReplacedState};
 pub use fatal_error::FatalError;
@@ -138,7 +138,7 @@ const VIEW_UNITS: u32 = 32;
 
 /// One member.
 pub struct SequencerNode {
-    core: NodeState,
+    core: SharedNodeState,
     apply: ApplyProgress,
     storage: StorageManager,
     raft_clock: RaftClock,
@@ -186,7 +186,7 @@ impl SequencerNode {
         let (reported_to, alarms) = (log.persisted().index, applier.alarms().list(kind::NONE));
         SequencerNode {
             tokens: MemberTokens::new(SimpleTokens::new(config.token_ttl)),
-            core: NodeState {
+            core: SharedNodeState {
                 config,
                 policy: ClusterPolicy::default(),
                 started_as_shadow: false,
@@ -284,7 +284,7 @@ impl SequencerNode {
     }
 
     /// The member's knowledge of itself and its cluster.
-    pub fn status(&self) -> &NodeState {
+    pub fn status(&self) -> &SharedNodeState {
         &self.core
     }
 
@@ -341,7 +341,7 @@ impl SequencerNode {
                 core.reply(ticket, SequencerReply::Done);
             }
             SequencerRequest::TokensUsed(tokens) => {
-                self.tokens.used(&tokens, now);
+                self.tokens.record_use(&tokens, now);
                 core.reply(ticket, SequencerReply::Done);
             }
         }
@@ -368,15 +368,15 @@ impl SequencerNode {
         {
             return Err(MessageRejected::UnknownSender);
         }
-        let Some(message) = self.storage.take(core, &mut self.transfer, message) else { return Ok(()) };
+        let Some(message) = self.storage.admit_peer_message(core, &mut self.transfer, message) else { return Ok(()) };
         let Message { from, kind, commit: acknowledged, .. } = message;
-        self.membership.see_message(core, &message);
+        self.membership.adjust_departure(core, &message);
         let taken = match kind {
             MessageKind::TimeoutNow => self.transfer.take_over(core, message),
             _ => core.raft.handle_message(from, message),
         };
         if taken == Err(MessageRejected::SoleVoter) {
-            self.foreign_leader.ignored(core, from, kind);
+            self.foreign_leader.handle_ignored_message(core, from, kind);
         }
         // Only data loss causes this, never reordering. An entry that a leader counts for this member was
         // acknowledged in the leader's own term, once it was durable, and within that term no other member makes
@@ -388,7 +388,7 @@ impl SequencerNode {
     }
 
     /// Handles the message of a snapshot of size `bytes` that is durable. If Raft accepts it, the install begins
-    /// (see [`NodeState::is_installing`]).
+    /// (see [`SharedNodeState::is_installing`]).
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
@@ -440,9 +440,9 @@ impl SequencerNode {
                     text: "etchd: a shadow shows no hash".to_owned(),
                 });
             }
-            PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::outdated()),
+            PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::response_during_install()),
             PeerQuery::HashKv { revision } => {
-                self.hashes.send_request(HashRequester::Member(request), *revision)
+                self.hashes.request_hash(HashRequester::Member(request), *revision)
             }
             // Its list may be from the cluster's past, and a corrupt peer would mistake it for an intact member.
             PeerQuery::Members if core.raft.repair().is_some() => {
@@ -496,7 +496,7 @@ impl SequencerNode {
             NodeEvent::Connected(connected) => {
                 core.connected = connected;
                 if !core.hears_majority() {
-                    core.raft.doubt_death();
+                    core.raft.cancel_fast_election();
                 }
             }
             NodeEvent::Voters(voters) => {
@@ -602,7 +602,7 @@ impl SequencerNode {
         self.core.now = now;
         let lists_wait = self.leases.list_ids(&mut self.core);
         self.data_age.turn(&mut self.core, Some(&mut self.read_index));
-        self.do_what_is_due();
+        self.run_timers();
         self.feed_raft();
         self.apply_entries();
         self.self_repair.turn(&mut self.core, &mut self.transfer);
@@ -719,7 +719,7 @@ impl SequencerNode {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "nothing is published inside an entry");
         let bytes = core.applier.store().bytes();
-        let (generation, install) = self.installer.shown();
+        let (generation, install) = self.installer.generation_and_phase();
         View {
             kv: core.applier.store_mut().view(),
             generation,
@@ -748,7 +748,7 @@ impl SequencerNode {
             local_read_ok: core.raft.reads_locally(),
             tokens: self.tokens.table().clone(),
             alarms: core.applier.alarms().clone(),
-            hashes: Arc::clone(self.hashes.taken()),
+            hashes: Arc::clone(self.hashes.compaction_hashes()),
             db_bytes: bytes.total,
             db_bytes_in_use: bytes.retained,
             settings: core.config.settings,
@@ -783,7 +783,7 @@ impl SequencerNode {
     /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`SequencerNode::clean`]).
     #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
-        let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, oldest_pinned);
+        let is_wanted = self.hashes.is_hashing() || self.storage.wants_cleaning(&self.core, oldest_pinned);
         is_wanted
             && !self.core.applier.is_busy()
             && self.cleaning_wait.is_over()
@@ -809,14 +809,14 @@ impl SequencerNode {
         let is_urgent = self.storage.cleaner.is_awaited() || !core.is_ready();
         let work = &mut WorkBudget::fetching(core.config.clean_units);
         let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
-        if is_due || !self.hashes.is_taking() {
-            self.storage.clean(core, oldest_pinned, self.hashes.taken(), work);
+        if is_due || !self.hashes.is_hashing() {
+            self.storage.clean(core, oldest_pinned, self.hashes.compaction_hashes(), work);
             self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
             core.fetch(work, &mut self.cleaning_wait);
             self.flush();
             return is_urgent;
         }
-        let newest = self.hashes.taken().last().copied();
+        let newest = self.hashes.compaction_hashes().last().copied();
         let found = self.hashes.step(core.applier.store_mut(), work);
         core.fetch(work, &mut self.cleaning_wait);
         match found {
@@ -834,7 +834,7 @@ impl SequencerNode {
                 shadow.present_hashed(core, found.expect("the present is there"), self.hashes.had_keys);
             }
             None => {
-                let new = self.hashes.taken().last().copied().filter(|last| Some(*last) != newest);
+                let new = self.hashes.compaction_hashes().last().copied().filter(|last| Some(*last) != newest);
                 core.is_view_outdated |= new.is_some();
                 if let Some((shadow, hash)) = self.shadow.as_mut().zip(new) {
                     shadow.compaction_hashed(core, hash, self.hashes.had_keys);
@@ -885,7 +885,7 @@ impl SequencerNode {
 impl SequencerNode {
     /// Runs the components' timers, ticks Raft, and fails the requests and reads that have timed out or can no
     /// longer complete.
-    fn do_what_is_due(&mut self) {
+    fn run_timers(&mut self) {
         let core = &mut self.core;
         core.update_is_alone();
         if let Some(began) = self.storage.log.writing_since() {
@@ -900,7 +900,7 @@ impl SequencerNode {
             self.transfer.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
-        self.give_up_requests(self.core.now, NodeState::reject);
+        self.give_up_requests(self.core.now, SharedNodeState::reject);
         if self.core.stop == StopState::Finishing
             && (!leader_transfer::may_commit(&self.core) || self.core.is_installing())
         {
@@ -909,12 +909,12 @@ impl SequencerNode {
         }
         self.turn_leader_queries();
         if !self.core.is_installing() {
-            self.do_what_needs_state();
+            self.run_state_timers();
         }
         let core = &mut self.core;
         self.transfer.end_calls(core, core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, NodeState::reject);
+        self.give_up_reads(late, SharedNodeState::reject);
         if self.storage.has_stopped_applying(&self.core) && !self.core.is_installing() {
             let readers = self.read_index.take_all();
             self.give_up_reads(readers, |core, ticket, _| core.reject(ticket, RequestRejection::NotHere));
@@ -922,7 +922,7 @@ impl SequencerNode {
     }
 
     /// The due work that pauses while a snapshot is installed, because it would act on the outdated state.
-    fn do_what_needs_state(&mut self) {
+    fn run_state_timers(&mut self) {
         let core = &mut self.core;
         self.auto_compactor.turn(core);
         self.list_check.turn(core, &mut self.read_index);
@@ -936,7 +936,7 @@ impl SequencerNode {
         if !self.membership.has_pending_change()
             && let Some(until) = self.core.take_lost_until()
         {
-            self.give_up_requests(until, NodeState::reject);
+            self.give_up_requests(until, SharedNodeState::reject);
         }
         let core = &mut self.core;
         self.membership.turn(core, &mut self.transfer);
@@ -1004,7 +1004,7 @@ impl SequencerNode {
         }
         self.transfer.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, NodeState::reject);
+        self.give_up_reads(late, SharedNodeState::reject);
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
             self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::RenewLease(lease));
@@ -1075,13 +1075,13 @@ impl SequencerNode {
         *list_check = ListCheck::default();
         tokens.state_replaced(core, old.auth());
         reported_alarms.state_replaced(core);
-        versions::changed(core, index, old.cluster_version().cloned());
+        versions::cluster_version_applied(core, index, old.cluster_version().cloned());
         installer.retire(core, old);
     }
 
     /// Fails all requests and reads, because the server is stopping.
     fn give_up_all(&mut self) {
-        let reject = |core: &mut NodeState, ticket, _| core.reject(ticket, RequestRejection::Stopped);
+        let reject = |core: &mut SharedNodeState, ticket, _| core.reject(ticket, RequestRejection::Stopped);
         let until = self.core.now + self.core.request_timeout();
         self.give_up_requests(until, reject);
         self.transfer.end_calls(&mut self.core, until);
@@ -1102,7 +1102,7 @@ impl SequencerNode {
         if let PeerQuery::RenewLease(id) = query {
             leases.keepalive_came(core, id);
         }
-        leader_queries.send_request(core, leases, read_index, membership, recipient, query);
+        leader_queries.serve_or_queue(core, leases, read_index, membership, recipient, query);
     }
 
     /// True if a slice of applying would find work.
@@ -1171,7 +1171,7 @@ impl SequencerNode {
             ApplyOutcome::Txn(response) => core.counters.add_txn(response),
             ApplyOutcome::ClusterVersion { from } => {
                 let from = from.take();
-                versions::changed(core, index, from);
+                versions::cluster_version_applied(core, index, from);
             }
             ApplyOutcome::Downgrade => versions::downgrade_applied(core),
             ApplyOutcome::Nothing
@@ -1216,7 +1216,7 @@ impl SequencerNode {
             RequestWaiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));
             }
-            RequestWaiter::KeepAlive(recipient, lease, _) => leader_queries::renewed(core, recipient, lease),
+            RequestWaiter::KeepAlive(recipient, lease, _) => leader_queries::respond_to_renewal(core, recipient, lease),
             RequestWaiter::Published => {
                 let StartupSequence::Publishing(left) = core.startup else {
                     unreachable!("own entries are counted")
@@ -1225,7 +1225,7 @@ impl SequencerNode {
                     if left > 1 { StartupSequence::Publishing(left - 1) } else { StartupSequence::Ready };
                 // During replay this queue held all entries of the WAL at once.
                 core.committed.shrink_to_fit();
-                versions::check_own(core);
+                versions::check_own_version(core);
             }
         }
     }
@@ -1235,7 +1235,7 @@ impl SequencerNode {
     fn give_up_requests(
         &mut self,
         until: Monotonic,
-        mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection),
+        mut reject: impl FnMut(&mut SharedNodeState, Ticket, RequestRejection),
     ) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
@@ -1297,7 +1297,7 @@ impl SequencerNode {
     fn give_up_reads(
         &mut self,
         readers: Vec<ReadIndexRequester>,
-        mut reject: impl FnMut(&mut NodeState, Ticket, RequestRejection),
+        mut reject: impl FnMut(&mut SharedNodeState, Ticket, RequestRejection),
     ) {
         let core = &mut self.core;
         for reader in readers {
@@ -1332,7 +1332,7 @@ impl SequencerNode {
         };
         let mut own = vec![LogOperation::ClusterMemberAttrSet(attributes)];
         if core.is_whole_cluster() {
-            own.extend(versions::decide(core, &[]));
+            own.extend(versions::next_version_operation(core, &[]));
         }
         core.startup = StartupSequence::Publishing(u32::try_from(own.len()).expect("two at most"));
         own.into_iter().for_each(|operation| core.propose(operation, Some(RequestWaiter::Published)));

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use etchd_consensus::raft::{Message, MessageKind, PersistTicket, PersistedPosition};
 use etchd_stdx::types::{LogIndex, Term};
@@ -22,7 +22,7 @@ pub(super) struct MessageOutbox {
 
 impl MessageOutbox {
     /// Sends a message as soon as `after` is on disk, unless it is a redundant acknowledgement.
-    pub(super) fn send(&mut self, core: &mut NodeState, message: Message, after: Option<PersistTicket>) {
+    pub(super) fn send(&mut self, core: &mut SharedNodeState, message: Message, after: Option<PersistTicket>) {
         if self.acknowledges_only_a_commit(&message, core.raft.committed()) {
             return;
         }
@@ -47,7 +47,7 @@ impl MessageOutbox {
     }
 
     /// Reports to Raft how far the WAL is durable, and sends the messages that have waited for that.
-    pub(super) fn persisted(&mut self, core: &mut NodeState, persisted: PersistedPosition) {
+    pub(super) fn persisted(&mut self, core: &mut SharedNodeState, persisted: PersistedPosition) {
         core.raft.handle_persisted(persisted).expect("the log reports what it was given, in order");
         let ticket = persisted.ticket;
         self.persisted = ticket;

@@ -1,7 +1,7 @@
 //! Raft's clock, with one tick in each heartbeat interval. A member that leads alone needs no ticks, and
 //! therefore has no timer.
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use etchd_stdx::time::Monotonic;
 
 /// The state of Raft's clock.
@@ -16,7 +16,7 @@ impl RaftClock {
     }
 
     /// Ticks Raft if a heartbeat interval has passed, and counts late heartbeats. Returns true if Raft was ticked.
-    pub(super) fn turn(&mut self, core: &mut NodeState) -> bool {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) -> bool {
         if core.is_alone && core.leads() {
             self.next_tick = None;
             return false;

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::messages::Ticket;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
@@ -87,14 +87,14 @@ impl ReadIndex {
             .min()
     }
 
-    fn is_needed(&self) -> bool {
+    fn needs_round(&self) -> bool {
         self.is_wanted && self.paused_until.is_none() || !self.waiting.is_empty()
     }
 
     /// When to start a round in addition to the open ones. `None` if none is open, or if no other is needed.
     fn next_round_at(&self) -> Option<Monotonic> {
         let (oldest, newest) = (self.rounds.front()?.began, self.rounds.back()?.began);
-        if self.is_needed() {
+        if self.needs_round() {
             return Some(newest + (newest.since(oldest) / SPACING_PART).clamp(SPACING_MIN, ROUND_RETRY));
         }
         self.rounds.iter().any(|round| !round.readers.is_empty()).then(|| newest + ROUND_RETRY)
@@ -102,11 +102,11 @@ impl ReadIndex {
 
     /// True if [`ReadIndex::turn`] would begin a round. No timeout reports that when the last open round has
     /// just ended. Without a leader, the readers wait for one.
-    pub(super) fn is_round_due(&self, core: &NodeState) -> bool {
-        self.next_round_at().map_or(self.is_needed(), |at| at <= core.now) && core.has_leader()
+    pub(super) fn is_round_due(&self, core: &SharedNodeState) -> bool {
+        self.next_round_at().map_or(self.needs_round(), |at| at <= core.now) && core.has_leader()
     }
 
-    pub(super) fn add(&mut self, core: &NodeState, reader: ReadIndexRequester) {
+    pub(super) fn add(&mut self, core: &SharedNodeState, reader: ReadIndexRequester) {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
 
@@ -114,7 +114,7 @@ impl ReadIndex {
     /// WAL write in flight.
     pub(super) fn turn(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         writing_since: Option<Monotonic>,
     ) -> Vec<ReadIndexRequester> {
         while core.bugs().forgets_rounds
@@ -155,13 +155,13 @@ impl ReadIndex {
     }
 
     /// Counts a failed ReadIndex if readers are waiting when the leader changes, because etcd would fail them.
-    pub(super) fn leader_found(&self, core: &mut NodeState) {
+    pub(super) fn leader_found(&self, core: &mut SharedNodeState) {
         core.counters.read_indexes_failed +=
             u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
     }
 
     /// Starts a round for all waiting readers. A leader must be known.
-    fn begin_round(&mut self, core: &mut NodeState) {
+    fn begin_round(&mut self, core: &mut SharedNodeState) {
         self.is_wanted = false;
         self.paused_until = (core.now < self.frequent_until).then(|| core.now + KEEPALIVE_SPACING);
         let context = core.requests.next_id();
@@ -227,7 +227,7 @@ impl ReadIndex {
 
     /// True if this member, which believes that it leads, is confirmed to have led at `time` or later. Otherwise
     /// it requests a round, unless the newest one began after `time` and is still recent.
-    pub(super) fn has_led_since(&mut self, core: &NodeState, time: Monotonic) -> bool {
+    pub(super) fn has_led_since(&mut self, core: &SharedNodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
         let is_useless =
             |newest: &ReadIndexRound| newest.began < time || newest.began + ROUND_RETRY <= core.now;

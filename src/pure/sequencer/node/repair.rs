@@ -4,7 +4,7 @@
 //! that of the peers.
 //! Not here: what the floor forbids (`raft/repair.rs`), and how a start begins a repair (`member::recovery`).
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
 use super::reports::{NodeReport, TransferReason};
@@ -23,15 +23,15 @@ pub(super) struct SelfRepair {
 }
 
 impl SelfRepair {
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         core.found_corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
     }
 
     /// Stops a member that has found corruption, or else keeps the marker of an ongoing repair up to date.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         if core.found_corruption.is_some() {
-            self.stop(core, transfer);
+            self.stop_for_corruption(core, transfer);
         } else if core.repair.is_some() && !self.is_writing {
             self.update_marker(core);
         }
@@ -39,7 +39,7 @@ impl SelfRepair {
 
     /// Makes the corruption fatal. A leader first tries to transfer leadership, for at most an election timeout.
     #[cold]
-    fn stop(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
+    fn stop_for_corruption(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         if self.stops_at.is_none() {
             transfer.begin(core, TransferReason::Corruption);
         }
@@ -53,7 +53,7 @@ impl SelfRepair {
     /// Rewrites the marker if Raft's floor has changed. Ends the repair and removes the marker once the member is
     /// ready and, after a hash mismatch, the CORRUPT alarm is cleared.
     #[cold]
-    fn update_marker(&mut self, core: &mut NodeState) {
+    fn update_marker(&mut self, core: &mut SharedNodeState) {
         let is_ready = core.is_ready();
         let marker = core.repair.as_mut().expect("the caller has checked");
         let awaits_disarm = marker.is_mismatch && core.applier.alarms().has(kind::CORRUPT);
@@ -76,7 +76,7 @@ impl SelfRepair {
 
     /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter. The
     /// job that removes the marker completes the repair.
-    pub(super) fn marker_written(&mut self, core: &mut NodeState) {
+    pub(super) fn marker_written(&mut self, core: &mut SharedNodeState) {
         self.is_writing = false;
         if core.repair.is_none() {
             core.counters.repairs_from_peers += 1;
@@ -86,7 +86,7 @@ impl SelfRepair {
 }
 
 /// The marker for a repair after the member has stopped, if its files look intact and would not trigger one.
-pub(super) fn marker_for(core: &NodeState, identity: WalIdentity) -> Option<RepairMarker> {
+pub(super) fn marker_for(core: &SharedNodeState, identity: WalIdentity) -> Option<RepairMarker> {
     let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
     let (floor, reason) = match error {
         FatalError::HashMismatch { revision } => {

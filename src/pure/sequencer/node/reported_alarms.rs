@@ -1,6 +1,6 @@
 //! The alarms that were reported to the operator, and the search for the prefixes that have filled the quota.
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::reports::NodeReport;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
@@ -43,7 +43,7 @@ impl ReportedAlarms {
 
     /// Reports the alarms that the entry `index` has raised or cleared, unless the entry is replayed. A new
     /// NOSPACE alarm also reports the largest prefixes.
-    pub(super) fn changed(&mut self, core: &mut NodeState, index: LogIndex) {
+    pub(super) fn changed(&mut self, core: &mut SharedNodeState, index: LogIndex) {
         let alarms = core.applier.alarms().list(kind::NONE);
         let before = std::mem::replace(&mut self.active, alarms);
         let (raised, ended) = (missing_from(&before, &self.active), missing_from(&self.active, &before));
@@ -57,20 +57,20 @@ impl ReportedAlarms {
     }
 
     /// Reports the alarms that a snapshot has changed, and abandons the search in the old store.
-    pub(super) fn state_replaced(&mut self, core: &mut NodeState) {
+    pub(super) fn state_replaced(&mut self, core: &mut SharedNodeState) {
         (self.largest, self.found) = (None, None);
         self.changed(core, core.applied);
     }
 
     /// Reports once, when the member has caught up, the alarms that are still active since before the start.
-    pub(super) fn report_old(&mut self, core: &mut NodeState) {
+    pub(super) fn report_old(&mut self, core: &mut SharedNodeState) {
         let old = std::mem::take(&mut self.old);
         old.iter().for_each(|alarm| core.report(NodeReport::AlarmActive(*alarm)));
         self.measure_for(&old, core);
     }
 
     /// Reports the largest prefixes, now or after a search, if one of these alarms is NOSPACE.
-    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut NodeState) {
+    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut SharedNodeState) {
         if self.largest.is_some() || alarms.iter().all(|alarm| alarm.alarm != kind::NO_SPACE) {
             return;
         }
@@ -91,7 +91,7 @@ impl ReportedAlarms {
     }
 
     /// Continues that search for a slice, and reports its result.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         let Some(walk) = self.largest.as_mut() else {
             return;
         };

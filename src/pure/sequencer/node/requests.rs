@@ -140,7 +140,7 @@ impl PendingRequests {
     }
 
     /// The number of requests with a waiter.
-    pub(super) fn waiters(&self) -> usize {
+    pub(super) fn waiter_count(&self) -> usize {
         self.waiters.len()
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::ShadowConfig;
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::effects::NodeEffect;
 use super::hashes::{HashCache, HashRequester};
 use super::messages::QueryOrigin;
@@ -90,7 +90,7 @@ struct PendingComparison {
 
 impl PendingComparison {
     /// The result so far. It can still improve only if the shadow is behind or has a different member list.
-    fn finding(&self, core: &NodeState) -> ShadowFinding {
+    fn finding(&self, core: &SharedNodeState) -> ShadowFinding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
             (ShadowFinding::Equal { .. }, _) if self.is_outdated => ShadowFinding::Unknown,
@@ -147,7 +147,7 @@ impl ShadowVerifier {
         self.is_writing
     }
 
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let present = match self.present {
             LiveComparison::Paused(_, at) | LiveComparison::Hashed(OwnHash { due: at, .. }) => Some(at),
             LiveComparison::Hashing | LiveComparison::Requested => None,
@@ -162,8 +162,8 @@ impl ShadowVerifier {
 
     /// Writes the verdict if that is due. Then ends the running comparison if it is decided, or starts the next
     /// hash or comparison. A promoted shadow only reports its promotion, once.
-    pub(super) fn turn(&mut self, core: &mut NodeState, hashes: &mut HashCache) {
-        self.write(core);
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) {
+        self.write_verdict_if_due(core);
         if !core.is_shadow() {
             if !std::mem::replace(&mut self.has_reported_vote, true) {
                 core.report(NodeReport::ShadowHasVote);
@@ -176,7 +176,7 @@ impl ShadowVerifier {
         match self.present {
             LiveComparison::Paused(_, at) if at <= core.now && core.is_ready() => {
                 self.present = LiveComparison::Hashing;
-                hashes.send_request(HashRequester::Shadow, 0);
+                hashes.request_hash(HashRequester::Shadow, 0);
             }
             LiveComparison::Paused(ended, at) if at <= core.now => {
                 self.present = LiveComparison::Paused(ended, core.now + self.config.delay);
@@ -195,7 +195,7 @@ impl ShadowVerifier {
 
     /// Resets the record of equal comparisons, because the leader's snapshot is about to replace the data. The
     /// install waits for the write, so that a crash cannot leave the new data with the verdict about the old.
-    pub(super) fn begin_install(&mut self, core: &mut NodeState) {
+    pub(super) fn begin_install(&mut self, core: &mut SharedNodeState) {
         self.compactions.clear();
         self.running.iter_mut().for_each(|running| running.is_outdated = true);
         if matches!(self.present, LiveComparison::Hashed(_)) {
@@ -206,25 +206,25 @@ impl ShadowVerifier {
             core.report(NodeReport::ShadowReset);
             self.verdict = Arc::new(self.verdict.after_snapshot(self.unix_seconds(core)));
             self.write_at = Some(core.now);
-            self.write(core);
+            self.write_verdict_if_due(core);
         }
     }
 
-    fn unix_seconds(&self, core: &NodeState) -> u64 {
+    fn unix_seconds(&self, core: &SharedNodeState) -> u64 {
         let (began, began_unix) = self.config.began;
         (began_unix + core.now.since(began)).as_secs()
     }
 
     /// Takes the hash of the current data. The query is delayed, because a follower may learn the commit index
     /// only with the next heartbeat.
-    pub(super) fn present_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
+    pub(super) fn present_hashed(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
         self.present =
             LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
 
     /// Queues the hash of a compaction, to be compared after the configured delay. A full queue drops its oldest
     /// hash.
-    pub(super) fn compaction_hashed(&mut self, core: &NodeState, hash: HistoryHash, has_keys: bool) {
+    pub(super) fn compaction_hashed(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
         if self.compactions.len() == WAITING_MAX {
             self.compactions.remove(0);
         }
@@ -236,7 +236,7 @@ impl ShadowVerifier {
 
     /// Starts a comparison with all voters, or for the current data (`is_of_present`) with only one follower at
     /// first.
-    fn compare(&mut self, core: &mut NodeState, own: OwnHash, is_of_present: bool) {
+    fn compare(&mut self, core: &mut SharedNodeState, own: OwnHash, is_of_present: bool) {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
         if is_of_present && voters.len() > 1 {
@@ -258,11 +258,11 @@ impl ShadowVerifier {
             until: None,
             is_outdated: false,
         });
-        self.send_request(core, voters);
+        self.query_voters(core, voters);
     }
 
     /// Requests the hash and the member list from each of these voters.
-    fn send_request(&mut self, core: &mut NodeState, voters: Vec<MemberId>) {
+    fn query_voters(&mut self, core: &mut SharedNodeState, voters: Vec<MemberId>) {
         let running = self.running.as_mut().expect("a comparison asks");
         let revision = requested_revision(running.own.hash);
         for member in voters {
@@ -282,7 +282,7 @@ impl ShadowVerifier {
     }
 
     /// Handles a voter's member list; `None` if the query failed.
-    pub(super) fn handle_list(&mut self, core: &mut NodeState, member: MemberId, list: Option<Vec<Member>>) {
+    pub(super) fn handle_list(&mut self, core: &mut SharedNodeState, member: MemberId, list: Option<Vec<Member>>) {
         let running = self.running.as_mut().expect("a comparison has asked");
         running.lists.extend(list.map(|list| (member, list)));
         running.awaited -= 1;
@@ -293,7 +293,7 @@ impl ShadowVerifier {
     /// ignored.
     pub(super) fn handle_hash(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         member: MemberId,
         response: Option<&PeerReply>,
     ) {
@@ -311,7 +311,7 @@ impl ShadowVerifier {
     }
 
     /// Ends the comparison, unless a response is missing or the shadow may still catch up.
-    fn end_if_decided(&mut self, core: &mut NodeState) {
+    fn end_if_decided(&mut self, core: &mut SharedNodeState) {
         let Some(running) = self.running.as_mut().filter(|running| running.awaited == 0) else { return };
         let until = *running.until.get_or_insert(core.now + core.request_timeout());
         match running.finding(core) {
@@ -319,7 +319,7 @@ impl ShadowVerifier {
             ShadowFinding::Different { .. } if !running.spared.is_empty() => {
                 running.until = None;
                 let others = std::mem::take(&mut running.spared);
-                self.send_request(core, others);
+                self.query_voters(core, others);
             }
             ShadowFinding::Behind { .. } | ShadowFinding::OtherMembers { .. } if core.now < until => {}
             finding => self.end(core, finding),
@@ -327,10 +327,10 @@ impl ShadowVerifier {
     }
 
     /// Records, reports and writes the result of the comparison, and schedules the next one of the current data.
-    fn end(&mut self, core: &mut NodeState, finding: ShadowFinding) {
+    fn end(&mut self, core: &mut SharedNodeState, finding: ShadowFinding) {
         let PendingComparison { own, is_of_present, .. } =
             self.running.take().expect("it has not ended before");
-        self.record(core, own.hash, finding);
+        self.update_verdict(core, own.hash, finding);
         let is_decided = matches!(
             finding,
             ShadowFinding::Equal { .. } | ShadowFinding::Different { .. } | ShadowFinding::Disputed { .. }
@@ -339,10 +339,10 @@ impl ShadowVerifier {
         core.report(NodeReport::ShadowCompared { own: own.hash, finding });
         core.is_view_outdated = true;
         self.write_at = Some(core.now);
-        self.write(core);
+        self.write_verdict_if_due(core);
     }
 
-    fn record(&mut self, core: &NodeState, own: HistoryHash, finding: ShadowFinding) {
+    fn update_verdict(&mut self, core: &SharedNodeState, own: HistoryHash, finding: ShadowFinding) {
         let time = self.unix_seconds(core);
         let (verdict, revision) = (Arc::make_mut(&mut self.verdict), own.revision.unsigned_abs());
         match finding {
@@ -402,24 +402,24 @@ impl ShadowVerifier {
         };
     }
 
-    fn write(&mut self, core: &mut NodeState) {
+    fn write_verdict_if_due(&mut self, core: &mut SharedNodeState) {
         if !self.is_writing && self.write_at.take_if(|at| *at <= core.now).is_some() {
             self.is_writing = true;
-            core.start_job(JobToken::Verdict, FileJob::WriteVerdict(self.verdict.text()));
+            core.start_job(JobToken::Verdict, FileJob::WriteVerdict(self.verdict.to_file_text()));
         }
     }
 
     /// Handles the end of a write. One that failed for lack of space is retried later.
-    pub(super) fn written(&mut self, core: &mut NodeState, result: Result<(), NoSpace>) {
+    pub(super) fn written(&mut self, core: &mut SharedNodeState, result: Result<(), NoSpace>) {
         self.is_writing = false;
         if result.is_err() {
             self.write_at = Some(core.now + self.config.delay);
         }
-        self.write(core);
+        self.write_verdict_if_due(core);
     }
 }
 
-fn voters(core: &NodeState) -> impl Iterator<Item = MemberId> {
+fn voters(core: &SharedNodeState) -> impl Iterator<Item = MemberId> {
     core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
 }
 

@@ -1,6 +1,6 @@
 //! Test-only hooks to control and inspect a member, beyond the API that the event loop uses.
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::injected_bugs::InjectedBugs;
 use super::memory_use::start_bytes;
 use super::startup::StartupSequence;
@@ -10,7 +10,7 @@ use etchd_state::api::requests::LogOperation;
 
 /// A member that is controlled by a test.
 pub struct TestNode<'a> {
-    pub(super) core: &'a mut NodeState,
+    pub(super) core: &'a mut SharedNodeState,
     pub(super) holds_applies: &'a mut bool,
     /// The number of states that snapshots have replaced, and that are still in memory.
     pub replaced_states: usize,
@@ -130,7 +130,7 @@ impl<'a> TestNode<'a> {
     }
 }
 
-impl NodeState {
+impl SharedNodeState {
     /// Applies the injected bug M37 to committed entries: a put at every 16th index gets a different value.
     pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         if !self.bugs.shadow_changes_values {

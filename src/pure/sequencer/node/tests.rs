@@ -791,7 +791,7 @@ fn a_membership_change_keeps_its_full_timeout_across_a_leader_change() {
     assert!(fixture.replies().is_empty(), "the new leader can still commit it");
     fixture.now = deadline;
     fixture.settle();
-    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(rejection) if rejection.is_loss()));
+    assert!(matches!(fixture.reply(1), SequencerReply::Rejected(rejection) if rejection.is_timeout()));
 }
 
 /// A member with a faster disk can acknowledge the disarm before this one has applied it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use etchd_state::api::responses::AuthOutcome;
 use etchd_state::auth::{AuthState, Caller, User, rules};
 use etchd_state::credentials::{SimpleTokens, TokenTable};
@@ -19,15 +19,15 @@ impl MemberTokens {
 
     /// Invalidates the tokens that the entries skipped by a snapshot would have invalidated. `before` is the old
     /// state.
-    pub(super) fn state_replaced(&mut self, core: &NodeState, before: &AuthState) {
+    pub(super) fn state_replaced(&mut self, core: &SharedNodeState, before: &AuthState) {
         let auth = core.applier.auth();
         if !auth.is_enabled() {
-            return self.0.end_all();
+            return self.0.invalidate_all();
         }
         // Password hashes are salted, so a user who was deleted and added again has another one.
         let is_void = |user: &&User| auth.user(&user.name).is_none_or(|now| now.password != user.password);
         if !core.bugs().keeps_void_tokens {
-            before.users().filter(is_void).for_each(|user| self.0.end_all_of(&user.name));
+            before.users().filter(is_void).for_each(|user| self.0.invalidate_user(&user.name));
         }
     }
 
@@ -36,8 +36,8 @@ impl MemberTokens {
     }
 
     /// Expires idle tokens.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
-        core.is_view_outdated |= self.0.end_unused(core.now);
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
+        core.is_view_outdated |= self.0.expire_idle(core.now);
     }
 
     pub(super) fn table(&self) -> &TokenTable {
@@ -45,18 +45,18 @@ impl MemberTokens {
     }
 
     /// Restarts the idle timeout of these tokens.
-    pub(super) fn used(&mut self, tokens: &[Arc<str>], now: Monotonic) {
-        tokens.iter().for_each(|token| self.0.used(token, now));
+    pub(super) fn record_use(&mut self, tokens: &[Arc<str>], now: Monotonic) {
+        tokens.iter().for_each(|token| self.0.record_use(token, now));
     }
 
     /// Updates the tokens after the auth operation in entry `index`. As in etcd, tokens from before a restart are
     /// invalid, but those from logins at other members are valid, even if this member was down or starting then.
     /// For a login, this also completes the token in `response`.
-    pub(super) fn auth_applied(&mut self, core: &NodeState, index: LogIndex, response: &mut AuthOutcome) {
+    pub(super) fn auth_applied(&mut self, core: &SharedNodeState, index: LogIndex, response: &mut AuthOutcome) {
         let is_new = core.is_ready() || index > core.reported_to;
         match response {
-            AuthOutcome::TokensVoid(user) => self.0.end_all_of(user),
-            AuthOutcome::Disabled => self.0.end_all(),
+            AuthOutcome::TokensVoid(user) => self.0.invalidate_user(user),
+            AuthOutcome::Disabled => self.0.invalidate_all(),
             // The token is empty here if the server signs tokens instead. As in etcd since 3.5.3, its second
             // part is the index that was applied before the entry.
             AuthOutcome::Authenticated { user, token } if !token.0.is_empty() && is_new => {
@@ -69,7 +69,7 @@ impl MemberTokens {
 
     /// True if authentication is off, or the user of a token has the role root. `signed_for` is the user of a
     /// signed token. Without it, `token` is looked up as a simple token.
-    pub(super) fn is_admin(&self, core: &NodeState, signed_for: Option<&str>, token: &str) -> bool {
+    pub(super) fn is_admin(&self, core: &SharedNodeState, signed_for: Option<&str>, token: &str) -> bool {
         let auth = core.applier.auth();
         let user = signed_for.or_else(|| self.table().find(token).map(|(_, user)| &**user));
         let may_change = |name| rules::check_admin(auth, Caller { name, revision: auth.revision() }).is_ok();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::VersionPolicy;
-use super::core::NodeState;
+use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
 use super::messages::QueryOrigin;
 use super::reports::NodeReport;
@@ -41,7 +41,7 @@ impl PeerVersions {
     }
 
     /// Polls the other members, if there are any and this member leads.
-    pub(super) fn turn(&mut self, core: &mut NodeState) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         if core.is_alone || !core.leads() {
             *self = PeerVersions::default();
             return;
@@ -58,8 +58,8 @@ impl PeerVersions {
     }
 
     /// Records the version of another member, such as `3.5.1`. Once the leader knows all versions, it proposes
-    /// what [`decide`] returns.
-    pub(super) fn handle_version(&mut self, core: &mut NodeState, member: MemberId, version: &str) {
+    /// what [`next_version_operation`] returns.
+    pub(super) fn handle_version(&mut self, core: &mut SharedNodeState, member: MemberId, version: &str) {
         let Some(version) = major_minor(version) else { return };
         self.known.retain(|(known, _)| *known != member);
         self.known.push((member, version));
@@ -67,7 +67,7 @@ impl PeerVersions {
         if !core.leads() || !core.members().iter().all(|member| is_known(MemberId(member.id))) {
             return;
         }
-        if let Some(decision) = decide(core, &self.known) {
+        if let Some(decision) = next_version_operation(core, &self.known) {
             self.known.clear();
             core.propose(decision, None);
         }
@@ -76,7 +76,7 @@ impl PeerVersions {
 
 /// The operation to propose, given the other members' versions: the next cluster version, or the end of a
 /// downgrade. The end of a downgrade is also reported.
-pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) -> Option<LogOperation> {
+pub(super) fn next_version_operation(core: &mut SharedNodeState, others: &[(MemberId, MajorMinor)]) -> Option<LogOperation> {
     let own = major_minor(&core.config.cluster_version).expect("it is a version");
     let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
     let decided = core.applier.cluster_version().and_then(|version| major_minor(version));
@@ -100,7 +100,7 @@ pub(super) fn decide(core: &mut NodeState, others: &[(MemberId, MajorMinor)]) ->
 }
 
 /// True if the version policy allows raising the cluster's version. `has_others` is false for a single member.
-fn may_rise(core: &NodeState, has_others: bool) -> bool {
+fn may_rise(core: &SharedNodeState, has_others: bool) -> bool {
     match core.policy.version_policy {
         VersionPolicy::Keep => false,
         VersionPolicy::Raise => true,
@@ -115,28 +115,28 @@ fn may_rise(core: &NodeState, has_others: bool) -> bool {
 
 /// Handles the beginning or the end of a downgrade. A member that is alone decides the next version at once.
 /// Otherwise the other members' versions are polled first.
-pub(super) fn downgrade_applied(core: &mut NodeState) {
+pub(super) fn downgrade_applied(core: &mut SharedNodeState) {
     if core.is_ready()
         && core.is_alone
-        && let Some(decision) = decide(core, &[])
+        && let Some(decision) = next_version_operation(core, &[])
     {
         core.propose(decision, None);
     }
 }
 
-/// Reports a new cluster version, set by the entry `index`, and runs [`check_own`]. `from` is the previous
+/// Reports a new cluster version, set by the entry `index`, and runs [`check_own_version`]. `from` is the previous
 /// version.
-pub(super) fn changed(core: &mut NodeState, index: LogIndex, from: Option<Arc<str>>) {
+pub(super) fn cluster_version_applied(core: &mut SharedNodeState, index: LogIndex, from: Option<Arc<str>>) {
     if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {
         core.report_effect(index, NodeReport::ClusterVersion { from, to });
     }
-    check_own(core);
+    check_own_version(core);
 }
 
 /// Sets a fatal error if this member is older than the cluster's version, and updates `was_downgraded`. It does
 /// nothing until the member is ready. Before that, the log may still contain the downgrade that has allowed this
 /// member to replace a newer one.
-pub(super) fn check_own(core: &mut NodeState) {
+pub(super) fn check_own_version(core: &mut SharedNodeState) {
     let own = major_minor(&core.config.cluster_version);
     // Replayed entries do not count, because their downgrade may have ended long ago.
     if core.is_ready() {

@@ -162,7 +162,7 @@ shapes! {
 
 /// True if `message` is the canonical encoding of a message of this shape.
 pub fn is_canonical(shape: &MessageShape, message: &[u8]) -> bool {
-    check(shape, message, NestingDepth::REQUEST.levels()).is_some()
+    check_canonical(shape, message, NestingDepth::REQUEST.levels()).is_some()
 }
 
 /// Checks that a message can be decoded, without building it. `levels` is its nesting depth. The check is
@@ -196,7 +196,7 @@ pub fn check_decodable(
 }
 
 /// Returns `None` if the message is not canonical, or has more than `depth` levels, including its own.
-fn check(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
+fn check_canonical(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
     let depth = depth.checked_sub(1)?;
     let mut last = 0;
     let mut union_seen = false;
@@ -232,7 +232,7 @@ fn check(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Option<()> {
                 let (bytes, behind) = rest.split_at_checked(length)?;
                 rest = behind;
                 match field.kind {
-                    FieldType::Message(shape) => check(shape, bytes, depth)?,
+                    FieldType::Message(shape) => check_canonical(shape, bytes, depth)?,
                     FieldType::Text if std::str::from_utf8(bytes).is_err() => return None,
                     _ if length == 0 && !zero_allowed => return None,
                     _ => {}

@@ -675,7 +675,7 @@ fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, Decod
                 let place = if number == 2 { ErrorLocation::Success } else { ErrorLocation::Failure };
                 let (op, inside, too_many) = push_op(txn, place, first, from, reader.left());
                 let is_rejected = merge_op(op, inside)?;
-                forget_after(op, first <= place);
+                discard_if_after_error(op, first <= place);
                 match (too_many, is_rejected) {
                     (true, _) => ErrorLocation::Count,
                     (false, true) => place,
@@ -754,7 +754,7 @@ fn push_op<'t, 's>(
 
 /// Empties an operation that follows the first error, because validation never reaches it.
 #[inline(never)]
-fn forget_after(op: &mut RequestOp, is_after_fault: bool) {
+fn discard_if_after_error(op: &mut RequestOp, is_after_fault: bool) {
     if is_after_fault {
         *op = RequestOp::None;
     }

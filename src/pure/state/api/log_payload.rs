@@ -172,14 +172,14 @@ impl<'a> EntryHeader<'a> {
 
 /// Encodes the payload of a typed request.
 pub fn encode_typed<M: LoggedRequest>(header: &EntryHeader<'_>, request: &M) -> Vec<u8> {
-    around(header, M::FIELD, request.encoded_len(), |out| request.encode(out))
+    encode_with_header(header, M::FIELD, request.encoded_len(), |out| request.encode(out))
 }
 
 /// Encodes the payload of a client's request. The client's own bytes are copied if they are canonical;
 /// otherwise the request is encoded again. Both ways give the same payload for the same request.
 pub fn encode_raw<M: LoggedRequest>(header: &EntryHeader<'_>, raw: &[u8], request: &M) -> Vec<u8> {
     if canonical::is_canonical(M::shape(), raw) {
-        around(header, M::FIELD, raw.len(), |out| out.extend_from_slice(raw))
+        encode_with_header(header, M::FIELD, raw.len(), |out| out.extend_from_slice(raw))
     } else {
         encode_typed(header, request)
     }
@@ -207,20 +207,20 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
         LogOperation::Alarm(alarm) => encode_typed(header, alarm),
         LogOperation::LeaseCheckpoint(checkpoints) => {
             let request = LeaseCheckpointsRef(checkpoints);
-            around(header, field::LEASE_CHECKPOINT, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::LEASE_CHECKPOINT, request.encoded_len(), |out| request.encode(out))
         }
         LogOperation::ClusterVersionSet(version) => {
             let request = ClusterVersionSet { ver: version.clone() };
-            around(header, field::CLUSTER_VERSION_SET, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::CLUSTER_VERSION_SET, request.encoded_len(), |out| request.encode(out))
         }
         LogOperation::ClusterMemberAttrSet(attributes) => {
             let length = attributes.encoded_len();
-            around(header, field::CLUSTER_MEMBER_ATTR_SET, length, |out| attributes.encode(out))
+            encode_with_header(header, field::CLUSTER_MEMBER_ATTR_SET, length, |out| attributes.encode(out))
         }
         LogOperation::DowngradeInfoSet(request) => {
-            around(header, field::DOWNGRADE_INFO_SET, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::DOWNGRADE_INFO_SET, request.encoded_len(), |out| request.encode(out))
         }
-        LogOperation::DowngradeVersionTest => around(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {}),
+        LogOperation::DowngradeVersionTest => encode_with_header(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {}),
         LogOperation::Auth(operation) => encode_auth(header, operation),
     }
 }
@@ -228,7 +228,7 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
 /// Encodes an operation of the Auth service. Only password hashes enter the log, never passwords.
 fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
     fn one(header: &EntryHeader<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
-        around(header, number, request.encoded_len(), |out| request.encode(out))
+        encode_with_header(header, number, request.encoded_len(), |out| request.encode(out))
     }
     let password = Secret::default();
     match operation {
@@ -268,7 +268,7 @@ fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
 /// Builds a payload from the header and the field `number`, in ascending order of their numbers. `request`
 /// appends the field's `length` bytes.
 #[inline]
-fn around(
+fn encode_with_header(
     header: &EntryHeader<'_>,
     number: u32,
     length: usize,

@@ -3,7 +3,7 @@
 use etchd_protocol::wire::protobuf::{DecodeError, FieldReader, FieldValue, put_bytes_field};
 
 /// Encodes an AuthenticateRequest.
-pub fn request_token(user: &str, password: &str) -> Vec<u8> {
+pub fn encode_login_request(user: &str, password: &str) -> Vec<u8> {
     let mut request = Vec::new();
     put_bytes_field(&mut request, 1, user.as_bytes());
     put_bytes_field(&mut request, 2, password.as_bytes());
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn messages() {
-        assert_eq!(request_token("me", "x"), b"\x0a\x02me\x12\x01x");
+        assert_eq!(encode_login_request("me", "x"), b"\x0a\x02me\x12\x01x");
         assert_eq!(read_token(b"\x0a\x00\x12\x03abc"), Ok("abc".to_owned()));
         assert!(read_token(b"\x0a\x00\x12\x04abc").is_err());
     }

@@ -37,7 +37,7 @@ pub use pieces::{BodyBuilder, BodyPiece};
 pub use snapshot::SnapshotResponse;
 pub use txn::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, ValueInclusion,
-    range_stream_chunk,
+    encode_range_stream_chunk,
 };
 pub use unsent::{RequiredRecords, UnsentPieces};
 

@@ -61,12 +61,12 @@ impl Schema {
     /// When a line is not understood: the files are part of the program.
     pub fn read(files: &[&str]) -> Schema {
         let mut schema = Schema::default();
-        files.iter().for_each(|file| schema.add(file));
+        files.iter().for_each(|file| schema.parse_file(file));
         schema
     }
 
     /// Adds the messages, enums and RPCs of one `.proto` file, which has one declaration per line.
-    fn add(&mut self, file: &str) {
+    fn parse_file(&mut self, file: &str) {
         let mut package = "";
         // Blocks that are open at this line, each with its keyword and its name.
         let mut open: Vec<(&str, &str)> = Vec::new();

@@ -36,20 +36,20 @@ pub struct Alarms {
 }
 
 /// The sort key of an alarm.
-fn place(alarm: &AlarmMember) -> (i32, u64) {
+fn sort_key(alarm: &AlarmMember) -> (i32, u64) {
     (alarm.alarm, alarm.member_id)
 }
 
 impl Alarms {
     /// Restores the active alarms from a checkpoint.
     pub fn new(mut active: Vec<AlarmMember>) -> Alarms {
-        active.sort_unstable_by_key(place);
+        active.sort_unstable_by_key(sort_key);
         let mut alarms = Alarms { active: Arc::new(active), rejection: None };
-        alarms.evaluate();
+        alarms.update_rejection();
         alarms
     }
 
-    fn evaluate(&mut self) {
+    fn update_rejection(&mut self) {
         self.rejection = match (self.has(kind::CORRUPT), self.has(kind::NO_SPACE)) {
             (true, _) => Some(ApplyError::Corrupt),
             (false, true) => Some(ApplyError::NoSpace),
@@ -70,7 +70,7 @@ impl Alarms {
     /// Applies a request, and returns the alarms that it listed or affected.
     pub(super) fn apply(&mut self, request: &AlarmRequest) -> Vec<AlarmMember> {
         let alarm = AlarmMember { member_id: request.member_id, alarm: request.alarm };
-        let found = self.active.binary_search_by_key(&place(&alarm), place);
+        let found = self.active.binary_search_by_key(&sort_key(&alarm), sort_key);
         match (request.action, found) {
             (action::GET, _) => return self.list(request.alarm),
             (action::ACTIVATE, _) if request.alarm == kind::NONE => return Vec::new(),
@@ -80,7 +80,7 @@ impl Alarms {
             (action::DEACTIVATE, Ok(at)) => drop(Arc::make_mut(&mut self.active).remove(at)),
             (_, _) => return Vec::new(),
         }
-        self.evaluate();
+        self.update_rejection();
         vec![alarm]
     }
 

@@ -21,11 +21,11 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
     let Some(newest) = transactions.front().and_then(Option::as_ref) else { return before };
     // Newest first, so that each candidate is compared with a suffix. Each entry is decoded once.
     let operations: Vec<(LogIndex, Option<LogOperation>)> =
-        entries.iter().rev().map(|(index, entry)| (*index, operation(entry))).collect();
+        entries.iter().rev().map(|(index, entry)| (*index, decode_operation(entry))).collect();
     let agreement = |at: usize| {
         let (index, operation) = &operations[at];
-        let wrote = operation.as_ref().is_some_and(|operation| fits(operation, newest));
-        wrote.then(|| agree(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
+        let wrote = operation.as_ref().is_some_and(|operation| could_have_written(operation, newest));
+        wrote.then(|| count_matches(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
     };
     // Among the entries that could have written the newest revision, the one with the most matches wins.
     let candidates = (0..operations.len()).filter_map(agreement);
@@ -51,7 +51,7 @@ fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     transactions
 }
 
-fn operation(entry: &Entry) -> Option<LogOperation> {
+fn decode_operation(entry: &Entry) -> Option<LogOperation> {
     match entries::decode(entry) {
         Ok(EntryContent::Operation(operation)) => Some(operation),
         Ok(EntryContent::Nothing | EntryContent::Members(_)) | Err(_) => None,
@@ -59,7 +59,7 @@ fn operation(entry: &Entry) -> Option<LogOperation> {
 }
 
 /// Compares entries with transactions, both newest first. Returns how many match, or `None` on a contradiction.
-fn agree(
+fn count_matches(
     operations: &[(LogIndex, Option<LogOperation>)],
     transactions: &VecDeque<Option<Vec<RecordRef>>>,
 ) -> Option<usize> {
@@ -68,7 +68,7 @@ fn agree(
     for operation in operations.iter().filter_map(|(_, operation)| operation.as_ref()) {
         let Some(transaction) = expected else { break };
         match transaction {
-            Some(records) if fits(operation, records) => count += 1,
+            Some(records) if could_have_written(operation, records) => count += 1,
             Some(_) if always_writes(operation) => return None,
             // It has changed nothing.
             Some(_) => continue,
@@ -90,10 +90,10 @@ fn always_writes(operation: &LogOperation) -> bool {
 }
 
 /// True if the operation could have written these records.
-fn fits(operation: &LogOperation, records: &[RecordRef]) -> bool {
+fn could_have_written(operation: &LogOperation, records: &[RecordRef]) -> bool {
     match operation {
-        LogOperation::Put(put) => matches!(records, [record] if puts(put, record)),
-        LogOperation::DeleteRange(delete) => records.iter().all(|record| deletes(delete, record)),
+        LogOperation::Put(put) => matches!(records, [record] if put_matches(put, record)),
+        LogOperation::DeleteRange(delete) => records.iter().all(|record| delete_matches(delete, record)),
         LogOperation::LeaseRevoke(_) => records.iter().all(RecordRef::is_tombstone),
         LogOperation::Txn(txn) => {
             let branches = || txn.success.iter().chain(&txn.failure);
@@ -105,21 +105,21 @@ fn fits(operation: &LogOperation, records: &[RecordRef]) -> bool {
 
 fn may_write(part: &RequestOp, record: &RecordRef) -> bool {
     match part {
-        RequestOp::Put(put) => puts(put, record),
-        RequestOp::DeleteRange(delete) => deletes(delete, record),
+        RequestOp::Put(put) => put_matches(put, record),
+        RequestOp::DeleteRange(delete) => delete_matches(delete, record),
         RequestOp::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|part| may_write(part, record)),
         RequestOp::Range(_) | RequestOp::None => false,
     }
 }
 
-fn puts(put: &PutRequest, record: &RecordRef) -> bool {
+fn put_matches(put: &PutRequest, record: &RecordRef) -> bool {
     !record.is_tombstone()
         && record.key() == put.key
         && (put.ignore_value || record.value() == put.value)
         && (put.ignore_lease || record.lease() == put.lease)
 }
 
-fn deletes(delete: &DeleteRangeRequest, record: &RecordRef) -> bool {
+fn delete_matches(delete: &DeleteRangeRequest, record: &RecordRef) -> bool {
     let key = record.key();
     record.is_tombstone()
         && match key_range(&delete.key, &delete.range_end) {

@@ -27,7 +27,7 @@ struct MarkedRevisions {
     withdrawn: VecDeque<Revision>,
 }
 
-fn remember(revisions: &mut VecDeque<Revision>, revision: Revision) {
+fn push_bounded(revisions: &mut VecDeque<Revision>, revision: Revision) {
     if revisions.len() == MARKS_MAX {
         revisions.pop_front();
     }
@@ -35,12 +35,12 @@ fn remember(revisions: &mut VecDeque<Revision>, revision: Revision) {
 }
 
 impl LockMarks {
-    pub(super) fn add(&mut self, revision: Revision) {
-        remember(&mut Arc::make_mut(&mut self.0).marked, revision);
+    pub(super) fn add_mark(&mut self, revision: Revision) {
+        push_bounded(&mut Arc::make_mut(&mut self.0).marked, revision);
     }
 
     pub(super) fn add_withdrawn(&mut self, created: Revision) {
-        remember(&mut Arc::make_mut(&mut self.0).withdrawn, created);
+        push_bounded(&mut Arc::make_mut(&mut self.0).withdrawn, created);
     }
 
     /// True if this revision was a mark. Old marks are forgotten.

@@ -244,7 +244,7 @@ impl Applier {
     /// disk once it has begun.
     pub fn require_values(&self, operation: &LogOperation, work: &mut WorkBudget) {
         if let LogOperation::Txn(txn) = operation {
-            txn::keys_of_values(txn, &mut |key| self.require_value(key, work));
+            txn::for_each_value_key(txn, &mut |key| self.require_value(key, work));
         }
     }
 
@@ -284,9 +284,9 @@ impl Applier {
         match operation {
             LogOperation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
             LogOperation::DeleteRange(request) => {
-                self.run(RunningOperation::Delete(DeleteRun::new(&request)))
+                self.start_sliced(RunningOperation::Delete(DeleteRun::new(&request)))
             }
-            LogOperation::Txn(request) => self.run(RunningOperation::Txn(Box::new(TxnRun::new(request)))),
+            LogOperation::Txn(request) => self.start_sliced(RunningOperation::Txn(Box::new(TxnRun::new(request)))),
             LogOperation::LeaseRevoke(request) => self.begin_revoke(request.id),
             LogOperation::LeaseGrant(request) => Some(self.grant(request)),
             LogOperation::Compaction(request) => Some(self.compact(request)),
@@ -296,7 +296,7 @@ impl Applier {
                 }
                 Some(ApplyOutcome::Nothing)
             }
-            LogOperation::ClusterMemberAttrSet(attributes) => Some(self.publish(&attributes)),
+            LogOperation::ClusterMemberAttrSet(attributes) => Some(self.set_member_attributes(&attributes)),
             LogOperation::ClusterVersionSet(version) => {
                 let from = self.cluster_version.replace(version.into());
                 Some(ApplyOutcome::ClusterVersion { from })
@@ -364,7 +364,7 @@ impl Applier {
     }
 
     /// Stores an operation for [`Applier::step`]. Always returns `None`, because there is no outcome yet.
-    fn run(&mut self, running: RunningOperation) -> Option<ApplyOutcome> {
+    fn start_sliced(&mut self, running: RunningOperation) -> Option<ApplyOutcome> {
         self.running = Some(running);
         None
     }
@@ -477,7 +477,7 @@ impl Applier {
         let lease = Arc::clone(lease);
         // Revoking first avoids detaching each key from the lease.
         self.leases.revoke(id);
-        self.run(RunningOperation::Revoke(RevokeRun { lease, after: None }))
+        self.start_sliced(RunningOperation::Revoke(RevokeRun { lease, after: None }))
     }
 
     /// Raises the compact revision, unless the requested one is compacted or in the future. The cleaner frees the
@@ -494,7 +494,7 @@ impl Applier {
         ApplyOutcome::Compaction { previous, revision: self.store.revision() }
     }
 
-    fn publish(&mut self, attributes: &MemberAttributes) -> ApplyOutcome {
+    fn set_member_attributes(&mut self, attributes: &MemberAttributes) -> ApplyOutcome {
         let members: &mut Vec<Member> = Arc::make_mut(&mut self.members);
         let MemberAttributes { member_id, name, client_urls } = attributes;
         publish(members, *member_id, name, client_urls);

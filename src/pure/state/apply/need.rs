@@ -64,32 +64,32 @@ pub fn is_plain(txn: &TxnRequest) -> bool {
     })
 }
 
-fn auth_item(text_bytes: usize) -> u64 {
+fn auth_item_bytes(text_bytes: usize) -> u64 {
     (AUTH_ITEM_BYTES + text_bytes as u64) * AUTH_COPIES
 }
 
 fn permission_bytes(permission: &Permission) -> u64 {
-    auth_item(permission.key.len() + permission.range_end.len())
+    auth_item_bytes(permission.key.len() + permission.range_end.len())
 }
 
 /// The approximate peak memory of all users and roles. Takes time linear in their number.
 pub fn auth_bytes(auth: &AuthState) -> u64 {
     let of_users = auth.users().map(|user| {
-        let roles = user.roles.iter().map(|role| auth_item(role.len()));
-        auth_item(user.name.len() + user.password.0.len()) + roles.sum::<u64>()
+        let roles = user.roles.iter().map(|role| auth_item_bytes(role.len()));
+        auth_item_bytes(user.name.len() + user.password.0.len()) + roles.sum::<u64>()
     });
     let of_roles = auth
         .roles()
-        .map(|role| auth_item(role.name.len()) + role.permissions.iter().map(permission_bytes).sum::<u64>());
+        .map(|role| auth_item_bytes(role.name.len()) + role.permissions.iter().map(permission_bytes).sum::<u64>());
     of_users.chain(of_roles).sum()
 }
 
 fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
     let data = match operation {
-        AuthOperation::UserAdd(add) => auth_item(add.name.len() + add.hashed_password.0.len()),
-        AuthOperation::UserChangePassword(change) => auth_item(change.hashed_password.0.len()),
-        AuthOperation::UserGrantRole(grant) => auth_item(grant.role.len()),
-        AuthOperation::RoleAdd(add) => auth_item(add.name.len()),
+        AuthOperation::UserAdd(add) => auth_item_bytes(add.name.len() + add.hashed_password.0.len()),
+        AuthOperation::UserChangePassword(change) => auth_item_bytes(change.hashed_password.0.len()),
+        AuthOperation::UserGrantRole(grant) => auth_item_bytes(grant.role.len()),
+        AuthOperation::RoleAdd(add) => auth_item_bytes(add.name.len()),
         AuthOperation::RoleGrantPermission(grant) => grant.perm.as_ref().map_or(0, permission_bytes),
         _ => 0,
     };
@@ -125,7 +125,7 @@ impl Applier {
     /// The larger of the two branches' estimates. A branch is skipped if the compares already rule it out.
     fn need_of_txn(&self, txn: &TxnRequest, estimate_context: EstimateContext) -> MemoryEstimate {
         let foreseen = |result| {
-            let is_result = |compare| txn::foresee(compare, self) == Some(result);
+            let is_result = |compare| txn::compare_result_if_known(compare, self) == Some(result);
             estimate_context.ahead == 0
                 && if result { txn.compare.iter().all(is_result) } else { txn.compare.iter().any(is_result) }
         };

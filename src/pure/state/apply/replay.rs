@@ -24,11 +24,11 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
             leases_of(&request.operation, &mut leases);
             leases.retain(|id| state.leases().get(*id).is_none());
             for id in leases {
-                run(state, Caller::default(), LogOperation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
+                apply_to_completion(state, Caller::default(), LogOperation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
             }
         }
         let caller = Caller { name: &request.username, revision: request.auth_revision };
-        run(state, caller, request.operation);
+        apply_to_completion(state, caller, request.operation);
         return Ok(());
     }
     // The valid entries that remain are empty ones, membership changes and v2 requests. None names a user.
@@ -39,13 +39,13 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
         EntryContent::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
         EntryContent::Operation(operation) => {
             let caller = Caller { name: ROOT, revision: state.auth().revision() };
-            run(state, caller, operation);
+            apply_to_completion(state, caller, operation);
         }
     }
     Ok(())
 }
 
-fn run(state: &mut Applier, caller: Caller<'_>, operation: LogOperation) -> ApplyOutcome {
+fn apply_to_completion(state: &mut Applier, caller: Caller<'_>, operation: LogOperation) -> ApplyOutcome {
     if let Some(outcome) = state.begin(caller, operation) {
         return outcome;
     }

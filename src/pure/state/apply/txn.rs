@@ -53,7 +53,7 @@ pub trait TxnState {
 }
 
 /// Calls `each` with every single key whose value a transaction may read, in any branch.
-pub(super) fn keys_of_values(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
+pub(super) fn for_each_value_key(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
     for compare in
         txn.compare.iter().filter(|compare| compare.target == VALUE && compare.range_end.is_empty())
     {
@@ -62,7 +62,7 @@ pub(super) fn keys_of_values(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             RequestOp::Put(put) if put.ignore_value => each(&put.key),
-            RequestOp::Txn(nested) => keys_of_values(nested, each),
+            RequestOp::Txn(nested) => for_each_value_key(nested, each),
             RequestOp::Put(_) | RequestOp::Range(_) | RequestOp::DeleteRange(_) | RequestOp::None => {}
         }
     }
@@ -97,7 +97,7 @@ impl TxnState for Applier {
         // Such a put is a mark on a lock key; see `LockMarks`.
         let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
         if put.ignore_value && put.ignore_lease && is_new() {
-            self.marks.add(self.store.revision() + 1);
+            self.marks.add_mark(self.store.revision() + 1);
         }
         self.write_put(&PutView::from(put))
     }
@@ -404,7 +404,7 @@ impl CompareRun {
 }
 
 /// The result of a compare, if it is known without a walk and without a read of the disk.
-pub(super) fn foresee(compare: &Compare, state: &impl TxnState) -> Option<bool> {
+pub(super) fn compare_result_if_known(compare: &Compare, state: &impl TxnState) -> Option<bool> {
     if !compare.range_end.is_empty() {
         return None;
     }
@@ -418,13 +418,13 @@ pub(super) fn foresee(compare: &Compare, state: &impl TxnState) -> Option<bool> 
 }
 
 fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
-    decide(compare.result, number_of(compare, found.version, found.create, found.main, found.lease))
+    operator_holds(compare.result, compare_target_number(compare, found.version, found.create, found.main, found.lease))
 }
 
 /// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
 /// always false for it.
 fn holds_for_missing(compare: &Compare) -> bool {
-    compare.target != VALUE && decide(compare.result, number_of(compare, 0, 0, 0, 0))
+    compare.target != VALUE && operator_holds(compare.result, compare_target_number(compare, 0, 0, 0, 0))
 }
 
 fn holds(compare: &Compare, record: &RecordRef) -> bool {
@@ -433,17 +433,17 @@ fn holds(compare: &Compare, record: &RecordRef) -> bool {
             CompareOperand::Value(value) => value,
             _ => &[],
         };
-        return decide(compare.result, record.value().cmp(operand));
+        return operator_holds(compare.result, record.value().cmp(operand));
     }
-    decide(
+    operator_holds(
         compare.result,
-        number_of(compare, record.version(), record.create(), record.main(), record.lease()),
+        compare_target_number(compare, record.version(), record.create(), record.main(), record.lease()),
     )
 }
 
 /// Compares the target's number with the operand. An operand that is missing or belongs to another target is
 /// 0. An unknown target counts as equal.
-fn number_of(compare: &Compare, version: i64, create: i64, modified: i64, lease: i64) -> std::cmp::Ordering {
+fn compare_target_number(compare: &Compare, version: i64, create: i64, modified: i64, lease: i64) -> std::cmp::Ordering {
     let operand = |matching: Option<i64>| matching.unwrap_or(0);
     // The targets are VERSION 0, CREATE 1, MOD 2 and LEASE 4.
     match (compare.target, &compare.operand) {
@@ -460,7 +460,7 @@ fn number_of(compare: &Compare, version: i64, create: i64, modified: i64, lease:
 }
 
 /// The operators are EQUAL 0, GREATER 1, LESS 2 and NOT_EQUAL 3. An unknown operator is always true.
-fn decide(result: i32, ordering: std::cmp::Ordering) -> bool {
+fn operator_holds(result: i32, ordering: std::cmp::Ordering) -> bool {
     match result {
         0 => ordering.is_eq(),
         1 => ordering.is_gt(),
@@ -526,7 +526,7 @@ fn execute_one(
     if let Some(run) = op {
         if let SliceStep::Done(outcome) = run.step(state, work) {
             *op = None;
-            respond(open, outcome);
+            push_response(open, outcome);
         }
         return SliceStep::More;
     }
@@ -543,10 +543,10 @@ fn execute_one(
             // The outermost transaction stays in `open` for the caller.
             if open.len() > 1 {
                 let nested = open.pop().expect("its Begin was executed");
-                respond(open, ResponseOp::Txn(nested));
+                push_response(open, ResponseOp::Txn(nested));
             }
         }
-        PathStep::Op(RequestOp::Put(put)) => respond(open, execute_put(put, state)),
+        PathStep::Op(RequestOp::Put(put)) => push_response(open, execute_put(put, state)),
         PathStep::Op(RequestOp::Range(range)) => *op = has_response.then(|| OpRun::range(range, state)),
         PathStep::Op(RequestOp::DeleteRange(delete)) => {
             let mut run = state.begin_delete(delete);
@@ -558,7 +558,7 @@ fn execute_one(
     SliceStep::More
 }
 
-fn respond(open: &mut [TxnResponse], outcome: ResponseOp) {
+fn push_response(open: &mut [TxnResponse], outcome: ResponseOp) {
     open.last_mut().expect("operations run inside a transaction").responses.push(outcome);
 }
 

@@ -92,7 +92,7 @@ impl AuthState {
         }
     }
 
-    fn changed(&mut self, response: AuthOutcome) -> ChangeResult {
+    fn bump_revision(&mut self, response: AuthOutcome) -> ChangeResult {
         self.revision += 1;
         Ok(response)
     }
@@ -126,7 +126,7 @@ impl AuthState {
         }
         let password = if no_password { PasswordHash::default() } else { decode_hash(hash)? };
         self.put_user(User { name: name.into(), password, roles: Vec::new(), no_password });
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     fn delete_user(&mut self, name: &str) -> ChangeResult {
@@ -135,7 +135,7 @@ impl AuthState {
         }
         let name = Arc::clone(&self.user(name).ok_or(AuthError::UserNotFound)?.name);
         self.users.remove(&name);
-        self.changed(AuthOutcome::TokensVoid(name))
+        self.bump_revision(AuthOutcome::TokensVoid(name))
     }
 
     /// Replaces a user's hash and invalidates the user's tokens. A `no_password` user keeps an empty hash.
@@ -144,7 +144,7 @@ impl AuthState {
         user.password = if user.no_password { PasswordHash::default() } else { decode_hash(hash)? };
         let name = Arc::clone(&user.name);
         self.put_user(user);
-        self.changed(AuthOutcome::TokensVoid(name))
+        self.bump_revision(AuthOutcome::TokensVoid(name))
     }
 
     /// Gives a role to a user. If the user already has it, this succeeds without a new revision.
@@ -159,7 +159,7 @@ impl AuthState {
         let Err(place) = user.roles.binary_search(&name) else { return Ok(AuthOutcome::Done) };
         user.roles.insert(place, name);
         self.put_user(user);
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     fn revoke_role(&mut self, user: &str, role: &str) -> ChangeResult {
@@ -172,7 +172,7 @@ impl AuthState {
         }
         user.roles.retain(|name| **name != *role);
         self.put_user(user);
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     fn add_role(&mut self, name: &str) -> ChangeResult {
@@ -183,7 +183,7 @@ impl AuthState {
             return Err(AuthError::RoleAlreadyExist);
         }
         self.put_role(Role { name: name.into(), permissions: Vec::new() });
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     /// The permissions of a role. As in etcd, the role root is shown with read and write access to all keys.
@@ -210,7 +210,7 @@ impl AuthState {
             user.roles.retain(|role| *role != name);
             self.put_user(user);
         }
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     /// Adds a permission to a role, or changes the type of the one for the same keys. Rejects an empty key or
@@ -257,7 +257,7 @@ impl AuthState {
         for user in self.holders(&name) {
             self.put_user(user);
         }
-        self.changed(AuthOutcome::Done)
+        self.bump_revision(AuthOutcome::Done)
     }
 
     /// The users who have this role.

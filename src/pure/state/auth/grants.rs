@@ -70,7 +70,7 @@ impl Grants {
         };
         let mut next = keys.iter().next();
         while let Some((key, _)) = next {
-            match intervals.end_around(key) {
+            match intervals.end_of_containing(key) {
                 None => return false,
                 Some(GrantEnd::Never) => return true,
                 Some(GrantEnd::Before(end)) => next = keys.iter_from(|key| key < end).next(),
@@ -117,7 +117,7 @@ impl GrantIntervals {
     /// `key`) the first key has to be covered, as in etcd.
     #[inline]
     fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
-        match (self.end_around(key), RangeEnd::of(range_end)) {
+        match (self.end_of_containing(key), RangeEnd::of(range_end)) {
             (None, _) => false,
             (Some(GrantEnd::Never), _) | (Some(GrantEnd::Before(_)), RangeEnd::OneKey) => true,
             (Some(GrantEnd::Before(_)), RangeEnd::Never) => false,
@@ -127,7 +127,7 @@ impl GrantIntervals {
 
     /// The end of the interval that contains `key`.
     #[inline]
-    fn end_around(&self, key: &[u8]) -> Option<&GrantEnd> {
+    fn end_of_containing(&self, key: &[u8]) -> Option<&GrantEnd> {
         let after = self.0.partition_point(|(begin, _)| &begin[..] <= key);
         let (_, end) = &self.0[after.checked_sub(1)?];
         match end {

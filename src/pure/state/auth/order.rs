@@ -87,17 +87,17 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
     fn sort_by_heap(&mut self, from: usize, to: usize) {
         let length = to - from;
         for root in (0..=(length - 1) / 2).rev() {
-            self.sift(root, length, from);
+            self.sift_down(root, length, from);
         }
         for last in (0..length).rev() {
             self.items.swap(from, from + last);
-            self.sift(0, last, from);
+            self.sift_down(0, last, from);
         }
     }
 
     /// Restores the max-heap below `root`. The heap is the `length` elements at `from`, and `root` is relative to
     /// it.
-    fn sift(&mut self, mut root: usize, length: usize, from: usize) {
+    fn sift_down(&mut self, mut root: usize, length: usize, from: usize) {
         loop {
             let mut child = 2 * root + 1;
             if child >= length {

@@ -122,13 +122,13 @@ impl Manifest {
             .collect();
         let segments = builder.create_vector(&segments);
         let RecoveryStart { first_lsn, batch_number, durable_to, before } = self.log;
-        let before = position(before);
+        let before = encode_position(before);
         let root = disk::Manifest::create(
             &mut builder,
             &disk::ManifestArgs {
                 cluster_id: self.identity.cluster_id,
                 member_id: self.identity.member_id,
-                applied: Some(&position(self.applied)),
+                applied: Some(&encode_position(self.applied)),
                 revision: self.marks.revision,
                 compact_revision: self.marks.compact_revision,
                 cleaned_revision: self.marks.cleaned_revision,
@@ -147,13 +147,13 @@ impl Manifest {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(file: &[u8]) -> Result<Manifest, FormatError> {
-        let (root, version) = root::<disk::Manifest<'_>>(MANIFEST_MAGIC, LISTS_VERSION, file)?;
+        let (root, version) = verified_root::<disk::Manifest<'_>>(MANIFEST_MAGIC, LISTS_VERSION, file)?;
         let corrupt = FormatError::Corrupt;
         let log = root.log().ok_or(corrupt)?;
         let segments = root.segments().ok_or(corrupt)?;
         Ok(Manifest {
             identity: WalIdentity { cluster_id: root.cluster_id(), member_id: root.member_id() },
-            applied: pair(root.applied().ok_or(corrupt)?),
+            applied: decode_position(root.applied().ok_or(corrupt)?),
             marks: StoreMetadata {
                 revision: root.revision(),
                 compact_revision: root.compact_revision(),
@@ -175,7 +175,7 @@ impl Manifest {
                 first_lsn: Lsn(log.first_lsn()),
                 batch_number: log.batch_number(),
                 durable_to: Lsn(log.durable_to()),
-                before: pair(log.before()),
+                before: decode_position(log.before()),
             },
         })
     }
@@ -245,7 +245,7 @@ impl ReplicatedState {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(file: &[u8]) -> Result<ReplicatedState, FormatError> {
-        let (root, _) = root::<disk::State<'_>>(STATE_MAGIC, AUTH_VERSION, file)?;
+        let (root, _) = verified_root::<disk::State<'_>>(STATE_MAGIC, AUTH_VERSION, file)?;
         let mut leases = LeaseTable::default();
         for lease in root.leases().into_iter().flatten() {
             if lease.id() == 0 || leases.get(lease.id()).is_some() {
@@ -263,8 +263,8 @@ impl ReplicatedState {
             client_urls: texts(member.client_urls()),
             is_learner: member.is_learner(),
         });
-        let users = named(root.users(), User::decode)?;
-        let roles = named(root.roles(), Role::decode)?;
+        let users = decode_named(root.users(), User::decode)?;
+        let roles = decode_named(root.roles(), Role::decode)?;
         let auth = AuthState::restore(root.auth_enabled(), root.auth_revision(), users, roles);
         let removed_members = RemovedMembers { ids: root.removed_members().into_iter().flatten().collect() };
         Ok(ReplicatedState {
@@ -301,7 +301,7 @@ fn decode_marks(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRe
 }
 
 /// Decodes a list of messages, each of which is stored with its name.
-fn named<T>(
+fn decode_named<T>(
     all: Option<flatbuffers::Vector<'_, flatbuffers::ForwardsUOffset<disk::Named<'_>>>>,
     decode: impl Fn(&[u8], &[u8]) -> Option<T>,
 ) -> Result<Vec<T>, FormatError> {
@@ -315,11 +315,11 @@ fn named<T>(
         .collect()
 }
 
-fn position((term, index): (Term, LogIndex)) -> disk::EntryPosition {
+fn encode_position((term, index): (Term, LogIndex)) -> disk::EntryPosition {
     disk::EntryPosition::new(term.0, index.0)
 }
 
-fn pair(position: &disk::EntryPosition) -> (Term, LogIndex) {
+fn decode_position(position: &disk::EntryPosition) -> (Term, LogIndex) {
     (Term(position.term()), LogIndex(position.index()))
 }
 
@@ -355,7 +355,7 @@ fn crc_of(version: u32, body: &[u8]) -> u32 {
 
 /// Returns the flatbuffer in a file and its version after checking the header. Versions above `newest` are
 /// rejected.
-fn root<'a, T>(magic: [u8; 8], newest: u32, file: &'a [u8]) -> Result<(T, u32), FormatError>
+fn verified_root<'a, T>(magic: [u8; 8], newest: u32, file: &'a [u8]) -> Result<(T, u32), FormatError>
 where
     T: flatbuffers::Follow<'a, Inner = T> + flatbuffers::Verifiable + 'a,
 {

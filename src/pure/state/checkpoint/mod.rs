@@ -31,5 +31,5 @@ pub use format::{FormatError, Manifest, ReplicatedState, SegmentEntry, repair};
 pub use restore::{
     CheckpointReader, CorruptFile, CorruptionKind, RestoredState, SegmentRead, check_file, check_segment,
 };
-pub use salvage::{LEASE_TTL_UNKNOWN, in_order, rebuild};
+pub use salvage::{LEASE_TTL_UNKNOWN, select_segments, rebuild};
 pub use writer::{CheckpointJobResult, Checkpointer, StateSnapshot};

@@ -15,7 +15,7 @@ type ReadableSegment = (CheckedImage, DeadRecords);
 
 /// Selects a consistent set of segments from a directory without a manifest, and returns it in revision order.
 /// Each input segment is paired with its file number. Where two overlap, the newer file supersedes the older.
-pub fn in_order(mut segments: Vec<(u64, ReadableSegment)>) -> Vec<ReadableSegment> {
+pub fn select_segments(mut segments: Vec<(u64, ReadableSegment)>) -> Vec<ReadableSegment> {
     segments.sort_unstable_by_key(|(file, _)| std::cmp::Reverse(*file));
     let mut chosen: Vec<ReadableSegment> = Vec::new();
     for (_, segment) in segments {

@@ -75,9 +75,9 @@ impl CredentialJob {
                 CredentialResult::Hashed(password::hash(&password, cost, random))
             }
             CredentialJob::CheckPassword { password, hash } => {
-                CredentialResult::Checked { fits: password::fits(&password, &hash), token: letters(random) }
+                CredentialResult::Checked { fits: password::matches_hash(&password, &hash), token: token_prefix(random) }
             }
-            CredentialJob::DrawToken { fits } => CredentialResult::Checked { fits, token: letters(random) },
+            CredentialJob::DrawToken { fits } => CredentialResult::Checked { fits, token: token_prefix(random) },
             CredentialJob::SignToken { jwt, name, revision, unix_seconds } => {
                 CredentialResult::Signed(jwt.sign(&name, revision, unix_seconds).map(Secret))
             }
@@ -86,7 +86,7 @@ impl CredentialJob {
 }
 
 /// The first part of a simple token: 16 letters out of 52, as in etcd.
-fn letters(random: [u8; 16]) -> Secret {
+fn token_prefix(random: [u8; 16]) -> Secret {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     // 52^16 is less than 2^92, so the letters are practically equally likely.
     let mut left = u128::from_le_bytes(random);
@@ -125,11 +125,11 @@ mod tests {
         let mut seen = [[false; 128]; 16];
         for _ in 0..2_000 {
             let random = (u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64())).to_le_bytes();
-            let text = letters(random).0;
+            let text = token_prefix(random).0;
             assert!(text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_alphabetic()), "{text}");
             text.bytes().zip(&mut seen).for_each(|(byte, seen)| seen[usize::from(byte)] = true);
         }
         assert!(seen.iter().all(|seen| seen.iter().filter(|seen| **seen).count() == 52));
-        assert_eq!(letters([0; 16]).0, "a".repeat(16));
+        assert_eq!(token_prefix([0; 16]).0, "a".repeat(16));
     }
 }

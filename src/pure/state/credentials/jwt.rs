@@ -245,15 +245,15 @@ impl Jwt {
     pub fn verify(&self, token: &str, unix_seconds: u64) -> Option<Claims> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
-        if object(header)?.get("alg")?.as_str()? != self.method {
+        if decode_json_object(header)?.get("alg")?.as_str()? != self.method {
             return None;
         }
         if !self.verifier.verify(signed.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
-        let claims = object(claims)?;
+        let claims = decode_json_object(claims)?;
         let now = YEAR_1.saturating_add_unsigned(unix_seconds);
-        let (from, expires) = (date(&claims, "nbf")?, date(&claims, "exp")?);
+        let (from, expires) = (date_claim(&claims, "nbf")?, date_claim(&claims, "exp")?);
         if from.is_some_and(|from| now < from) || expires.is_some_and(|expires| now >= expires) {
             return None;
         }
@@ -340,7 +340,7 @@ fn parse_pem(contents: &[u8], wanted: ExpectedPem) -> Result<pem::Pem, JwtSetupE
 }
 
 /// Decodes a part of a token that is a JSON object.
-fn object(part: &str) -> Option<Map<String, Value>> {
+fn decode_json_object(part: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&BASE64.decode(part).ok()?).ok()
 }
 
@@ -350,7 +350,7 @@ const YEAR_1: i64 = 62_135_596_800;
 /// Reads a claim that is a date, in whole seconds since the year 1. Returns `Some(None)` if the claim is
 /// missing or zero, and `None` if it is not a number. As in etcd, a date outside the range of Go's time
 /// counts as long ago.
-fn date(claims: &Map<String, Value>, name: &str) -> Option<Option<i64>> {
+fn date_claim(claims: &Map<String, Value>, name: &str) -> Option<Option<i64>> {
     let Some(claim) = claims.get(name) else { return Some(None) };
     let seconds = claim.as_f64()?;
     const END: f64 = 9_223_372_036_854_775_808.0;

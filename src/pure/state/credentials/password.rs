@@ -36,7 +36,7 @@ pub fn hash(password: &Secret, cost: u32, salt: [u8; 16]) -> Result<Secret, Stat
 
 /// True if the password matches the hash. Like in Go, bytes after the 72nd are ignored. An invalid hash
 /// matches no password.
-pub fn fits(password: &Secret, hash: &PasswordHash) -> bool {
+pub fn matches_hash(password: &Secret, hash: &PasswordHash) -> bool {
     let text = std::str::from_utf8(&hash.0).unwrap_or_default();
     bcrypt::verify(&password.0, text).unwrap_or(false)
 }
@@ -63,10 +63,10 @@ mod tests {
             let (password, hash) = line.rsplit_once(' ').expect("a password and its hash");
             let password: String = serde_json::from_str(password).expect("a text of JSON");
             let go = PasswordHash(hash.to_owned().into());
-            assert!(fits(&secret(&password), &go), "{password:?}");
-            assert!(!fits(&secret(&format!("y{password}")), &go), "{password:?}");
+            assert!(matches_hash(&secret(&password), &go), "{password:?}");
+            assert!(!matches_hash(&secret(&format!("y{password}")), &go), "{password:?}");
             let longer = password == long;
-            assert_eq!(fits(&secret(&format!("{password}y")), &go), longer, "{password:?}");
+            assert_eq!(matches_hash(&secret(&format!("{password}y")), &go), longer, "{password:?}");
             // With the same salt, etchd must produce the same hash.
             let parts: bcrypt::HashParts = hash.parse().expect("is a hash");
             let ours = super::hash(&secret(&password), parts.get_cost(), parts.get_salt_raw());
@@ -78,13 +78,13 @@ mod tests {
     fn a_long_password_is_rejected_when_it_is_new_and_cut_when_it_is_compared() {
         let (whole, longer) = ("é".repeat(36), "é".repeat(37));
         assert_eq!(hash(&secret(&longer), COST_MIN, SALT), Err(PASSWORD_TOO_LONG));
-        assert!(fits(&secret(&longer), &hash_of(&whole)));
+        assert!(matches_hash(&secret(&longer), &hash_of(&whole)));
     }
 
     #[test]
     fn what_is_no_hash_fits_nothing() {
         let good = hash_of("");
-        assert!(fits(&secret(""), &good));
+        assert!(matches_hash(&secret(""), &good));
         let text = std::str::from_utf8(&good.0).expect("is ASCII").to_owned();
         let broken = [
             String::new(),
@@ -95,8 +95,8 @@ mod tests {
             text.replace("$2a$", "é$"),
         ];
         for text in broken {
-            assert!(!fits(&secret(""), &PasswordHash(text.clone().into())), "{text}");
+            assert!(!matches_hash(&secret(""), &PasswordHash(text.clone().into())), "{text}");
         }
-        assert!(!fits(&secret(""), &PasswordHash(vec![0xFF; 60].into())));
+        assert!(!matches_hash(&secret(""), &PasswordHash(vec![0xFF; 60].into())));
     }
 }

@@ -89,7 +89,7 @@ impl PemMismatch {
     pub fn find(contents: &[u8], wanted: ExpectedPem) -> Option<PemMismatch> {
         let labels = labels(contents);
         if labels.is_empty() {
-            return Some(of_other_form(contents));
+            return Some(diagnose_non_pem(contents));
         }
         let has = |label: &str| labels.iter().any(|known| known == label);
         let is_private = |label: &String| label.ends_with("PRIVATE KEY");
@@ -143,7 +143,7 @@ fn contains(contents: &[u8], part: &[u8]) -> bool {
 }
 
 /// Recognizes a file without PEM blocks by its first bytes.
-fn of_other_form(contents: &[u8]) -> PemMismatch {
+fn diagnose_non_pem(contents: &[u8]) -> PemMismatch {
     // DER begins with a SEQUENCE. Its length is one byte, or a count byte followed by that many bytes.
     let der = contents.strip_prefix(b"\x30").and_then(|rest| {
         let length_bytes = match rest.first()? {

@@ -42,7 +42,7 @@ impl TokenTable {
 
     /// The number of tokens invalidated so far. While it does not change, every token that was found is still
     /// valid.
-    pub fn ended(&self) -> u64 {
+    pub fn invalidated_count(&self) -> u64 {
         self.ended
     }
 }
@@ -82,29 +82,29 @@ impl SimpleTokens {
         self.by_user.insert((Arc::clone(&user), Arc::clone(&token)));
         let earlier = self.table.users.insert(Arc::clone(&token), user);
         assert!(earlier.is_none(), "a token was given twice");
-        self.set_end(token, now + self.ttl);
+        self.set_expiry(token, now + self.ttl);
     }
 
     /// Extends the life of a token that was used.
-    pub fn used(&mut self, token: &Arc<str>, now: Monotonic) {
+    pub fn record_use(&mut self, token: &Arc<str>, now: Monotonic) {
         if let Some(end) = self.ends.get(token) {
             self.by_end.remove(&(*end, Arc::clone(token)));
-            self.set_end(Arc::clone(token), now + self.ttl);
+            self.set_expiry(Arc::clone(token), now + self.ttl);
         }
     }
 
     /// Invalidates all tokens of a user who was changed or deleted.
-    pub fn end_all_of(&mut self, user: &str) {
+    pub fn invalidate_user(&mut self, user: &str) {
         let first: (Arc<str>, Arc<str>) = (user.into(), "".into());
         while let Some((_, token)) =
             self.by_user.range(&first..).next().filter(|(name, _)| **name == *user).cloned()
         {
-            self.end(&token);
+            self.invalidate(&token);
         }
     }
 
     /// Invalidates all tokens, because authentication was disabled.
-    pub fn end_all(&mut self) {
+    pub fn invalidate_all(&mut self) {
         let ended = self.table.ended + self.ends.len() as u64;
         self.table = TokenTable { users: CowMap::default(), ended };
         self.ends.clear();
@@ -113,25 +113,25 @@ impl SimpleTokens {
     }
 
     /// Expires tokens that have been idle for too long. Returns true if there were any.
-    pub fn end_unused(&mut self, now: Monotonic) -> bool {
+    pub fn expire_idle(&mut self, now: Monotonic) -> bool {
         let before = self.table.ended;
         while let Some((_, token)) = self.by_end.first().filter(|(end, _)| *end <= now).cloned() {
-            self.end(&token);
+            self.invalidate(&token);
         }
         self.table.ended != before
     }
 
-    /// When [`SimpleTokens::end_unused`] will expire the next token.
+    /// When [`SimpleTokens::expire_idle`] will expire the next token.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         self.by_end.first().map(|(end, _)| *end)
     }
 
-    fn set_end(&mut self, token: Arc<str>, end: Monotonic) {
+    fn set_expiry(&mut self, token: Arc<str>, end: Monotonic) {
         self.by_end.insert((end, Arc::clone(&token)));
         self.ends.insert(token, end);
     }
 
-    fn end(&mut self, token: &Arc<str>) {
+    fn invalidate(&mut self, token: &Arc<str>) {
         let end = self.ends.remove(token).expect("every token has its end");
         self.by_end.remove(&(end, Arc::clone(token)));
         let user = self.table.users.remove(token).expect("every token has its user");
@@ -161,13 +161,13 @@ mod tests {
         tokens.assign("b.8".into(), "bob".into(), at(1));
         assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
         assert_eq!(names(&tokens, "a"), None);
-        tokens.used(&"a.7".into(), at(9));
+        tokens.record_use(&"a.7".into(), at(9));
         assert_eq!(tokens.next_timeout(), Some(at(12)), "one second more than it has: uses are told late");
-        assert!(!tokens.end_unused(at(11)));
-        assert!(tokens.end_unused(at(12)));
-        assert_eq!((names(&tokens, "b.8"), tokens.table().ended()), (None, 1));
+        assert!(!tokens.expire_idle(at(11)));
+        assert!(tokens.expire_idle(at(12)));
+        assert_eq!((names(&tokens, "b.8"), tokens.table().invalidated_count()), (None, 1));
         assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
-        tokens.used(&"b.8".into(), at(12));
+        tokens.record_use(&"b.8".into(), at(12));
         assert_eq!(names(&tokens, "b.8"), None, "what has ended does not come back");
     }
 
@@ -178,12 +178,12 @@ mod tests {
             tokens.assign(token.into(), user.into(), at(0));
         }
         let seen = tokens.table().clone();
-        tokens.end_all_of("ann");
+        tokens.invalidate_user("ann");
         assert_eq!((names(&tokens, "a.1"), names(&tokens, "c.3")), (None, None));
-        assert_eq!((names(&tokens, "b.2").as_deref(), tokens.table().ended()), (Some("bob"), 2));
+        assert_eq!((names(&tokens, "b.2").as_deref(), tokens.table().invalidated_count()), (Some("bob"), 2));
         assert!(seen.find("a.1").is_some(), "a view does not change");
-        tokens.end_all();
-        assert_eq!((names(&tokens, "b.2"), tokens.table().ended()), (None, 3));
+        tokens.invalidate_all();
+        assert_eq!((names(&tokens, "b.2"), tokens.table().invalidated_count()), (None, 3));
         assert_eq!(tokens.next_timeout(), None);
     }
 }

@@ -59,11 +59,11 @@ struct LeaseDeadline {
 
 impl LeaseDeadline {
     /// The expiry time, extended by the pauses so far.
-    fn end(&self, pauses: &KeepalivePauses) -> Monotonic {
+    fn expires_at(&self, pauses: &KeepalivePauses) -> Monotonic {
         if self.revoke_units > 0 {
             self.due
         } else {
-            self.due + pauses.earned(self.paused, time_of(self.ttl))
+            self.due + pauses.extension(self.paused, ttl_with_margin(self.ttl))
         }
     }
 }
@@ -94,7 +94,7 @@ impl LeaseDeadlines {
         let mut deadlines = LeaseDeadlines::default();
         for lease in table.iter() {
             let seconds = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { lease.ttl };
-            deadlines.set(lease.id, lease.ttl, now + time_of(seconds) + extend);
+            deadlines.set_deadline(lease.id, lease.ttl, now + ttl_with_margin(seconds) + extend);
         }
         deadlines.spread(now);
         deadlines
@@ -120,7 +120,7 @@ impl LeaseDeadlines {
         let is_long = |ttl: i64| ttl.unsigned_abs() > self.checkpoint_interval.as_secs();
         let long = some
             .into_iter()
-            .filter(|(_, deadline)| deadline.end(&self.pauses) > now && is_long(deadline.ttl));
+            .filter(|(_, deadline)| deadline.expires_at(&self.pauses) > now && is_long(deadline.ttl));
         let noted = long.filter_map(|(id, deadline)| {
             let remaining_ttl = self.remaining_seconds(*id, now)? + 1;
             (remaining_ttl < deadline.ttl).then_some(LeaseCheckpoint { id: *id, remaining_ttl })
@@ -148,11 +148,11 @@ impl LeaseDeadlines {
                 earliest = Monotonic((second + 1) * 1_000_000_000);
             }
             let ttl = self.by_id[&id].ttl;
-            self.set(id, ttl, at);
+            self.set_deadline(id, ttl, at);
         }
     }
 
-    fn set(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
+    fn set_deadline(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
         self.forget(id);
         self.by_id.insert(
             id,
@@ -171,7 +171,7 @@ impl LeaseDeadlines {
 
     /// Starts the TTL of a lease whose grant was applied.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, now: Monotonic) {
-        self.set(id, ttl, now + time_of(ttl));
+        self.set_deadline(id, ttl, now + ttl_with_margin(ttl));
     }
 
     /// Forgets a lease whose revoke was applied.
@@ -183,11 +183,11 @@ impl LeaseDeadlines {
     pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> RenewalResult {
         match self.by_id.get(&id).copied() {
             None => RenewalResult::Unknown,
-            Some(deadline) if deadline.end(&self.pauses) <= now || deadline.revoke_units > 0 => {
+            Some(deadline) if deadline.expires_at(&self.pauses) <= now || deadline.revoke_units > 0 => {
                 RenewalResult::Expiring
             }
             Some(deadline) => {
-                self.set(id, deadline.ttl, now + time_of(deadline.ttl));
+                self.set_deadline(id, deadline.ttl, now + ttl_with_margin(deadline.ttl));
                 RenewalResult::Renewed(deadline.ttl)
             }
         }
@@ -203,7 +203,7 @@ impl LeaseDeadlines {
     /// The remaining TTL in whole seconds, rounded down as in etcd; `None` if the lease is unknown.
     pub fn remaining_seconds(&self, id: LeaseId, now: Monotonic) -> Option<i64> {
         let deadline = self.by_id.get(&id)?;
-        let without_margin = without_margin(deadline.end(&self.pauses).since(now));
+        let without_margin = without_margin(deadline.expires_at(&self.pauses).since(now));
         Some(i64::try_from(without_margin.as_secs()).expect("at most 9e9 seconds"))
     }
 
@@ -223,12 +223,12 @@ impl LeaseDeadlines {
     pub fn poll_due(&mut self, now: Monotonic, keys_of: impl Fn(LeaseId) -> usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         for _ in 0..DEADLINES_PER_TURN_MAX {
-            let Some((at, id)) = self.next_look().filter(|(at, _)| *at <= now) else { break };
+            let Some((at, id)) = self.next_check().filter(|(at, _)| *at <= now) else { break };
             let deadline = self.by_id.get_mut(&id).expect("all hold the same leases");
             // A lease that was in `revoking` is a retry, whose work is already counted.
             if !self.revoking.remove(&(at, id)) {
                 self.by_time.remove(&(at, id));
-                let end = deadline.end(&self.pauses);
+                let end = deadline.expires_at(&self.pauses);
                 if end > now {
                     deadline.look_at = end.min(now + LOOK_AGAIN);
                     self.by_time.insert((deadline.look_at, id));
@@ -246,7 +246,7 @@ impl LeaseDeadlines {
 
     /// When [`LeaseDeadlines::poll_due`] must check the next lease, and which one. At the limit on in-flight
     /// revokes, only retries count.
-    fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
+    fn next_check(&self) -> Option<(Monotonic, LeaseId)> {
         let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()
     }
@@ -254,18 +254,18 @@ impl LeaseDeadlines {
     /// When [`LeaseDeadlines::poll_due`] or [`LeaseDeadlines::poll_checkpoints`] has to be called next, unless
     /// something else happens before.
     pub fn next_timeout(&self) -> Option<Monotonic> {
-        let (due, _) = self.next_look()?;
+        let (due, _) = self.next_check()?;
         Some(self.checkpoints.map_or(due, |(at, _)| due.min(at)))
     }
 }
 
 /// How long a TTL lasts by our clock, which may run fast by [`CLOCK_ERROR_PPM`].
-fn time_of(seconds: i64) -> Duration {
+fn ttl_with_margin(seconds: i64) -> Duration {
     let seconds = u64::try_from(seconds).expect("TTLs are raised to the minimum");
     Duration::from_secs(seconds) + Duration::from_micros(seconds.saturating_mul(CLOCK_ERROR_PPM))
 }
 
-/// The inverse of [`time_of`]: removes the allowance for the clock error.
+/// The inverse of [`ttl_with_margin`]: removes the allowance for the clock error.
 fn without_margin(duration: Duration) -> Duration {
     let nanos = duration.as_nanos() * 1_000_000 / u128::from(1_000_000 + CLOCK_ERROR_PPM);
     Duration::from_nanos(u64::try_from(nanos).expect("shorter than its argument"))
@@ -342,7 +342,7 @@ mod tests {
         deadlines.granted(3, 900, at(0));
         deadlines.renew(3, at(300_000));
         assert_eq!(deadlines.poll_checkpoints(at(299_999)), []);
-        assert_eq!(deadlines.next_timeout(), Some(at(0) + time_of(250)));
+        assert_eq!(deadlines.next_timeout(), Some(at(0) + ttl_with_margin(250)));
         deadlines.revoked(1);
         assert_eq!(deadlines.next_timeout(), Some(at(300_000)));
         assert_eq!(deadlines.poll_checkpoints(at(300_000)), [LeaseCheckpoint { id: 2, remaining_ttl: 11 }]);
@@ -371,7 +371,7 @@ mod tests {
         assert!(deadlines.poll_due(at(5_000), |_| 0).is_empty(), "in flight");
         assert_eq!(deadlines.poll_due(at(5_600), |_| 0), [1], "again after 3 s");
         deadlines.revoked(1);
-        assert_eq!(deadlines.next_timeout(), Some(at(5_900) + time_of(3)));
+        assert_eq!(deadlines.next_timeout(), Some(at(5_900) + ttl_with_margin(3)));
         deadlines.revoked(2);
         assert_eq!(deadlines.next_timeout(), None);
     }
@@ -382,7 +382,7 @@ mod tests {
             let mut deadlines = LeaseDeadlines::default();
             (1..=3 * at_once).for_each(|id| deadlines.granted(id as LeaseId, 2, at(0)));
             for _ in 0..3 {
-                assert_eq!(deadlines.next_timeout(), Some(at(0) + time_of(2)));
+                assert_eq!(deadlines.next_timeout(), Some(at(0) + ttl_with_margin(2)));
                 let turns = 0..at_once.div_ceil(DEADLINES_PER_TURN_MAX);
                 let due: Vec<LeaseId> = turns.flat_map(|_| deadlines.poll_due(at(3_000), |_| keys)).collect();
                 assert_eq!(due.len(), at_once);

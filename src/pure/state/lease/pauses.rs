@@ -37,7 +37,7 @@ impl KeepalivePauses {
     /// The extension for a lease that was renewed when the pause clock read `since`: the sum of the pauses since
     /// then, but at most one TTL. It is zero after a pause longer than the TTL, because Go's client has abandoned
     /// the lease by then.
-    pub(super) fn earned(&self, since: u64, ttl: Duration) -> Duration {
+    pub(super) fn extension(&self, since: u64, ttl: Duration) -> Duration {
         // The renewal may fall within the first of these pauses, and the second one is the longest of the rest.
         let later = &self.long[self.long.partition_point(|pause| pause.end <= since)..];
         let length = |pause: &Range<u64>| Duration::from_nanos(pause.end - pause.start.max(since));
@@ -61,7 +61,7 @@ mod tests {
             pauses.add(Duration::from_secs(seconds), is_continued);
         }
         let earned = |ttl| -> Vec<u64> {
-            renewals.iter().map(|since| pauses.earned(*since, Duration::from_secs(ttl)).as_secs()).collect()
+            renewals.iter().map(|since| pauses.extension(*since, Duration::from_secs(ttl)).as_secs()).collect()
         };
         assert_eq!(earned(20), [15, 13, 8, 5, 1]);
         assert_eq!(earned(7), [0, 0, 7, 5, 1]);

@@ -23,7 +23,7 @@ pub struct ExpiringFlag(AtomicU64);
 impl ExpiringFlag {
     /// True if the flag is set at `now`.
     #[inline]
-    pub fn holds(&self, now: Monotonic) -> bool {
+    pub fn is_set(&self, now: Monotonic) -> bool {
         self.0.load(Ordering::Relaxed) > now.0
     }
 
@@ -32,13 +32,13 @@ impl ExpiringFlag {
     #[inline]
     pub fn renew(&self, milliseconds: u64, now: Monotonic) {
         let nanoseconds = milliseconds * 1_000_000;
-        if !self.holds(Monotonic(now.0 + nanoseconds - nanoseconds / 10)) {
+        if !self.is_set(Monotonic(now.0 + nanoseconds - nanoseconds / 10)) {
             self.0.store(now.0 + nanoseconds, Ordering::Relaxed);
         }
     }
 
     /// Clears the flag.
-    pub fn end(&self) {
+    pub fn clear(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
 }
@@ -57,8 +57,8 @@ pub struct CrowdingState {
 impl CrowdingState {
     /// True if there are both greedy and modest clients.
     #[inline]
-    pub fn has_both(&self, now: Monotonic) -> bool {
-        self.greedy.holds(now) && self.modest.holds(now)
+    pub fn has_greedy_and_modest(&self, now: Monotonic) -> bool {
+        self.greedy.is_set(now) && self.modest.is_set(now)
     }
 }
 

@@ -36,7 +36,7 @@ impl LatencyBuckets {
     }
 
     /// The upper bound of the bucket that contains `quantile` (0 to 1). Returns `None` if nothing was counted.
-    pub fn at(&self, quantile: f64) -> Option<Duration> {
+    pub fn quantile_bound(&self, quantile: f64) -> Option<Duration> {
         let wanted = ((self.0.iter().sum::<u64>() as f64 * quantile).ceil() as u64).max(1);
         let mut seen = 0;
         let bucket = self.0.iter().position(|count| {
@@ -55,11 +55,11 @@ mod tests {
 
     #[test]
     fn a_quantile_is_at_most_a_quarter_too_high() {
-        assert_eq!(LatencyBuckets::default().at(0.5), None);
+        assert_eq!(LatencyBuckets::default().quantile_bound(0.5), None);
         for nanoseconds in (12..36).flat_map(|bits| [1 << bits, (1 << bits) / 7 * 9, (2 << bits) - 1]) {
             let mut latencies = LatencyBuckets::default();
             [0, nanoseconds, u64::MAX].into_iter().for_each(|time| latencies.observe(time));
-            let median = latencies.at(0.5).expect("there are three").as_nanos() as u64;
+            let median = latencies.quantile_bound(0.5).expect("there are three").as_nanos() as u64;
             assert!(
                 nanoseconds < median && median <= nanoseconds + nanoseconds / 4,
                 "{nanoseconds}: {median}"

@@ -92,7 +92,7 @@ pub struct LatencySummary {
 impl LatencySummary {
     /// Returns `None` if no duration was counted.
     pub(super) fn of(latencies: &LatencyBuckets) -> Option<LatencySummary> {
-        let at = |quantile| u64::try_from(latencies.at(quantile)?.as_nanos()).ok();
+        let at = |quantile| u64::try_from(latencies.quantile_bound(quantile)?.as_nanos()).ok();
         Some(LatencySummary { p50_nanoseconds: at(0.5)?, p99_nanoseconds: at(0.99)? })
     }
 }

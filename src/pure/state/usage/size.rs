@@ -49,14 +49,14 @@ impl SizeWalk {
     pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<SizeResponse> {
         let mut cursor = std::mem::take(&mut self.cursor);
         let step = view
-            .visit_records(&mut cursor, self.revision, work, |record, work| self.count(view, record, work));
+            .visit_records(&mut cursor, self.revision, work, |record, work| self.count_record(view, record, work));
         self.cursor = cursor;
         step.map(|()| self.response())
     }
 
     /// Adds a record to the total and to its prefixes, unless it is outside the request's prefix or compacted
     /// away.
-    fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut WorkBudget) {
+    fn count_record(&mut self, view: &KvView, record: &RecordRef, work: &mut WorkBudget) {
         work.charge(1);
         let (key, prefix) = (record.key(), &self.request.prefix);
         if !key.starts_with(prefix) {

@@ -188,7 +188,7 @@ impl fmt::Debug for UsageStats {
 }
 
 impl UsageStats {
-    fn figures(&self) -> MutexGuard<'_, UsageTotals> {
+    fn lock_totals(&self) -> MutexGuard<'_, UsageTotals> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -200,7 +200,7 @@ impl UsageStats {
     /// The totals of the client with this name, which all shards share. They are created on first use, which at
     /// times also purges the clients that have departed.
     pub fn client(&self, name: &[u8], now: Monotonic) -> Arc<ClientTotals> {
-        let figures = &mut *self.figures();
+        let figures = &mut *self.lock_totals();
         if let Some(client) = figures.clients.get(name) {
             return Arc::clone(client);
         }
@@ -232,7 +232,7 @@ impl UsageStats {
             usage[UsageMetric::Time as usize] *= unit;
             usage
         };
-        let figures = &mut *self.figures();
+        let figures = &mut *self.lock_totals();
         figures.end_periods(now);
         figures.windows[0].open.1.merge(&period, in_nanoseconds);
         let active = period.clients.iter().filter(|(_, usage)| usage[UsageMetric::Requests as usize] > 0);
@@ -249,7 +249,7 @@ impl UsageStats {
     /// The statistics of a window, with the `rows` heaviest clients and prefixes by each measure, and the `rows`
     /// clients with the most open watches.
     pub fn report(&self, window: ReportWindow, rows: usize, now: Monotonic) -> TopResponse {
-        let figures = &mut *self.figures();
+        let figures = &mut *self.lock_totals();
         figures.end_periods(now);
         let (windows, mut sum) = (&figures.windows[..=window as usize], PeriodCounters::default());
         let own = &windows[window as usize];
@@ -374,7 +374,7 @@ mod tests {
         let connected = usage_stats.client(b"connected", at(1));
         assert!(usage_stats.client(b"again", at(1)).admit_request(&limits, at(1)).is_ok());
         (0..100_u8).for_each(|other| drop(usage_stats.client(&[other], at(1))));
-        assert!(usage_stats.figures().clients.len() <= 4);
+        assert!(usage_stats.lock_totals().clients.len() <= 4);
         assert!(Arc::ptr_eq(&connected, &usage_stats.client(b"connected", at(1))));
         assert!(usage_stats.client(b"again", at(1)).admit_request(&limits, at(1)).is_err());
     }

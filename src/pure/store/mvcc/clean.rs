@@ -155,7 +155,7 @@ impl Store {
             }
             if let Some(chain) = self.cleaner.detached.last_mut() {
                 work.charge(1);
-                match chain.peel() {
+                match chain.split_off_piece() {
                     Some(piece) => {
                         self.free_key_bytes(piece.bytes());
                         self.holds.discard(UnlinkedMemory::Chunks { _chain: piece });
@@ -195,7 +195,7 @@ impl Store {
     fn pass_one(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
-        let ahead = if pass.ahead > 0 { pass.ahead } else { self.look_up_records(&pass.cursor, pass.up_to) };
+        let ahead = if pass.ahead > 0 { pass.ahead } else { self.prefetch_record_keys(&pass.cursor, pass.up_to) };
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
         let up_to = pass.up_to;
@@ -209,14 +209,14 @@ impl Store {
             return;
         };
         // The record may have been marked as dead by a pass that a restart interrupted.
-        if !self.log.is_dead(addr) && self.is_dead(&record, addr, up_to, work) {
-            self.log.kill(addr, record.stored_bytes());
+        if !self.log.is_dead(addr) && self.cut_and_check_dead(&record, addr, up_to, work) {
+            self.log.mark_dead(addr, record.stored_bytes());
         }
     }
 
     /// Returns true if the record is dead. First cuts the version list of its key at `up_to`, unless the list is
     /// long and this pass has already done so. The cut may mark an older record as dead, and remove the key.
-    fn is_dead(
+    fn cut_and_check_dead(
         &mut self,
         record: &RecordRef,
         addr: RecordAddress,
@@ -236,7 +236,7 @@ impl Store {
             }
             if let Some(KeyVersion { addr, .. }) = cut.dead {
                 let length = self.log.record(addr).stored_bytes();
-                self.log.kill(addr, length);
+                self.log.mark_dead(addr, length);
             }
             if !cut.kept {
                 self.remove_entry(entry);
@@ -251,10 +251,10 @@ impl Store {
     /// Checks the next segments, and begins to rewrite them if that saves enough memory.
     fn scan_one(&mut self, scan: CleaningScan, work: &mut WorkBudget) {
         work.charge(1);
-        let (inputs, next) = self.neighbours(scan, work);
+        let (inputs, next) = self.next_rewrite_inputs(scan, work);
         self.cleaner.scan = next.map(|from| CleaningScan { from, ..scan });
         let Some(from) = next.or(inputs.last().map(|(first, _)| *first)) else { return };
-        let retained: u64 = inputs.iter().map(|(_, s)| s.record_bytes() - self.log.dead(s)).sum();
+        let retained: u64 = inputs.iter().map(|(_, s)| s.record_bytes() - self.log.dead_bytes_of(s)).sum();
         let sparse = inputs.iter().any(|(_, s)| self.is_sparse(s, scan.forced));
         if !sparse && inputs.len() < 2 {
             return;
@@ -282,7 +282,7 @@ impl Store {
     /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes. Only
     /// sealed segments that are sparse or at most a quarter full qualify. If the first one does not, the list is
     /// empty.
-    fn neighbours(
+    fn next_rewrite_inputs(
         &self,
         scan: CleaningScan,
         work: &mut WorkBudget,
@@ -295,7 +295,7 @@ impl Store {
             // All records above the cleaned revision are retained. Their segments wait, so that the slot of each
             // moved record is at the end of its list, where it is found quickly.
             let settled = segments.peek().is_some_and(|(next, _)| next.main <= self.cleaner.cleaned);
-            let live = segment.record_bytes() - self.log.dead(segment);
+            let live = segment.record_bytes() - self.log.dead_bytes_of(segment);
             let eligible = !self.log.is_active(segment)
                 && (settled || scan.forced)
                 && (self.is_sparse(segment, scan.forced) || live * 4 <= segment_size);
@@ -314,7 +314,7 @@ impl Store {
 
     /// True if more than [`SEGMENT_DEAD_PERCENT`] of the segment is dead, or with `forced` if anything is.
     fn is_sparse(&self, segment: &Segment, forced: bool) -> bool {
-        let dead = self.log.dead(segment);
+        let dead = self.log.dead_bytes_of(segment);
         let share = if forced { 0 } else { segment.record_bytes() * SEGMENT_DEAD_PERCENT };
         dead * 100 > share
     }
@@ -327,7 +327,7 @@ impl Store {
             self.rewrite_end();
             return;
         };
-        if rewrite.offset == segment.buffer.len() || self.log.dead(segment) == segment.record_bytes() {
+        if rewrite.offset == segment.buffer.len() || self.log.dead_bytes_of(segment) == segment.record_bytes() {
             rewrite.input += 1;
             rewrite.offset = HEADER_BYTES;
             rewrite.required = RequiredOffset::default();
@@ -349,7 +349,7 @@ impl Store {
         let number = match rewrite.first {
             Some((_, number)) => number,
             None => {
-                let number = self.log.place(rewrite.output.buffer());
+                let number = self.log.register_buffer(rewrite.output.buffer());
                 rewrite.first = Some((record.position(), number));
                 number
             }

@@ -139,13 +139,13 @@ impl LogCursor {
         let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint)));
         match hinted {
             Some((buffer, hint)) if hint.offset < buffer.len() && !hint.has_jumped => Some(buffer),
-            hinted => self.enter(table, hinted.map(|(buffer, _)| buffer)),
+            hinted => self.find_segment(table, hinted.map(|(buffer, _)| buffer)),
         }
     }
 
     /// Finds the segment that contains `after`, unless it was read to its end, or else the next one. Points the
     /// hint at it. `hinted` is the segment of the current hint, whose offset is kept if it is the same one.
-    fn enter(&mut self, table: &SegmentTable, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
+    fn find_segment(&mut self, table: &SegmentTable, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
         let after = self.after;
         if let Some((_, segment)) = table.last_while(|first| *first <= after) {
             let is_hinted = hinted.is_some_and(|hinted| Arc::ptr_eq(&hinted, &segment.buffer));
@@ -205,7 +205,7 @@ impl RequiredOffset {
         offset: usize,
         work: &mut WorkBudget,
     ) -> SliceStep<RecordRef> {
-        if buffer.is_in_file() && !self.covers(&buffer, offset, work) {
+        if buffer.is_in_file() && !self.require_record(&buffer, offset, work) {
             return SliceStep::More;
         }
         SliceStep::Done(RecordRef::open(buffer, offset))
@@ -213,7 +213,7 @@ impl RequiredOffset {
 
     /// Requires the record at `offset`, with read-ahead, unless an earlier call has. Returns false if a fetch has
     /// to come first.
-    fn covers(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
+    fn require_record(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
         let mut require = |bytes: usize| {
             let from = self.0.max(offset);
             if buffer.len().min(offset + bytes) > self.0 {

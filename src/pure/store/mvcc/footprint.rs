@@ -7,7 +7,7 @@
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::WorkBudget;
 
-use super::index::From;
+use super::index::LowerBound;
 use super::store::Store;
 use super::versions::{KeyEntry, bytes_of_key};
 use super::{KeyRange, range};
@@ -97,7 +97,7 @@ impl Store {
             KeyRange::Point(key) => u64::from(self.live(key).is_some()),
             KeyRange::Between(start, end) if start >= end => 0,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
-                let from = From { key, is_after: false };
+                let from = LowerBound { key, is_after: false };
                 self.index
                     .look()
                     .count(from, range::end(keys), Revision::MAX, &mut WorkBudget::new(u32::MAX))
@@ -116,7 +116,7 @@ impl Store {
             KeyRange::Point(key) => count * tombstone_bytes(key),
             _ if most <= space || self.footprint.key_length_max <= SHORT_KEY_BYTES_MAX => most,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
-                let entries = self.index.look().live_from(From { key, is_after: false }, Revision::MAX);
+                let entries = self.index.look().live_from(LowerBound { key, is_after: false }, Revision::MAX);
                 entries.zip(0..count).map(|(entry, _)| tombstone_bytes(entry.key())).sum()
             }
         }

@@ -11,11 +11,11 @@ use etchd_stdx::work::{SliceStep, WorkBudget};
 
 use super::KeyVersion;
 use super::cursor::LogCursor;
-use super::index::From;
+use super::index::LowerBound;
 use super::records::RecordRef;
 use super::store::Store;
 use super::view::{KvView, OutOfReach};
-use super::visibility::{VisibilityLookahead, VisibleVersion, is_at};
+use super::visibility::{VisibilityLookahead, VisibleVersion, is_version_of_record};
 
 /// A hash, and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +104,7 @@ impl HashWalk {
     pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<u32> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         if let HashStage::Search { visited } = &mut self.stage {
-            let Some(keep_is_empty) = search(view, self.revision, visited, work) else {
+            let Some(keep_is_empty) = has_no_live_key(view, self.revision, visited, work) else {
                 return SliceStep::More;
             };
             self.stage = HashStage::Hash {
@@ -128,7 +128,7 @@ impl HashWalk {
             let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
             work.charge(units_of(record));
             if record.main() > compacted
-                || visibility.of(view, (addr, record), kept_at, compacted) == VisibleVersion::ThisRecord
+                || visibility.visibility_of(view, (addr, record), kept_at, compacted) == VisibleVersion::ThisRecord
             {
                 self.crc = append(self.crc, record);
             }
@@ -169,7 +169,7 @@ impl CompactionHashWalk {
         let (log, mut slot) = ((&store.log.table, store.log.end), None);
         while !work.is_spent() {
             if self.ahead == 0 && self.cursor.is_below(compact_revision) {
-                self.ahead = store.look_up_records(&self.cursor, compact_revision);
+                self.ahead = store.prefetch_record_keys(&self.cursor, compact_revision);
             }
             self.ahead = self.ahead.saturating_sub(1);
             let SliceStep::Done(next) = self.cursor.next_in(&mut slot, log, revision, work) else { break };
@@ -178,7 +178,7 @@ impl CompactionHashWalk {
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(KeyVersion::is_live);
-                version.is_some_and(|it| is_at(&it, record.position(), addr, |at| store.record(at)))
+                version.is_some_and(|it| is_version_of_record(&it, record.position(), addr, |at| store.record(at)))
             };
             let is_old = record.main() <= compact_revision;
             let is_kept = (is_old || !self.has_keys) && is_newest();
@@ -194,13 +194,13 @@ impl CompactionHashWalk {
 impl KvView {
     /// True if there were live keys at `revision`, which must not be compacted. Stops at the first one.
     pub fn has_keys_at(&self, revision: Revision) -> bool {
-        search(self, revision, &mut None, &mut WorkBudget::new(u32::MAX)) == Some(false)
+        has_no_live_key(self, revision, &mut None, &mut WorkBudget::new(u32::MAX)) == Some(false)
     }
 }
 
 /// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known. The search
 /// resumes after the key `visited`, which it updates then.
-fn search(
+fn has_no_live_key(
     view: &KvView,
     revision: Revision,
     visited: &mut Option<Vec<u8>>,
@@ -210,7 +210,7 @@ fn search(
         return Some(view.live_keys() == 0);
     }
     let mut last = None;
-    let from = From { key: visited.as_deref().unwrap_or_default(), is_after: visited.is_some() };
+    let from = LowerBound { key: visited.as_deref().unwrap_or_default(), is_after: visited.is_some() };
     for entry in view.index.look().live_from(from, revision) {
         if work.is_spent()
             && let Some(last) = last

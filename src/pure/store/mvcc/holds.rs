@@ -51,11 +51,11 @@ impl GarbageGenerations {
             unreachable_nodes: OldNodes::default(),
             spare: OldNodes::default(),
         };
-        holds.begin();
+        holds.begin_generation();
         holds
     }
 
-    fn begin(&mut self) {
+    fn begin_generation(&mut self) {
         let hold = Arc::new(GenerationHold { _heap: Arc::clone(&self.heap) });
         let nodes = std::mem::take(&mut self.spare);
         self.generations.push_back(GarbageGeneration { hold, garbage: Vec::new(), nodes });
@@ -70,7 +70,7 @@ impl GarbageGenerations {
         // A new view must not pin memory that was unlinked before it.
         let current = self.current();
         if !current.garbage.is_empty() || !current.nodes.is_empty() {
-            self.begin();
+            self.begin_generation();
             self.collect();
         }
         Arc::clone(&self.current().hold)
@@ -122,7 +122,7 @@ impl GarbageGenerations {
     }
 
     /// Transfers all remaining memory to the last view, which frees it.
-    pub(crate) fn leave(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
+    pub(crate) fn leave_to_last_view(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));
         assert!(set.is_ok(), "a store goes once");

@@ -78,7 +78,7 @@ impl KeyMap {
     }
 
     /// Allocates an entry. The caller must insert or free it.
-    pub(crate) fn make(&self, key: &[u8], version: KeyVersion) -> EntryRef {
+    pub(crate) fn alloc_entry(&self, key: &[u8], version: KeyVersion) -> EntryRef {
         EntryRef::alloc(key, version, &self.pool)
     }
 

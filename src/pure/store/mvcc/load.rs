@@ -117,7 +117,7 @@ impl StoreLoader {
             return Err(SegmentCorruption::Order { offset: image.len() });
         }
         assert_eq!(
-            self.store.log.place(&image),
+            self.store.log.register_buffer(&image),
             number,
             "a segment is added at the place it was scanned for"
         );

@@ -19,7 +19,7 @@ use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 
-use super::index::From;
+use super::index::LowerBound;
 use super::records::{RecordArena, RecordRef, require_some};
 use super::versions::KeyEntry;
 use super::view::KvView;
@@ -125,7 +125,7 @@ impl RangeWalk {
         assert!(self.query.revision <= view.revision(), "a walk goes on with newer views only");
         if let KeyRange::Point(key) = &self.query.keys {
             let key = key.clone();
-            return self.point(view, &key, work);
+            return self.read_single_key(view, &key, work);
         }
         if !self.walked {
             match self.walk(view, work) {
@@ -161,14 +161,14 @@ impl RangeWalk {
         found + self.response.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
-    fn point(&mut self, view: &KvView, key: &[u8], work: &mut WorkBudget) -> SliceStep<RangeResult> {
+    fn read_single_key(&mut self, view: &KvView, key: &[u8], work: &mut WorkBudget) -> SliceStep<RangeResult> {
         work.charge(1);
         let Some(version) = view.get(key, self.query.revision) else {
             return SliceStep::Done(RangeResult { records: Vec::new(), count: 0, more: false });
         };
         let mut records = Vec::new();
-        if !self.query.count_only && self.passes(&version) {
-            let record = self.record(view, key, version, work);
+        if !self.query.count_only && self.passes_filters(&version) {
+            let record = self.record_or_stub(view, key, version, work);
             // The record is required only once, so that the read cannot starve.
             if self.query.reads == RecordAccess::Values && std::mem::replace(&mut self.required, 1) == 0 {
                 record.require(work);
@@ -222,7 +222,7 @@ impl RangeWalk {
             return true;
         }
         if self.required == 0 {
-            let entries = view.index.look().live_from(From { key: entry.key(), is_after: false }, *revision);
+            let entries = view.index.look().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
             let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));
@@ -235,7 +235,7 @@ impl RangeWalk {
     /// The record of a version. If only keys are read and the record is in a file, a stub without the value is
     /// built instead.
     #[inline]
-    fn record(&mut self, view: &KvView, key: &[u8], version: KeyVersion, work: &mut WorkBudget) -> RecordRef {
+    fn record_or_stub(&mut self, view: &KvView, key: &[u8], version: KeyVersion, work: &mut WorkBudget) -> RecordRef {
         let record = view.record(version.addr);
         if self.query.reads == RecordAccess::Keys && record.is_unread() {
             // Copying a long key counts against the slice's budget, too.
@@ -276,9 +276,9 @@ impl RangeWalk {
             return;
         };
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
-        if !full && self.passes(&version) {
-            let record = self.record(view, entry.key(), version, work);
-            self.take(record, &version);
+        if !full && self.passes_filters(&version) {
+            let record = self.record_or_stub(view, entry.key(), version, work);
+            self.collect_record(record, &version);
             // This is the page's last key. One more record is fetched only to know whether there are more.
             if self.is_page && self.fetch_max == Some(self.fetched + 1) {
                 self.page_end = Some(entry.key().to_vec());
@@ -290,7 +290,7 @@ impl RangeWalk {
     }
 
     /// Applies etcd's filters. A bound of 0 means that there is none.
-    fn passes(&self, version: &KeyVersion) -> bool {
+    fn passes_filters(&self, version: &KeyVersion) -> bool {
         let q = &self.query;
         let inside =
             |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
@@ -300,7 +300,7 @@ impl RangeWalk {
 
     /// Adds a record to `found`, which keeps only the first `limit + 1` in the query's order.
     #[inline]
-    fn take(&mut self, record: RecordRef, version: &KeyVersion) {
+    fn collect_record(&mut self, record: RecordRef, version: &KeyVersion) {
         let ordinal = u32::try_from(self.fetched).unwrap_or(u32::MAX);
         self.fetched += 1;
         let kept_max = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
@@ -387,8 +387,8 @@ pub(super) fn end(keys: &KeyRange) -> Option<&[u8]> {
 }
 
 /// The position at which a walk over an interval starts, or resumes after its last key.
-fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
-    From { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
+fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> LowerBound<'a> {
+    LowerBound { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
 }
 
 /// Maps a value to an integer that sorts like its first eight bytes.

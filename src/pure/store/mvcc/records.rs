@@ -80,7 +80,7 @@ impl SmallBuffer {
 
     /// Appends a field unless its value is zero, as every proto3 encoder does.
     #[inline]
-    fn number(&mut self, tag: u8, value: u64) {
+    fn field_unless_zero(&mut self, tag: u8, value: u64) {
         if value != 0 {
             self.field(tag, value);
         }
@@ -106,11 +106,11 @@ impl RecordParts<'_> {
         // An empty key is written, too. It marks a revision bump: see `stored_value`.
         head.field(0x0a, self.key.len() as u64);
         // The tags are those of `KeyValue`: create_revision, mod_revision, version, value (its length) and lease.
-        middle.number(0x10, create.cast_unsigned());
-        middle.number(0x18, main.cast_unsigned());
-        middle.number(0x20, version.cast_unsigned());
-        middle.number(0x2a, self.value.len() as u64);
-        tail.number(0x30, lease.cast_unsigned());
+        middle.field_unless_zero(0x10, create.cast_unsigned());
+        middle.field_unless_zero(0x18, main.cast_unsigned());
+        middle.field_unless_zero(0x20, version.cast_unsigned());
+        middle.field_unless_zero(0x2a, self.value.len() as u64);
+        tail.field_unless_zero(0x30, lease.cast_unsigned());
 
         let length = head.len + self.key.len() + middle.len + self.value.len() + tail.len;
         let length32 = u32::try_from(length).expect("a record is smaller than 4 GiB");

@@ -201,7 +201,7 @@ impl SegmentLog {
             let is_large = change.bytes_max() >= LARGE_RECORD_BYTES;
             let size = if is_large { self.segment_bytes * SEGMENT_GROWTH_MAX } else { self.segment_size() };
             let (appender, file) = self.begin_segment(change.bytes_max().max(size), is_update);
-            let number = self.place(appender.buffer());
+            let number = self.register_buffer(appender.buffer());
             self.table.insert(position, Segment { buffer: Arc::clone(appender.buffer()), number, file });
             self.active = Some(ActiveSegment { appender, number });
         }
@@ -237,7 +237,7 @@ impl SegmentLog {
 
     /// Assigns a segment number to a buffer, and registers it in the directory. The number of the oldest replaced
     /// segment is reused once that segment is freed.
-    pub(crate) fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
+    pub(crate) fn register_buffer(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
         let number = match self.retiring.front() {
             Some(number) if !self.directory.is_taken(*number) => {
                 self.retiring.pop_front().expect("it has a front")
@@ -252,7 +252,7 @@ impl SegmentLog {
     }
 
     /// Counts a record as dead. The caller does this once for each record.
-    pub(crate) fn kill(&mut self, addr: RecordAddress, length: usize) {
+    pub(crate) fn mark_dead(&mut self, addr: RecordAddress, length: usize) {
         let dead = &mut self.dead[addr.number() as usize];
         dead.bytes += length as u64;
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
@@ -268,7 +268,7 @@ impl SegmentLog {
     }
 
     /// The number of dead bytes in a segment.
-    pub(crate) fn dead(&self, segment: &Segment) -> u64 {
+    pub(crate) fn dead_bytes_of(&self, segment: &Segment) -> u64 {
         self.dead[segment.number as usize].bytes
     }
 
@@ -304,7 +304,7 @@ impl SegmentLog {
         (self.end.main, self.end.sub + 1)
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`SegmentLog::place`] assigned. It must be the last segment
+    /// Adds a segment of a checkpoint, under the number that [`SegmentLog::register_buffer`] assigned. It must be the last segment
     /// of the log.
     pub(crate) fn add_sealed(
         &mut self,
@@ -335,9 +335,9 @@ impl SegmentLog {
 
     /// Seals the active segment, and moves all segments to the caller. The log is then empty, and continues from
     /// its previous end.
-    pub(crate) fn transfer(&mut self) -> Vec<SealedSegment> {
+    pub(crate) fn take_segments(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
-        let next = SegmentLog::new(self.segment_bytes, self.pages).behind(
+        let next = SegmentLog::new(self.segment_bytes, self.pages).continuing_after(
             self.end,
             self.next_file,
             self.bytes_total,
@@ -347,7 +347,7 @@ impl SegmentLog {
     }
 
     /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
-    pub(crate) fn behind(self, end: HistoryPosition, next_file: u64, bytes_total: u64) -> SegmentLog {
+    pub(crate) fn continuing_after(self, end: HistoryPosition, next_file: u64, bytes_total: u64) -> SegmentLog {
         SegmentLog { end, next_file, bytes_total, ..self }
     }
 

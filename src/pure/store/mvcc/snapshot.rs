@@ -86,7 +86,7 @@ impl SnapshotWalk {
             // etcd's compaction keeps the records that are visible at the compact revision. It also keeps a
             // tombstone of exactly that revision, because a watcher that starts there receives its event.
             let is_kept = record.main() > compacted
-                || match self.visibility.of(view, (addr, record), compacted, compacted) {
+                || match self.visibility.visibility_of(view, (addr, record), compacted, compacted) {
                     VisibleVersion::ThisRecord => true,
                     VisibleVersion::AnotherVersion => false,
                     VisibleVersion::Nothing => record.main() == compacted && record.is_tombstone(),

@@ -18,7 +18,7 @@ use super::clean::Cleaner;
 use super::cursor::LogCursor;
 use super::footprint::MemoryFootprint;
 use super::holds::GarbageGenerations;
-use super::index::{From, KeyIndex};
+use super::index::{LowerBound, KeyIndex};
 use super::keys::{KeyHash, KeyMap};
 use super::load::{StoreMetadata, StoreSnapshot};
 use super::page_counts::PageCountCache;
@@ -118,13 +118,13 @@ impl Store {
     /// many keys together lets the CPU overlap them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         if self.index.len() >= PREFETCH_KEYS_MIN {
-            self.look_up(keys, true);
+            self.prefetch_keys(keys, true);
         }
     }
 
     /// Loads the entries of keys into the CPU cache, whatever the size of the index. `adds` is true if missing
     /// keys will be inserted, so that their positions in the index are needed, too.
-    pub(super) fn look_up<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
+    pub(super) fn prefetch_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
         let (mut found, mut new) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD]);
         let mut hashes = [KeyHash::default(); LOOK_AHEAD];
         loop {
@@ -161,13 +161,13 @@ impl Store {
 
     /// Prefetches the keys of a walk's next records, up to a revision, and returns the number of these records. It
     /// stays within one segment, and skips segments that are in files.
-    pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
+    pub(super) fn prefetch_record_keys(&self, cursor: &LogCursor, revision: Revision) -> usize {
         let Some((buffer, offset)) = cursor.clone().place_in_memory(&self.log.table) else { return 0 };
         let keys: Vec<&[u8]> = records_up_to(&buffer.bytes()[offset..], revision)
             .map(|(.., key)| key)
             .take(LOOK_AHEAD)
             .collect();
-        self.look_up(keys.iter().copied(), false);
+        self.prefetch_keys(keys.iter().copied(), false);
         keys.len()
     }
 
@@ -192,7 +192,7 @@ impl Store {
                 }
             }
             (_, _) => {
-                let entry = self.keys.make(key, version);
+                let entry = self.keys.alloc_entry(key, version);
                 self.footprint.add_key(key);
                 self.keys.insert(hash, entry);
                 self.index.insert(entry, main);
@@ -231,7 +231,7 @@ impl Store {
         after: Option<&[u8]>,
         mut each: impl FnMut(&[u8], KeyVersion),
     ) -> Option<bytes::Bytes> {
-        let from = From { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
+        let from = LowerBound { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
         let end = range::end(keys);
         let live = self.index.look().live_from(from, Revision::MAX);
         let live = live.take_while(|entry| end.is_none_or(|end| entry.key() < end));
@@ -280,7 +280,7 @@ impl Store {
     pub fn view(&mut self) -> KvView {
         self.index.take_old(self.holds.old_nodes());
         let hold = self.holds.hold();
-        self.index.give_back(self.holds.unreachable_nodes());
+        self.index.free_nodes(self.holds.unreachable_nodes());
         KvView {
             revision: self.working_revision(),
             compact_revision: self.compact_revision,
@@ -316,7 +316,7 @@ impl Store {
     }
 
     /// The current key space for a checkpoint, taken between two transactions. Seals the active segment.
-    pub fn cut(&mut self) -> StoreSnapshot {
+    pub fn seal_for_checkpoint(&mut self) -> StoreSnapshot {
         assert_eq!(self.changes, 0, "a checkpoint lies between two transactions");
         let segments = self.log.seal();
         let marks = StoreMetadata {
@@ -454,7 +454,7 @@ impl Drop for Store {
     fn drop(&mut self) {
         let entries = self.keys.drain().chain(self.index.take_separating());
         let garbage = entries.map(|entry| UnlinkedMemory::Entry { entry }).collect();
-        self.holds.leave(garbage, self.cleaner.take_detached());
+        self.holds.leave_to_last_view(garbage, self.cleaner.take_detached());
     }
 }
 

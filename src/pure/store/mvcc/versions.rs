@@ -467,7 +467,7 @@ impl<'a> KeyEntry<'a> {
         let from = if kept.is_live() { at } else { at + 1 };
         let mut allocated = 0;
         if from < here.len() {
-            allocated = self.cut_inside(newer, here, from, garbage, pool);
+            allocated = self.drop_slots_before(newer, here, from, garbage, pool);
         } else if let Some(newer) = newer {
             newer.header.older.store(ptr::null_mut(), Ordering::Release);
             self.set_tail(newer.chunk);
@@ -494,7 +494,7 @@ impl<'a> KeyEntry<'a> {
     /// Makes slot `from` of the chunk `here` the oldest of the list: in place if more than half of the chunk
     /// stays in use, or else in a smaller copy. All older chunks were cut off before. `newer` links to `here`,
     /// and is `None` if `here` is the head. Returns the bytes that were allocated.
-    fn cut_inside(
+    fn drop_slots_before(
         self,
         newer: Option<ChunkRef<'_>>,
         here: ChunkRef<'_>,
@@ -579,7 +579,7 @@ impl ChunkChain {
     }
 
     /// Splits off a piece at the front that is small enough to be freed at once.
-    pub(crate) fn peel(&mut self) -> Option<ChunkChain> {
+    pub(crate) fn split_off_piece(&mut self) -> Option<ChunkChain> {
         let piece = self.0;
         // SAFETY: the chain owns its chunks.
         let mut last = unsafe { ChunkRef::new(piece) }?;

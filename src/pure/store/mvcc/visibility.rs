@@ -28,7 +28,7 @@ impl VisibilityLookahead {
     /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records must be passed in
     /// order, with the same `revision`, and not beyond `last`.
     #[inline]
-    pub(super) fn of(
+    pub(super) fn visibility_of(
         &mut self,
         view: &KvView,
         (addr, record): (RecordAddress, &RecordRef),
@@ -66,7 +66,7 @@ impl VisibilityLookahead {
                 None => view.get(key, revision),
             };
             let visible = match version {
-                Some(version) if is_at(&version, position, addr, |at| view.record(at)) => {
+                Some(version) if is_version_of_record(&version, position, addr, |at| view.record(at)) => {
                     VisibleVersion::ThisRecord
                 }
                 Some(_) => VisibleVersion::AnotherVersion,
@@ -79,7 +79,7 @@ impl VisibilityLookahead {
 
 /// True if `version` is the one that the record at this position and address holds. Cleaning may have given
 /// the version the address of a copy. If a transaction changes a key twice, the version is the later change.
-pub(super) fn is_at(
+pub(super) fn is_version_of_record(
     version: &KeyVersion,
     position: HistoryPosition,
     addr: RecordAddress,

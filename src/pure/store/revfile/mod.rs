@@ -133,7 +133,7 @@ impl DeadRecords {
 
     /// Marks the record that begins at `offset`.
     pub fn mark(&mut self, offset: usize) {
-        let (byte, bit) = DeadRecords::place(offset);
+        let (byte, bit) = DeadRecords::byte_and_bit(offset);
         if self.bits.len() <= byte {
             self.bits.resize(byte + 1, 0);
         }
@@ -142,11 +142,11 @@ impl DeadRecords {
 
     /// Returns true if the record that begins at `offset` is marked.
     pub fn is_marked(&self, offset: usize) -> bool {
-        let (byte, bit) = DeadRecords::place(offset);
+        let (byte, bit) = DeadRecords::byte_and_bit(offset);
         self.bits.get(byte).is_some_and(|bits| bits >> bit & 1 == 1)
     }
 
-    fn place(offset: usize) -> (usize, usize) {
+    fn byte_and_bit(offset: usize) -> (usize, usize) {
         let piece = (offset - HEADER_BYTES) / RECORD_BYTES_MIN;
         (piece / 8, piece % 8)
     }

@@ -5,7 +5,7 @@ use super::*;
 /// Call 2 begins before the second write ends and reads the value of the first write, which is legal.
 fn old_read(history: &mut History, _: &mut GroundTruth) {
     history.calls[2].invoked = 31;
-    respond(history, 2, 2, found(kv("a", 2, 2, 1, "1")));
+    respond(history, 2, 2, range_response_with_one(kv("a", 2, 2, 1, "1")));
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[
@@ -36,38 +36,38 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a wrong value",
         "was answered",
         |h, _| {
-            later(
+            append_call(
                 h,
-                RecordedRequest::Range(every(0)),
+                RecordedRequest::Range(all_keys_range(0)),
                 4,
-                list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]),
+                range_response(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]),
             )
         },
-        |h, _| respond(h, 9, 4, list(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
+        |h, _| respond(h, 9, 4, range_response(vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "x")])),
     ),
     pair(
         "C1",
         "a wrong version",
         "was answered",
-        |h, _| later(h, RecordedRequest::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
-        |h, _| respond(h, 9, 4, found(kv("b", 4, 4, 2, "3"))),
+        |h, _| append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 4, range_response_with_one(kv("b", 4, 4, 1, "3"))),
+        |h, _| respond(h, 9, 4, range_response_with_one(kv("b", 4, 4, 2, "3"))),
     ),
     pair(
         "C1",
         "a read of nothing",
         "was answered",
         |h, _| {
-            later(h, RecordedRequest::Range(one("c", 0)), 4, ResponseBody::Range(RecordedRange::default()))
+            append_call(h, RecordedRequest::Range(single_key_range("c", 0)), 4, ResponseBody::Range(RecordedRange::default()))
         },
-        |h, _| last(h).request = RecordedRequest::Range(one("b", 0)),
+        |h, _| last(h).request = RecordedRequest::Range(single_key_range("b", 0)),
     ),
     pair(
         "C1",
         "a wrong count",
         "was answered",
         |h, _| {
-            let request = RangeRequest { count_only: true, ..every(0) };
-            later(
+            let request = RangeRequest { count_only: true, ..all_keys_range(0) };
+            append_call(
                 h,
                 RecordedRequest::Range(request),
                 4,
@@ -81,9 +81,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "more that is not told",
         "was answered",
         |h, _| {
-            let request = RangeRequest { limit: 1, ..every(0) };
+            let request = RangeRequest { limit: 1, ..all_keys_range(0) };
             let found = RecordedRange { kvs: vec![kv("a", 2, 3, 2, "2")], more: true, count: 2 };
-            later(h, RecordedRequest::Range(request), 4, ResponseBody::Range(found));
+            append_call(h, RecordedRequest::Range(request), 4, ResponseBody::Range(found));
         },
         |h, _| {
             let found = RecordedRange { kvs: vec![kv("a", 2, 3, 2, "2")], more: false, count: 2 };
@@ -94,7 +94,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "two writes of one revision",
         "which it did not make",
-        |h, _| later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
+        |h, _| append_call(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
         |h, _| {
             last(h).request = txn(&[("c", "4")]);
             respond(h, 9, 4, ResponseBody::Txn { succeeded: true, responses: vec![ResponseBody::Put(None)] });
@@ -104,8 +104,8 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a revision that never was",
         "which never was",
-        |h, _| later(h, RecordedRequest::Range(one("b", 0)), 4, found(kv("b", 4, 4, 1, "3"))),
-        |h, _| respond(h, 9, 9, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 4, range_response_with_one(kv("b", 4, 4, 1, "3"))),
+        |h, _| respond(h, 9, 9, range_response_with_one(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
     pair(
@@ -123,21 +123,21 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "the wrong branch",
         "was answered",
-        |h, _| later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
+        |h, _| append_call(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() }),
         |h, _| respond(h, 9, 4, ResponseBody::Txn { succeeded: false, responses: Vec::new() }),
     ),
     pair(
         "C1",
         "a future revision that is there",
         "refused as FutureRevision",
-        |h, _| rejected(h, range(5, false), DefiniteError::FutureRevision),
+        |h, _| append_rejected_call(h, range(5, false), DefiniteError::FutureRevision),
         |h, _| last(h).request = range(4, false),
     ),
     pair(
         "C1",
         "compacted although it is not",
         "refused as Compacted",
-        |h, _| rejected(h, range(1, false), DefiniteError::Compacted),
+        |h, _| append_rejected_call(h, range(1, false), DefiniteError::Compacted),
         |h, _| last(h).request = range(2, false),
     ),
     pair(
@@ -145,7 +145,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "compacted before anybody asked for it",
         "refused as Compacted",
         |h, _| {
-            rejected(h, range(1, false), DefiniteError::Compacted);
+            append_rejected_call(h, range(1, false), DefiniteError::Compacted);
             (last(h).invoked, last(h).returned) = (85, 95);
         },
         |h, _| last(h).returned = 89,
@@ -155,7 +155,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a lease not found that is there",
         "refused as LeaseNotFound",
         |h, _| {
-            rejected(
+            append_rejected_call(
                 h,
                 RecordedRequest::Put(PutRequest { lease: 8, ..put_request("c", "4") }),
                 DefiniteError::LeaseNotFound,
@@ -167,14 +167,14 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a lease that exists although it does not",
         "refused as LeaseExists",
-        |h, _| rejected(h, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), DefiniteError::LeaseExists),
+        |h, _| append_rejected_call(h, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), DefiniteError::LeaseExists),
         |h, _| last(h).request = RecordedRequest::Grant(LeaseGrantRequest::new(2, 8)),
     ),
     pair(
         "C1",
         "no space for a read",
         "refused as NoSpace",
-        |h, _| rejected(h, put("c", "4"), DefiniteError::NoSpace),
+        |h, _| append_rejected_call(h, put("c", "4"), DefiniteError::NoSpace),
         |h, _| last(h).request = range(0, false),
     ),
     pair(
@@ -182,7 +182,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a refusal without reason",
         "refused as Other",
         |h, _| {
-            rejected(h, put("c", "4"), DefiniteError::Other);
+            append_rejected_call(h, put("c", "4"), DefiniteError::Other);
             last(h).outcome = CallOutcome::Unknown;
         },
         |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::Other),
@@ -203,7 +203,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a call that was made again although it had been taken",
         "and took effect as revision 5",
         |h, t| {
-            later(h, put("zz", "4"), 5, ResponseBody::Put(None));
+            append_call(h, put("zz", "4"), 5, ResponseBody::Put(None));
             last(h).outcome = CallOutcome::Rejected(DefiniteError::NotTaken);
             unwatched(h, t);
         },
@@ -215,8 +215,8 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a write with the right effect and the wrong answer",
         "was answered",
         |h, t| {
-            later(h, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
-            publish(h, t, vec![removed("b", 5)]);
+            append_call(h, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
+            publish(h, t, vec![delete_change("b", 5)]);
         },
         |h, _| respond(h, 9, 5, ResponseBody::Delete { deleted: 1, previous: vec![kv("b", 4, 4, 1, "3")] }),
     ),

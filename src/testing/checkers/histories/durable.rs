@@ -3,26 +3,26 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::checkers::durable::recovered;
+use crate::checkers::durable::check_recovery;
 
 /// One transaction puts `zx` and `zy` as revision 5.
 fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
-    later(history, txn(&[("zx", "4"), ("zy", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
-    publish(history, truth, vec![wrote(kv("zx", 5, 5, 1, "4")), wrote(kv("zy", 5, 5, 1, "5"))]);
+    append_call(history, txn(&[("zx", "4"), ("zy", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
+    publish(history, truth, vec![put_change(kv("zx", 5, 5, 1, "4")), put_change(kv("zy", 5, 5, 1, "5"))]);
 }
 
 /// One request deletes `zx` and `zy` as revision 6.
 fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
     two_unwatched(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
-    later(
+    append_call(
         history,
         RecordedRequest::Delete(request),
         6,
         ResponseBody::Delete { deleted: 2, previous: Vec::new() },
     );
-    publish(history, truth, vec![removed("zx", 6), removed("zy", 6)]);
+    publish(history, truth, vec![delete_change("zx", 6), delete_change("zy", 6)]);
 }
 
 /// Makes the result of the last call unknown to its client.
@@ -36,7 +36,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "an acknowledged put is lost",
         "was told of revision 5, which is lost",
         |h, _| {
-            later(h, put("zz", "4"), 5, ResponseBody::Put(None));
+            append_call(h, put("zz", "4"), 5, ResponseBody::Put(None));
             unheard(h);
         },
         |h, _| respond(h, 9, 5, ResponseBody::Put(None)),
@@ -81,7 +81,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C8",
         "an acknowledged delete is lost",
         "was told of revision 4, which is lost",
-        |h, _| later(h, delete("zz"), 4, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
+        |h, _| append_call(h, delete("zz"), 4, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
         |h, _| respond(h, 9, 4, ResponseBody::Delete { deleted: 1, previous: Vec::new() }),
     )
     .also(&["C1"]),
@@ -110,9 +110,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, t| {
             two_unwatched(h, t);
             for revision in 6..8 {
-                later(h, put("zx", "6"), revision, ResponseBody::Put(None));
+                append_call(h, put("zx", "6"), revision, ResponseBody::Put(None));
                 unheard(h);
-                publish(h, t, vec![wrote(kv("zx", 5, revision, revision - 4, "6"))]);
+                publish(h, t, vec![put_change(kv("zx", 5, revision, revision - 4, "6"))]);
             }
         },
         |h, _| drop(h.calls.pop()),
@@ -122,21 +122,21 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "two deletes, and one call that can have made each of them",
         "nobody can have made revision 8",
         |h, t| {
-            later(h, put("zx", "4"), 5, ResponseBody::Put(None));
-            publish(h, t, vec![wrote(kv("zx", 5, 5, 1, "4"))]);
+            append_call(h, put("zx", "4"), 5, ResponseBody::Put(None));
+            publish(h, t, vec![put_change(kv("zx", 5, 5, 1, "4"))]);
             // The delete of the interval may have made either revision, the delete of the single key only the
             // first.
             let all = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
             for request in [RecordedRequest::Delete(all), delete("zx")] {
-                later(h, request, 6, ResponseBody::Compact);
+                append_call(h, request, 6, ResponseBody::Compact);
                 unheard(h);
             }
-            publish(h, t, vec![removed("zx", 6)]);
+            publish(h, t, vec![delete_change("zx", 6)]);
             let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
-            later(h, txn(&[("zx", "5"), ("zy", "6")]), 7, ResponseBody::Txn { succeeded: true, responses });
-            publish(h, t, vec![wrote(kv("zx", 7, 7, 1, "5")), wrote(kv("zy", 7, 7, 1, "6"))]);
-            later(h, RecordedRequest::Range(one("b", 0)), 7, found(kv("b", 4, 4, 1, "3")));
-            publish(h, t, vec![removed("zx", 8), removed("zy", 8)]);
+            append_call(h, txn(&[("zx", "5"), ("zy", "6")]), 7, ResponseBody::Txn { succeeded: true, responses });
+            publish(h, t, vec![put_change(kv("zx", 7, 7, 1, "5")), put_change(kv("zy", 7, 7, 1, "6"))]);
+            append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 7, range_response_with_one(kv("b", 4, 4, 1, "3")));
+            publish(h, t, vec![delete_change("zx", 8), delete_change("zy", 8)]);
         },
         |h, _| drop(h.calls.remove(11)),
     ),
@@ -197,7 +197,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a revision without a change",
         "revision 5 changed nothing",
         |h, t| {
-            later(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() });
+            append_call(h, txn(&[]), 4, ResponseBody::Txn { succeeded: true, responses: Vec::new() });
             h.calls[9].outcome = CallOutcome::Unknown;
             t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 2 });
         },
@@ -236,7 +236,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a compaction that is shown lower",
         "a compaction at 4 was acknowledged and is not shown",
         |h, t| {
-            later(h, compact(4), 4, ResponseBody::Compact);
+            append_call(h, compact(4), 4, ResponseBody::Compact);
             t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 4 });
         },
         |_, t| t.seen[5].compact_revision = 3,
@@ -255,7 +255,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a second compaction below",
         "answered below the compaction at 2",
         |h, t| {
-            later(h, compact(3), 4, ResponseBody::Compact);
+            append_call(h, compact(3), 4, ResponseBody::Compact);
             t.seen.push(SeenRevisions { at: 115, revision: 4, compact_revision: 3 });
         },
         |h, _| last(h).request = compact(2),
@@ -324,7 +324,7 @@ const RESTARTS: &[(&str, &str, RestartEdit, RestartEdit)] = &[
         "revision 4 is not what it was",
         |_| {},
         |r| {
-            r.found.get_mut(&4).expect("there").push(wrote(kv("q", 4, 4, 1, "q")));
+            r.found.get_mut(&4).expect("there").push(put_change(kv("q", 4, 4, 1, "q")));
         },
     ),
     (
@@ -373,12 +373,12 @@ impl RestartState {
 pub(super) fn check_recovered() -> Vec<PairResult> {
     let (mut history, mut truth) = base();
     two_keys(&mut history, &mut truth);
-    publish(&mut history, &mut truth, vec![removed("b", 6)]);
+    publish(&mut history, &mut truth, vec![delete_change("b", 6)]);
     let check = |(name, says, legal, illegal): &(&'static str, &'static str, RestartEdit, RestartEdit)| {
         let found = truth.revisions.iter().zip(2..).map(|(published, at)| (at, published.changes.clone()));
         let restart = RestartState { found: found.collect(), revision: 6, compact_revision: -1 };
         let found = |restart: &RestartState| {
-            recovered(&truth, truth.revision(), &restart.found, restart.revision, restart.compact_revision)
+            check_recovery(&truth, truth.revision(), &restart.found, restart.revision, restart.compact_revision)
         };
         check_pair(["C8", name, says], restart, legal, illegal, found)
     };

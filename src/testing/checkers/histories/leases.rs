@@ -183,7 +183,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             let RecordedRequest::Put(put) = &mut last(h).request else { unreachable!("a put") };
             put.lease = 9;
             t.revisions[3].changes[0].kv.lease = 9;
-            publish(h, t, vec![removed("zz", 6)]);
+            publish(h, t, vec![delete_change("zz", 6)]);
             let end = 3 * SECOND + SECOND / 2;
             (t.revisions[4].at, t.seen.last_mut().expect("seen").at) = (end, end);
         },

@@ -19,10 +19,10 @@ fn lock_call(
 /// Publishes the next revision, which changes one key of lease 9. Also removes the watches, which would miss it.
 fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
     let revision = truth.revision() + 1;
-    let put = wrote(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
+    let put = put_change(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
     truth
         .revisions
-        .push(PublishedRevision { at, changes: vec![if is_delete { removed(key, revision) } else { put }] });
+        .push(PublishedRevision { at, changes: vec![if is_delete { delete_change(key, revision) } else { put }] });
     truth.seen.push(SeenRevisions { at, revision, compact_revision: 2 });
     history.watches.clear();
 }

@@ -194,25 +194,25 @@ fn txn(puts: &[(&'static str, &'static str)]) -> RecordedRequest {
     RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() })
 }
 
-fn one(key: &'static str, revision: Revision) -> RangeRequest {
+fn single_key_range(key: &'static str, revision: Revision) -> RangeRequest {
     RangeRequest { key: key.into(), revision, ..RangeRequest::default() }
 }
 
 /// A range over all keys at a revision.
-fn every(revision: Revision) -> RangeRequest {
-    RangeRequest { range_end: "zz".into(), ..one("a", revision) }
+fn all_keys_range(revision: Revision) -> RangeRequest {
+    RangeRequest { range_end: "zz".into(), ..single_key_range("a", revision) }
 }
 
 /// A read of the key `a`.
 fn range(revision: Revision, serializable: bool) -> RecordedRequest {
-    RecordedRequest::Range(RangeRequest { serializable, ..one("a", revision) })
+    RecordedRequest::Range(RangeRequest { serializable, ..single_key_range("a", revision) })
 }
 
-fn found(kv: KeyValue) -> ResponseBody {
-    list(vec![kv])
+fn range_response_with_one(kv: KeyValue) -> ResponseBody {
+    range_response(vec![kv])
 }
 
-fn list(kvs: Vec<KeyValue>) -> ResponseBody {
+fn range_response(kvs: Vec<KeyValue>) -> ResponseBody {
     let count = kvs.len() as i64;
     ResponseBody::Range(RecordedRange { kvs, more: false, count })
 }
@@ -229,16 +229,16 @@ fn event(kv: KeyValue) -> RecordedEvent {
     RecordedEvent { is_delete: false, kv, previous: None }
 }
 
-fn gone(key: &'static str, main: Revision) -> KeyValue {
+fn tombstone(key: &'static str, main: Revision) -> KeyValue {
     KeyValue { key: key.into(), mod_revision: main, ..KeyValue::default() }
 }
 
-fn wrote(kv: KeyValue) -> StoredChange {
+fn put_change(kv: KeyValue) -> StoredChange {
     StoredChange { is_delete: false, kv }
 }
 
-fn removed(key: &'static str, main: Revision) -> StoredChange {
-    StoredChange { is_delete: true, kv: gone(key, main) }
+fn delete_change(key: &'static str, main: Revision) -> StoredChange {
+    StoredChange { is_delete: true, kv: tombstone(key, main) }
 }
 
 /// A watch of the keys from `a` to `z`.
@@ -277,9 +277,9 @@ fn base() -> (History, GroundTruth) {
     let calls = vec![
         call(10, 20, put("a", "1"), 2, ResponseBody::Put(None)),
         call(30, 40, put("a", "2"), 3, ResponseBody::Put(None)),
-        call(50, 60, range(0, false), 3, found(a3.clone())),
-        call(61, 62, range(0, true), 3, found(a3.clone())),
-        call(63, 64, range(2, false), 3, found(a2.clone())),
+        call(50, 60, range(0, false), 3, range_response_with_one(a3.clone())),
+        call(61, 62, range(0, true), 3, range_response_with_one(a3.clone())),
+        call(63, 64, range(2, false), 3, range_response_with_one(a2.clone())),
         call(65, 66, delete("b"), 3, ResponseBody::Delete { deleted: 0, previous: Vec::new() }),
         call(
             67,
@@ -307,7 +307,7 @@ fn base() -> (History, GroundTruth) {
     let renewals =
         vec![RecordedRenewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
     let changes = [(15, a2), (35, a3), (75, b4)];
-    let revisions = changes.map(|(at, kv)| PublishedRevision { at, changes: vec![wrote(kv)] });
+    let revisions = changes.map(|(at, kv)| PublishedRevision { at, changes: vec![put_change(kv)] });
     let seen = [(5, 1, -1), (15, 2, -1), (35, 3, -1), (75, 4, -1), (95, 4, 2)];
     let truth = GroundTruth {
         revisions: revisions.to_vec(),
@@ -341,14 +341,14 @@ fn last(history: &mut History) -> &mut RecordedCall {
 }
 
 /// Adds a call after all others. It lasts 10 ns, and the first added one begins at 110 ns.
-fn later(history: &mut History, request: RecordedRequest, revision: Revision, response: ResponseBody) {
+fn append_call(history: &mut History, request: RecordedRequest, revision: Revision, response: ResponseBody) {
     let invoked = last(history).invoked + 20;
     history.calls.push(call(invoked, invoked + 10, request, revision, response));
 }
 
 /// Adds a call that was rejected.
-fn rejected(history: &mut History, request: RecordedRequest, rejection: DefiniteError) {
-    later(history, request, 0, ResponseBody::Compact);
+fn append_rejected_call(history: &mut History, request: RecordedRequest, rejection: DefiniteError) {
+    append_call(history, request, 0, ResponseBody::Compact);
     last(history).outcome = CallOutcome::Rejected(rejection);
 }
 
@@ -376,14 +376,14 @@ fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<StoredCh
 /// One transaction puts `c` and `d` as revision 5. They are in response 4 of the watch.
 fn two_keys(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
-    later(history, txn(&[("c", "4"), ("d", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
-    publish(history, truth, vec![wrote(kv("c", 5, 5, 1, "4")), wrote(kv("d", 5, 5, 1, "5"))]);
+    append_call(history, txn(&[("c", "4"), ("d", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
+    publish(history, truth, vec![put_change(kv("c", 5, 5, 1, "4")), put_change(kv("d", 5, 5, 1, "5"))]);
 }
 
 /// Puts `zz`, which no watch covers, as revision 5.
 fn unwatched(history: &mut History, truth: &mut GroundTruth) {
-    later(history, put("zz", "4"), 5, ResponseBody::Put(None));
-    publish(history, truth, vec![wrote(kv("zz", 5, 5, 1, "4"))]);
+    append_call(history, put("zz", "4"), 5, ResponseBody::Put(None));
+    publish(history, truth, vec![put_change(kv("zz", 5, 5, 1, "4"))]);
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::*;
 
 /// Adds a serializable range at the end of the history.
 fn serializable(history: &mut History, request: RangeRequest, response: ResponseBody) {
-    later(history, RecordedRequest::Range(RangeRequest { serializable: true, ..request }), 4, response);
+    append_call(history, RecordedRequest::Range(RangeRequest { serializable: true, ..request }), 4, response);
 }
 
 /// The keys `a` and `b` at the end of the base history.
@@ -19,7 +19,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "which was shown before",
         |h, _| {
             h.calls[3].life = 1;
-            respond(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
+            respond(h, 3, 2, range_response_with_one(kv("a", 2, 2, 1, "1")));
         },
         |h, _| h.calls[3].life = 0,
     ),
@@ -28,7 +28,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a serializable read below an acknowledged write",
         "which was shown before",
         |h, _| {
-            h.calls[3] = call(79, 82, range(0, true), 3, found(kv("a", 2, 3, 2, "2")));
+            h.calls[3] = call(79, 82, range(0, true), 3, range_response_with_one(kv("a", 2, 3, 2, "2")));
         },
         |h, _| h.calls[3].invoked = 81,
     ),
@@ -37,9 +37,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a serializable read below another one",
         "which was shown before",
         |h, _| {
-            serializable(h, every(0), list(both()));
-            serializable(h, every(0), found(kv("a", 2, 3, 2, "2")));
-            respond(h, 10, 3, found(kv("a", 2, 3, 2, "2")));
+            serializable(h, all_keys_range(0), range_response(both()));
+            serializable(h, all_keys_range(0), range_response_with_one(kv("a", 2, 3, 2, "2")));
+            respond(h, 10, 3, range_response_with_one(kv("a", 2, 3, 2, "2")));
             h.calls[10].life = 1;
         },
         |h, _| h.calls[10].life = 0,
@@ -50,15 +50,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was answered",
         |h, _| {
             h.calls[3].invoked = 25;
-            respond(h, 3, 2, found(kv("a", 2, 2, 1, "1")));
+            respond(h, 3, 2, range_response_with_one(kv("a", 2, 2, 1, "1")));
         },
-        |h, _| respond(h, 3, 2, found(kv("a", 2, 2, 1, "x"))),
+        |h, _| respond(h, 3, 2, range_response_with_one(kv("a", 2, 2, 1, "x"))),
     ),
     pair(
         "C2",
         "an old revision with a newer value",
         "was answered",
-        |h, _| h.calls[4] = call(63, 64, range(3, false), 3, found(kv("a", 2, 3, 2, "2"))),
+        |h, _| h.calls[4] = call(63, 64, range(3, false), 3, range_response_with_one(kv("a", 2, 3, 2, "2"))),
         |h, _| h.calls[4].request = range(2, false),
     ),
     pair(
@@ -72,15 +72,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C2",
         "an answer below the revision that was named",
         "was answered at revision 2",
-        |h, _| h.calls[4] = call(38, 64, range(3, false), 3, found(kv("a", 2, 3, 2, "2"))),
-        |h, _| respond(h, 4, 2, found(kv("a", 2, 3, 2, "2"))),
+        |h, _| h.calls[4] = call(38, 64, range(3, false), 3, range_response_with_one(kv("a", 2, 3, 2, "2"))),
+        |h, _| respond(h, 4, 2, range_response_with_one(kv("a", 2, 3, 2, "2"))),
     ),
     pair(
         "C2",
         "an answer at a revision that never was",
         "was answered at revision 5",
-        |h, _| serializable(h, one("b", 0), found(kv("b", 4, 4, 1, "3"))),
-        |h, _| respond(h, 9, 5, found(kv("b", 4, 4, 1, "3"))),
+        |h, _| serializable(h, single_key_range("b", 0), range_response_with_one(kv("b", 4, 4, 1, "3"))),
+        |h, _| respond(h, 9, 5, range_response_with_one(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
     pair(
@@ -88,23 +88,23 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a wrong count at an old revision",
         "was answered",
         |h, _| {
-            let request = RangeRequest { count_only: true, ..every(3) };
-            later(
+            let request = RangeRequest { count_only: true, ..all_keys_range(3) };
+            append_call(
                 h,
                 RecordedRequest::Range(request),
                 4,
                 ResponseBody::Range(RecordedRange { count: 1, ..RecordedRange::default() }),
             );
         },
-        |h, _| last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..every(4) }),
+        |h, _| last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..all_keys_range(4) }),
     ),
     pair(
         "C2",
         "more than the limit",
         "was answered",
-        |h, _| serializable(h, RangeRequest { limit: 2, ..every(0) }, list(both())),
+        |h, _| serializable(h, RangeRequest { limit: 2, ..all_keys_range(0) }, range_response(both())),
         |h, _| {
-            let request = RangeRequest { limit: 1, serializable: true, ..every(0) };
+            let request = RangeRequest { limit: 1, serializable: true, ..all_keys_range(0) };
             last(h).request = RecordedRequest::Range(request);
         },
     ),
@@ -112,9 +112,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C2",
         "values where keys were asked for",
         "was answered",
-        |h, _| serializable(h, one("b", 0), found(kv("b", 4, 4, 1, "3"))),
+        |h, _| serializable(h, single_key_range("b", 0), range_response_with_one(kv("b", 4, 4, 1, "3"))),
         |h, _| {
-            let request = RangeRequest { keys_only: true, serializable: true, ..one("b", 0) };
+            let request = RangeRequest { keys_only: true, serializable: true, ..single_key_range("b", 0) };
             last(h).request = RecordedRequest::Range(request);
         },
     ),
@@ -123,21 +123,21 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "the wrong order",
         "was answered",
         |h, _| {
-            let request = RangeRequest { sort_order: 2, ..every(0) };
-            serializable(h, request, list(both().into_iter().rev().collect()));
+            let request = RangeRequest { sort_order: 2, ..all_keys_range(0) };
+            serializable(h, request, range_response(both().into_iter().rev().collect()));
         },
-        |h, _| respond(h, 9, 4, list(both())),
+        |h, _| respond(h, 9, 4, range_response(both())),
     ),
     pair(
         "C2",
         "a key that the filter keeps out",
         "was answered",
         |h, _| {
-            let request = RangeRequest { max_mod_revision: 4, ..every(0) };
-            serializable(h, request, list(both()));
+            let request = RangeRequest { max_mod_revision: 4, ..all_keys_range(0) };
+            serializable(h, request, range_response(both()));
         },
         |h, _| {
-            let request = RangeRequest { max_mod_revision: 3, serializable: true, ..every(0) };
+            let request = RangeRequest { max_mod_revision: 3, serializable: true, ..all_keys_range(0) };
             last(h).request = RecordedRequest::Range(request);
         },
     ),

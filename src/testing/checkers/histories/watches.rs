@@ -29,8 +29,8 @@ fn fragments(history: &mut History, truth: &mut GroundTruth) {
 
 /// `b` is deleted as revision 5, which is response 4 of the watch.
 fn deletion(history: &mut History, truth: &mut GroundTruth) {
-    later(history, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
-    publish(history, truth, vec![removed("b", 5)]);
+    append_call(history, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
+    publish(history, truth, vec![delete_change("b", 5)]);
 }
 
 /// The client ends the watch after its first event. The confirmation is response 1.
@@ -117,13 +117,13 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "an event without its lease",
         "instead of",
         |h, t| {
-            later(
+            append_call(
                 h,
                 RecordedRequest::Put(PutRequest { lease: 9, ..put_request("c", "4") }),
                 5,
                 ResponseBody::Put(None),
             );
-            publish(h, t, vec![wrote(KeyValue { lease: 9, ..kv("c", 5, 5, 1, "4") })]);
+            publish(h, t, vec![put_change(KeyValue { lease: 9, ..kv("c", 5, 5, 1, "4") })]);
             t.leases[0].gone = None;
             t.ended = 4 * SECOND;
         },
@@ -162,7 +162,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             h.watches[0].request.filters.no_delete = true;
         },
         |h, _| {
-            let delete = RecordedEvent { is_delete: true, ..event(gone("b", 5)) };
+            let delete = RecordedEvent { is_delete: true, ..event(tombstone("b", 5)) };
             h.watches[0].responses.insert(4, response(130, 5, events(vec![delete])));
         },
     ),

@@ -69,7 +69,7 @@ pub(super) fn open(
         check_disk_health(config, data)?;
     }
     if restart::has_restarted() || waiter.has_begun {
-        count_repair(config);
+        record_repair(config);
     }
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
@@ -132,7 +132,7 @@ fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
 }
 
 /// Adds the current time to the file of recent repairs, and drops older times. A failure is only logged.
-fn count_repair(config: &ServerConfig) {
+fn record_repair(config: &ServerConfig) {
     let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
     let text: String = times.map(|at| format!("{at}\n")).collect();
     if let Err(error) = NoteKind::Repairs.file(&config.storage.layout.data_dir).write(&text) {

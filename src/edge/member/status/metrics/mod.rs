@@ -150,26 +150,26 @@ pub fn render(now: &MetricSources, process: Option<&ProcessStats>) -> String {
 
 fn collect(now: &MetricSources, process: Option<&ProcessStats>) -> MetricFamilies {
     let mut families = MetricFamilies::default();
-    server(&mut families, now);
+    add_server_metrics(&mut families, now);
     peers::add(&mut families, now);
-    storage(&mut families, now);
+    add_storage_metrics(&mut families, now);
     memory::add(&mut families, now);
     shadow::add(&mut families, now);
-    debugging(&mut families, now);
-    calls(&mut families, now);
-    health(&mut families, &now.shards.health);
-    clients(&mut families, now);
+    add_debugging_metrics(&mut families, now);
+    add_rpc_metrics(&mut families, now);
+    add_health_metrics(&mut families, &now.shards.health);
+    add_client_metrics(&mut families, now);
     if let Some(process) = process {
         process::add(&mut families, process);
     }
     families
 }
 
-fn has_leader(families: &mut MetricFamilies, is_known: bool) {
+fn add_has_leader(families: &mut MetricFamilies, is_known: bool) {
     families.gauge("etcd_server_has_leader", "1 if this member knows a leader.", flag(is_known));
 }
 
-fn repair_in_progress(families: &mut MetricFamilies, is_repairing: bool) {
+fn add_repair_in_progress(families: &mut MetricFamilies, is_repairing: bool) {
     families.gauge(
         "etchd_repair_in_progress",
         "1 while this member waits for its peers, or gets their data, to replace corrupt data.",
@@ -177,7 +177,7 @@ fn repair_in_progress(families: &mut MetricFamilies, is_repairing: bool) {
     );
 }
 
-fn corruption(families: &mut MetricFamilies, now: &MetricSources) {
+fn add_corruption_metrics(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     families.counter(
         "etchd_corrupt_files_total",
@@ -191,7 +191,7 @@ fn corruption(families: &mut MetricFamilies, now: &MetricSources) {
         MetricType::COUNTER,
         repairs.into_iter().map(|(source, count)| counter(&[("source", source)], count)),
     );
-    repair_in_progress(families, now.view.is_repairing);
+    add_repair_in_progress(families, now.view.is_repairing);
     families.gauge(
         "etchd_scrub_last_completed_timestamp_seconds",
         "Unix time at which the scrubber last finished verifying all files, or 0 if it has not since startup.",
@@ -200,8 +200,8 @@ fn corruption(families: &mut MetricFamilies, now: &MetricSources) {
 }
 
 /// Adds the metrics about the member's identity, Raft, corruption, quota, alarms and request latency.
-fn server(families: &mut MetricFamilies, now: &MetricSources) {
-    corruption(families, now);
+fn add_server_metrics(families: &mut MetricFamilies, now: &MetricSources) {
+    add_corruption_metrics(families, now);
     let counters = &now.counters;
     let id = format!("{:x}", now.member_id);
     families.labelled_gauge(
@@ -222,7 +222,7 @@ fn server(families: &mut MetricFamilies, now: &MetricSources) {
         let label = [("cluster_version", version.strip_suffix(".0").unwrap_or(version))];
         families.labelled_gauge("etcd_cluster_version", "The cluster's version, as a label.", &label, 1.0);
     }
-    has_leader(families, now.view.leader != 0);
+    add_has_leader(families, now.view.leader != 0);
     families.gauge(
         "etcd_server_is_leader",
         "1 if this member is the leader.",
@@ -333,7 +333,7 @@ fn server(families: &mut MetricFamilies, now: &MetricSources) {
             counter(&[("client_api_version", version), ("type", kind)], client.requests)
         }),
     );
-    applies(families, counters.apply_times.kinds());
+    add_apply_durations(families, counters.apply_times.kinds());
     families.add(
         "etcd_server_request_duration_seconds",
         "Request latency by request type.",
@@ -350,7 +350,7 @@ fn server(families: &mut MetricFamilies, now: &MetricSources) {
     );
 }
 
-fn applies(families: &mut MetricFamilies, applies: &[ApplyStats]) {
+fn add_apply_durations(families: &mut MetricFamilies, applies: &[ApplyStats]) {
     families.add(
         "etcd_server_apply_duration_seconds",
         "Apply latency by operation.",
@@ -364,7 +364,7 @@ fn applies(families: &mut MetricFamilies, applies: &[ApplyStats]) {
 }
 
 /// Adds the metrics about the disk, the store, certificate expiry and gRPC traffic.
-fn storage(families: &mut MetricFamilies, now: &MetricSources) {
+fn add_storage_metrics(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     families.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
@@ -451,7 +451,7 @@ fn storage(families: &mut MetricFamilies, now: &MetricSources) {
 }
 
 /// Adds the `etcd_debugging_*` metrics about the store, watches, leases and authentication.
-fn debugging(families: &mut MetricFamilies, now: &MetricSources) {
+fn add_debugging_metrics(families: &mut MetricFamilies, now: &MetricSources) {
     let counters = &now.counters;
     let watch = now.shards.watch;
     families.gauge(
@@ -522,7 +522,7 @@ fn labels_of(rpc: Rpc) -> [(&'static str, &'static str); 3] {
 
 /// Adds the metrics about RPCs. Every series exists from the start, because `rate()` would miss the first
 /// event of a series that begins at 1.
-fn calls(families: &mut MetricFamilies, now: &MetricSources) {
+fn add_rpc_metrics(families: &mut MetricFamilies, now: &MetricSources) {
     // These are most series of a scrape. Sorting their labels is much cheaper than sorting the series.
     let mut rpcs: Vec<_> = Rpc::ALL.iter().map(|rpc| labels_of(*rpc)).zip(&now.shards.calls).collect();
     rpcs.sort_unstable_by_key(|(labels, _)| *labels);
@@ -569,7 +569,7 @@ fn calls(families: &mut MetricFamilies, now: &MetricSources) {
 }
 
 /// Adds etchd's own metrics about loop turns, client limits, memory held for clients, and traces.
-fn clients(families: &mut MetricFamilies, now: &MetricSources) {
+fn add_client_metrics(families: &mut MetricFamilies, now: &MetricSources) {
     families.histogram(
         "etchd_loop_turn_duration_seconds",
         "Duration of event loop iterations. A new request waits for the current iteration to finish.",
@@ -629,7 +629,7 @@ fn clients(families: &mut MetricFamilies, now: &MetricSources) {
     );
 }
 
-fn health(families: &mut MetricFamilies, counters: &HealthCounters) {
+fn add_health_metrics(families: &mut MetricFamilies, counters: &HealthCounters) {
     families.counter("etcd_server_health_success", "Successful /health checks.", counters.good);
     families.counter("etcd_server_health_failures", "Failed /health checks.", counters.bad);
     let done = || counters.checks().filter(|check| check.passed_count + check.failed_count > 0);
@@ -849,7 +849,7 @@ mod tests {
         let mut seconds = Histogram::doubling(0.0001, 20);
         seconds.observe(0.0001);
         let mut families = MetricFamilies::default();
-        applies(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
+        add_apply_durations(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
         let text = families.encode();
         assert!(text.contains("# TYPE etcd_server_apply_duration_seconds histogram\n"), "{text}");
         for bound in ["0.0001", "52.4288"] {

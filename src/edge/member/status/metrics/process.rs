@@ -62,8 +62,8 @@ impl ProcessStats {
     /// The metrics while the server starts: no leader is known, and nothing has been counted yet.
     pub fn text_at_start(is_repairing: bool) -> String {
         let mut families = MetricFamilies::default();
-        super::has_leader(&mut families, false);
-        super::repair_in_progress(&mut families, is_repairing);
+        super::add_has_leader(&mut families, false);
+        super::add_repair_in_progress(&mut families, is_repairing);
         if let Ok(process) = ProcessStats::read() {
             add(&mut families, &process);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
 
-use super::{FeatureMetric, ProcessStats, applies, collect, tests, usage};
+use super::{FeatureMetric, ProcessStats, add_apply_durations, collect, tests, usage};
 use crate::status::http::{self, HttpStep, MemberStatus};
 use etchd_sequencer::node::ApplyStats;
 use etchd_state::api::rpcs::Rpc;
@@ -32,7 +32,7 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     };
     now.shards.health.record(&checked);
     let mut families = collect(&now, Some(&ProcessStats::default()));
-    applies(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
+    add_apply_durations(&mut families, &[ApplyStats { operation: "Put", success: true, seconds }]);
 
     let (usage_stats, mut period) = (UsageStats::default(), PeriodCounters::default());
     period.clients.add(b"client", &[1; 5]);
@@ -42,7 +42,7 @@ fn all_families() -> BTreeMap<String, MetricFamily> {
     families.0.into_iter().map(|family| (family.name().to_owned(), family)).collect()
 }
 
-fn row(family: &MetricFamily) -> String {
+fn markdown_row(family: &MetricFamily) -> String {
     let name = family.name();
     let series =
         family.get_metric().first().unwrap_or_else(|| panic!("give {name} a series in all_families"));
@@ -55,7 +55,7 @@ fn row(family: &MetricFamily) -> String {
 fn the_metric_reference_is_current() {
     let families = all_families();
     let table = |is_own: bool| -> String {
-        let rows = families.values().filter(|family| family.name().starts_with("etchd_") == is_own).map(row);
+        let rows = families.values().filter(|family| family.name().starts_with("etchd_") == is_own).map(markdown_row);
         format!("| metric | type | labels | description |\n|---|---|---|---|\n{}", rows.collect::<String>())
     };
     let text =

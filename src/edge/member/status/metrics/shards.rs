@@ -76,7 +76,7 @@ impl ShardCounts {
             calls.add(more);
         }
         if self.seconds.is_empty() {
-            self.seconds = vec![front::seconds(); other.seconds.len()];
+            self.seconds = vec![front::default_seconds_histogram(); other.seconds.len()];
         }
         self.seconds.iter_mut().zip(&other.seconds).for_each(|(seconds, more)| seconds.merge(more));
         self.durations.iter_mut().zip(&other.durations).for_each(|(durations, more)| durations.add(more));

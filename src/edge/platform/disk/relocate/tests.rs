@@ -38,7 +38,7 @@ fn whole() -> Option<[String; 2]> {
 
 /// Runs the startup steps on the directory.
 fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, DiskError> {
-    let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
+    let relocated = Relocation::begin(data_dir)?.map(Relocation::move_data).transpose()?;
     DataDirectory::open(&DiskOptions {
         data_dir: data_dir.to_owned(),
         wal_dir: None,
@@ -54,7 +54,7 @@ fn listed(directory: &Path) -> Vec<String> {
 
 fn assert_moved(data_dir: &Path) {
     assert_eq!(served_from(&data_dir.join("member/etchd")), whole());
-    assert!(has_note(data_dir) && !has_earlier_note(data_dir));
+    assert!(has_placeholder(data_dir) && !has_earlier_note(data_dir));
     assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
     assert_eq!(listed(&own_directory(data_dir)), ["data", "log"]);
@@ -78,15 +78,15 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
         let mut on_step = |step| {
             left = left.checked_sub(1).unwrap_or_else(|| resume_unwind(Box::new(step)));
         };
-        let Err(killed) = catch_unwind(AssertUnwindSafe(|| relocation.carry_out_in_steps(&mut on_step)))
+        let Err(killed) = catch_unwind(AssertUnwindSafe(|| relocation.move_data_in_steps(&mut on_step)))
         else {
             return steps;
         };
         let step = *killed.downcast::<&str>().expect("it was killed");
         steps.push(step);
         assert_eq!(served_from(&own_directory(data_dir)), whole(), "{step}");
-        assert!(!two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
-        assert!(has_note(data_dir));
+        assert!(!has_two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
+        assert!(has_placeholder(data_dir));
         start(data_dir).expect("goes on");
         assert_moved(data_dir);
     }
@@ -131,7 +131,7 @@ fn the_move_excludes_a_server_of_an_earlier_release() {
     let earlier = || take_lock(&scratch.0.join("etchd/LOCK"), Duration::ZERO);
     let relocation = Relocation::begin(&scratch.0).expect("is free").expect("has the former layout");
     assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
-    assert_eq!(relocation.carry_out().expect("moves"), RelocationOutcome::Moved);
+    assert_eq!(relocation.move_data().expect("moves"), RelocationOutcome::Moved);
 }
 
 #[test]
@@ -161,21 +161,21 @@ fn data_in_both_places_is_distinguished() {
 
     // `scp -r` follows the symlink of an earlier release.
     duplicate();
-    assert!(!two_states(data_dir));
+    assert!(!has_two_states(data_dir));
     start(data_dir).expect("takes either");
     assert_moved(data_dir);
 
     // An operator has put a backup into one of the two locations.
     duplicate();
     write(&former.join(SEGMENT), "gol");
-    assert!(two_states(data_dir));
+    assert!(has_two_states(data_dir));
     assert!(matches!(start(data_dir), Err(DiskError::TwoStates(_))));
     assert_eq!(served_from(&moved), whole(), "nothing was changed");
 
     // An earlier release has replaced the link with a snapshot from its leader.
     fs::remove_dir_all(data_dir.join("member/snap/db")).expect("removes");
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
-    assert!(!two_states(data_dir));
+    assert!(!has_two_states(data_dir));
     start(data_dir).expect("goes on with that");
     assert_eq!(fs::read_to_string(moved.join(SEGMENT)).expect("is there"), "gol");
     assert_eq!(served_from(&data_dir.join("member/etchd.1")), whole());

@@ -60,7 +60,7 @@ impl LogThread {
             loop {
                 match job_receiver.receive() {
                     Some(WalThreadRequest::Write(job)) => {
-                        let full = response.send(job.carry_out()).is_err();
+                        let full = response.send(job.write_durably()).is_err();
                         assert!(!full, "the loop takes a result before it asks again");
                         nudger.wake();
                     }
@@ -104,10 +104,10 @@ impl LogThread {
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         self.writes.push(token, segment, offset, buffer);
-        if !self.writes.is_alone() {
+        if !self.writes.should_write_inline() {
             self.submit();
         }
-        self.writes.give_out(out);
+        self.writes.take_completed_writes(out);
     }
 
     /// Begins a turn of the loop, and performs a held write inline. If `may_sleep` is false, the loop has other
@@ -122,8 +122,8 @@ impl LogThread {
             HeldWriteAction::Nothing => {}
             HeldWriteAction::ToOthers => self.submit(),
             HeldWriteAction::ToLoop => {
-                self.writes.write_alone(|result| fault.pass(IoOperation::LogWrite, result));
-                self.writes.give_out(out);
+                self.writes.write_inline(|result| fault.pass(IoOperation::LogWrite, result));
+                self.writes.take_completed_writes(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit();
             }
@@ -134,11 +134,11 @@ impl LogThread {
     pub(super) fn take_results(&mut self, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         while let Some(WalWriteResult { number, block, result }) = self.results.receive() {
             self.writes.in_flight(number).1.give_back(block);
-            self.writes.completed(number, fault.pass(IoOperation::LogWrite, result));
-            self.writes.give_out(out);
+            self.writes.handle_write_result(number, fault.pass(IoOperation::LogWrite, result));
+            self.writes.take_completed_writes(out);
             self.submit();
             // Writes that `submit` did not start because of a failure are returned as failed.
-            self.writes.give_out(out);
+            self.writes.take_completed_writes(out);
         }
         self.writes.take_files_done(out);
     }
@@ -179,7 +179,7 @@ impl Drop for LogThread {
 }
 
 impl WalWriteJob {
-    fn carry_out(self) -> WalWriteResult {
+    fn write_durably(self) -> WalWriteResult {
         let result = self.durability.write(&self.file, &self.block[..self.length], self.offset);
         WalWriteResult { number: self.number, block: self.block, result }
     }

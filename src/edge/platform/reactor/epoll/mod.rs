@@ -21,7 +21,7 @@ use std::time::Duration;
 use self::log::LogThread;
 use self::sockets::{EpollSockets, EventSource};
 use crate::io::{
-    Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
+    Completion, ConnId, CredentialIo, FileIo, Io, WalIo, SendPieces, SetupError, SocketIo, Waker,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::AlignedBuffer;
@@ -96,7 +96,7 @@ impl EpollReactor {
             Err(error) => panic!("epoll_wait failed, which only a bug explains: {error}"),
         };
         for event in &self.readiness[..count] {
-            self.sockets.note(EventSource::of(event.u64), event.events.cast_signed());
+            self.sockets.record_event(EventSource::of(event.u64), event.events.cast_signed());
         }
     }
 }
@@ -170,13 +170,13 @@ impl Io for EpollReactor {
         // This is the last step before sleeping. A wake from here on finds the loop asleep.
         let sleeps = may_sleep && self.wake.try_sleep();
         if let (false, Some(log)) = (sleeps, &mut self.log) {
-            log.writes().give_way();
+            log.writes().yield_to_writer();
         }
         self.poll(if sleeps { timeout } else { Some(Duration::ZERO) });
         let woken = self.wake.awake();
         self.now = Clock.now();
 
-        self.sockets.work(self.now, &mut self.fault, out);
+        self.sockets.handle_ready_sockets(self.now, &mut self.fault, out);
         if let (true, Some(log)) = (woken.nudged, &mut self.log) {
             log.take_results(&mut self.fault, out);
         }
@@ -188,7 +188,7 @@ impl Io for EpollReactor {
             out.push(Completion::Woken);
         }
         if let Some(log) = &mut self.log {
-            log.writes().look_for_company(out);
+            log.writes().check_for_contention(out);
         }
     }
 
@@ -263,7 +263,7 @@ impl SocketIo for EpollReactor {
     }
 }
 
-impl LogIo for EpollReactor {
+impl WalIo for EpollReactor {
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogThread::blocked)
     }

@@ -132,7 +132,7 @@ impl EpollSockets {
     }
 
     /// Records an epoll event.
-    pub(super) fn note(&mut self, source: EventSource, events: i32) {
+    pub(super) fn record_event(&mut self, source: EventSource, events: i32) {
         match source {
             // `LoopWake` already holds the reason for the wake.
             EventSource::Wake => {}
@@ -156,11 +156,11 @@ impl EpollSockets {
     /// Returns true if there is something to do before the kernel reports anything.
     pub(super) fn has_work(&self) -> bool {
         let accepts = (0..self.listeners.len()).any(|index| self.may_accept(index));
-        accepts || !self.writable.is_empty() || !self.readable.is_empty() && !self.pool.is_empty()
+        accepts || !self.writable.is_empty() || !self.readable.is_empty() && !self.pool.is_exhausted()
     }
 
     /// Handles the sockets that are ready, up to the limits of a turn.
-    pub(super) fn work(
+    pub(super) fn handle_ready_sockets(
         &mut self,
         now: Monotonic,
         fault: &mut OptionalFaultHook,
@@ -169,10 +169,10 @@ impl EpollSockets {
         self.accept(now, fault, out);
         for conn in mem::take(&mut self.writable) {
             if self.connections.get(conn.0).is_some_and(|connection| connection.sending) {
-                self.go_on_sending(conn, fault, out);
+                self.continue_send(conn, fault, out);
             }
         }
-        while out.len() < COMPLETIONS_PER_TURN && !self.pool.is_empty() {
+        while out.len() < COMPLETIONS_PER_TURN && !self.pool.is_exhausted() {
             let Some(conn) = self.readable.pop_front() else { return };
             self.receive(conn, fault, out);
         }
@@ -208,7 +208,7 @@ impl EpollSockets {
                         self.listeners.set_busy(index, false);
                     }
                     // Transient errors are retried at once, others after the pause.
-                    Err(error) => drop(self.listeners.failed(index, &error, now)),
+                    Err(error) => drop(self.listeners.handle_accept_error(index, &error, now)),
                 }
             }
         }
@@ -224,10 +224,10 @@ impl EpollSockets {
             };
             // The kernel lacks memory or watches. The pause wakes the loop for another attempt.
             static REPEATS: RepeatedWarnings = RepeatedWarnings::new();
-            if REPEATS.count(error.to_string(), now).is_some() {
+            if REPEATS.admit(error.to_string(), now).is_some() {
                 tracing::error!(%error, "cannot add a listener to epoll; retrying");
             }
-            self.listeners.failed(index, &error, now);
+            self.listeners.handle_accept_error(index, &error, now);
             true
         });
         // The listeners stayed busy, so they are accepted from as soon as their pause is over.
@@ -305,8 +305,8 @@ impl EpollSockets {
             return;
         }
         let mut buffer = self.pool.take().expect("checked by the caller");
-        let space = buffer.spare_capacity().len();
-        let result = system::receive(connection.socket.as_fd(), buffer.spare_capacity());
+        let space = buffer.whole_capacity_mut().len();
+        let result = system::receive(connection.socket.as_fd(), buffer.whole_capacity_mut());
         match fault.pass(IoOperation::Receive, result) {
             Ok(0) => {
                 connection.ended = true;
@@ -350,7 +350,7 @@ impl EpollSockets {
         };
         assert!(!mem::replace(&mut connection.sending, true), "one send at a time");
         connection.send.start(pieces);
-        let blocked = !self.go_on_sending(conn, fault, ready);
+        let blocked = !self.continue_send(conn, fault, ready);
         let connection = self.connections.get_mut(conn.0).expect("was there");
         if blocked && !mem::replace(&mut connection.reports_space, true) {
             // If the socket has become ready meanwhile, that is reported at once.
@@ -363,7 +363,7 @@ impl EpollSockets {
 
     /// Sends until the socket is full, and returns false then. If the send completes or fails first, its completion
     /// goes to `out`.
-    fn go_on_sending(
+    fn continue_send(
         &mut self,
         conn: ConnId,
         fault: &mut OptionalFaultHook,
@@ -454,7 +454,7 @@ mod tests {
     fn a_failed_registration_of_a_listener_is_retried() {
         let (mut sockets, now) = (EpollSockets::new(1, 4_096), Monotonic(0));
         sockets.listen(crate::reactor::tests::loopback());
-        let [broken, epoll] = [system::event(), system::epoll()].map(|made| made.expect("has descriptors"));
+        let [broken, epoll] = [system::new_eventfd(), system::epoll()].map(|made| made.expect("has descriptors"));
         let pause = sockets.resume_accepting(broken.as_fd(), now).expect("schedules a retry");
         assert_eq!(sockets.resume_accepting(epoll.as_fd(), now + pause), None);
         assert!(sockets.unregistered.is_empty());

@@ -58,7 +58,7 @@ impl RingFeatures {
     pub fn probe() -> Result<RingFeatures, SetupError> {
         let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_register, libc::SYS_io_uring_enter];
         if system::may_call(&calls) == Some(false) {
-            return Err(SetupError::Forbidden("use io_uring", system::call_is_deadly()));
+            return Err(SetupError::Forbidden("use io_uring", system::seccomp_kill_error()));
         }
         let mut queue = RingQueue::new(true)?;
         let mut features = RingFeatures {
@@ -112,19 +112,19 @@ fn receive_once(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<boo
     io::Write::write_all(&mut &peer, b"?")?;
     let token = OperationToken::of(IoOperation::Receive, 0);
     queue.push_plain(PlainOperation::Receive(socket.as_raw_fd(), receive::GROUP), token);
-    let first = next(queue)?;
+    let first = wait_for_completion(queue)?;
     let taken = first.buffer.map(|number| pool.take(number, 1));
     let multishot = first.more && taken.is_some_and(|bytes| *bytes == *b"?");
     drop(peer);
     let mut more = first.more;
     while more {
-        more = next(queue)?.more;
+        more = wait_for_completion(queue)?.more;
     }
     if first.result < 0 { Err(error_of(first.result)) } else { Ok(multishot) }
 }
 
 /// Waits up to about five seconds for the next completion.
-fn next(queue: &mut RingQueue) -> io::Result<ReapedCompletion> {
+fn wait_for_completion(queue: &mut RingQueue) -> io::Result<ReapedCompletion> {
     const TURNS: u32 = 100;
     for _ in 0..TURNS {
         queue.try_enter(WaitMode::AtMost(Duration::from_millis(50)))?;

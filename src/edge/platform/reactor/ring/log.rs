@@ -62,10 +62,10 @@ impl LogWriter {
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
         self.writes.push(token, segment, offset, buffer);
-        if !self.writes.is_alone() {
+        if !self.writes.should_write_inline() {
             self.submit(queue);
         }
-        self.writes.give_out(out);
+        self.writes.take_completed_writes(out);
     }
 
     /// Begins a turn of the loop, and performs a held write inline, after submitting the queued operations. If
@@ -84,8 +84,8 @@ impl LogWriter {
                 if queue.has_submissions() {
                     queue.enter(WaitMode::Submit);
                 }
-                self.writes.write_alone(|result| queue.fault().pass(IoOperation::LogWrite, result));
-                self.writes.give_out(out);
+                self.writes.write_inline(|result| queue.fault().pass(IoOperation::LogWrite, result));
+                self.writes.take_completed_writes(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit(queue);
             }
@@ -94,7 +94,7 @@ impl LogWriter {
 
     /// Handles the completion of a write, or of the sync that follows one. A write that needs an `fdatasync` starts
     /// it. Otherwise the finished writes go to `out`, and the next ones are queued.
-    pub(super) fn written(
+    pub(super) fn handle_completion(
         &mut self,
         reaped: ReapedCompletion,
         queue: &mut RingQueue,
@@ -119,11 +119,11 @@ impl LogWriter {
             // Otherwise the disk would be idle until the end of the turn.
             return queue.enter(WaitMode::Submit);
         }
-        self.writes.completed(number, result);
-        self.writes.give_out(out);
+        self.writes.handle_write_result(number, result);
+        self.writes.take_completed_writes(out);
         self.submit(queue);
         // Writes that `submit` did not start because of a failure are returned as failed.
-        self.writes.give_out(out);
+        self.writes.take_completed_writes(out);
     }
 
     fn submit(&mut self, queue: &mut RingQueue) {

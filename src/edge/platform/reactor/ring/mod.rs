@@ -38,7 +38,7 @@ use self::receive::ReceivePool;
 use self::sockets::RingSockets;
 use self::token::OperationToken;
 use crate::io::{
-    Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
+    Completion, ConnId, CredentialIo, FileIo, Io, WalIo, SendPieces, SetupError, SocketIo, Waker,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::{AlignedBlock, AlignedBuffer};
@@ -141,17 +141,17 @@ impl RingReactor {
     /// Passes a completion to the sockets or the WAL writer, restarts the eventfd read, or repeats a failed wakeup.
     fn handle(&mut self, reaped: ReapedCompletion, out: &mut Vec<Completion<OwnedFd>>) {
         match reaped.token.operation {
-            IoOperation::Accept => self.sockets.accepted(reaped, &mut self.queue, self.now, out),
-            IoOperation::Receive => self.sockets.received(reaped, &mut self.queue, &mut self.pool, out),
-            IoOperation::Send => self.sockets.sent(reaped, &mut self.queue, out),
+            IoOperation::Accept => self.sockets.handle_accept_completion(reaped, &mut self.queue, self.now, out),
+            IoOperation::Receive => self.sockets.handle_receive_completion(reaped, &mut self.queue, &mut self.pool, out),
+            IoOperation::Send => self.sockets.handle_send_completion(reaped, &mut self.queue, out),
             IoOperation::LogWrite | IoOperation::LogSync => {
                 let log = self.log.as_mut().expect("a log write comes of a log");
-                log.written(reaped, &mut self.queue, out);
+                log.handle_completion(reaped, &mut self.queue, out);
             }
             IoOperation::WakeRead => {
                 let is_normal = reaped.result > 0
                     || reaped.result == -libc::ENOMEM
-                    || system::is_passing(&error_of(reaped.result));
+                    || system::is_transient(&error_of(reaped.result));
                 assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
                 self.read_wakes();
             }
@@ -225,7 +225,7 @@ impl Io for RingReactor {
             log.begin_turn(may_sleep, &mut self.queue, &mut self.ready);
         }
         self.pool.recycle();
-        self.sockets.arm_starved(&mut self.queue, self.pool.free());
+        self.sockets.arm_starved(&mut self.queue, self.pool.available_buffers());
         let resume = self.sockets.resume_accepting(&mut self.queue, self.now);
         out.append(&mut self.ready);
 
@@ -243,7 +243,7 @@ impl Io for RingReactor {
             // A single further turn is usual after a send. A yield there would let other programs delay the
             // next request.
             let is_busy = mem::replace(&mut self.stayed_awake, true);
-            if is_busy && self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
+            if is_busy && self.log.as_mut().is_some_and(|log| log.writes().yield_to_writer()) {
                 // Collect the operations that completed during the yield.
                 self.queue.enter(WaitMode::Look);
             }
@@ -266,7 +266,7 @@ impl Io for RingReactor {
             out.push(Completion::Woken);
         }
         if let Some(log) = &mut self.log {
-            log.writes().look_for_company(out);
+            log.writes().check_for_contention(out);
         }
     }
 
@@ -338,7 +338,7 @@ impl SocketIo for RingReactor {
     }
 
     fn connections(&self) -> usize {
-        self.sockets.connections()
+        self.sockets.connection_count()
     }
 
     fn stop_accepting(&mut self) {
@@ -350,7 +350,7 @@ impl SocketIo for RingReactor {
     }
 }
 
-impl LogIo for RingReactor {
+impl WalIo for RingReactor {
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogWriter::blocked)
     }

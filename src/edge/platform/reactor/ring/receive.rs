@@ -53,7 +53,7 @@ impl ReceivePool {
 
     /// Returns the number of buffers that the kernel has. This includes filled ones whose completions were
     /// not handled yet.
-    pub(super) fn free(&self) -> usize {
+    pub(super) fn available_buffers(&self) -> usize {
         self.free
     }
 

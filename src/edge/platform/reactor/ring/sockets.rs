@@ -81,7 +81,7 @@ impl RingSockets {
         self.listeners.take_kept()
     }
 
-    pub(super) fn connections(&self) -> usize {
+    pub(super) fn connection_count(&self) -> usize {
         self.connections.len()
     }
 
@@ -93,7 +93,7 @@ impl RingSockets {
 
     /// Reports the new socket, unless the listener was stopped. If the multishot accept has ended, this re-arms it,
     /// closes a stopped listener, or pauses one that has run out of resources.
-    pub(super) fn accepted(
+    pub(super) fn handle_accept_completion(
         &mut self,
         reaped: ReapedCompletion,
         queue: &mut RingQueue,
@@ -112,7 +112,7 @@ impl RingSockets {
         self.listeners.set_busy(index, false);
         if self.listeners.is_stopped(index) {
             self.listeners.close(index);
-        } else if reaped.result >= 0 || self.listeners.failed(index, &error_of(reaped.result), now) {
+        } else if reaped.result >= 0 || self.listeners.handle_accept_error(index, &error_of(reaped.result), now) {
             self.arm_accept(index, queue);
         }
     }
@@ -170,7 +170,7 @@ impl RingSockets {
 
     /// Reports the bytes, or the end of the stream. If the multishot receive has ended, this re-arms it, queues the
     /// connection for a buffer, or finishes a pending close.
-    pub(super) fn received(
+    pub(super) fn handle_receive_completion(
         &mut self,
         reaped: ReapedCompletion,
         queue: &mut RingQueue,
@@ -271,7 +271,7 @@ impl RingSockets {
 
     /// Resubmits the rest after a partial send or a transient error. Otherwise reports success or failure, unless
     /// the connection is closing.
-    pub(super) fn sent(
+    pub(super) fn handle_send_completion(
         &mut self,
         reaped: ReapedCompletion,
         queue: &mut RingQueue,
@@ -291,7 +291,7 @@ impl RingSockets {
                     return;
                 }
             }
-            _ if !connection.closing && system::is_passing(&error_of(reaped.result)) => {
+            _ if !connection.closing && system::is_transient(&error_of(reaped.result)) => {
                 connection.submit_send(conn, queue);
                 return;
             }

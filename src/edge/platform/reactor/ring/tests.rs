@@ -54,7 +54,7 @@ fn as_many_starved_receives_are_armed_as_there_are_buffers() {
     let ring = &mut world.io;
     let before = ring.queue.in_flight();
     ring.pool.recycle();
-    ring.sockets.arm_starved(&mut ring.queue, ring.pool.free());
+    ring.sockets.arm_starved(&mut ring.queue, ring.pool.available_buffers());
     assert_eq!(ring.queue.in_flight() - before, 1);
     for _ in 0..4 {
         held.push(world.next());
@@ -76,7 +76,7 @@ fn an_accept_that_ended_is_armed_again() {
     let mut queue = RingQueue::new(true).expect("io_uring works here");
     let mut sockets = RingSockets::new(vec![listener], &mut queue);
     let now = Clock.now();
-    sockets.accepted(reaped, &mut queue, now, &mut Vec::new());
+    sockets.handle_accept_completion(reaped, &mut queue, now, &mut Vec::new());
     let left = sockets.resume_accepting(&mut queue, now).expect("is paused");
     assert_eq!(left, Duration::from_millis(limits::shard::ACCEPT_PAUSE_MILLISECONDS));
     assert_eq!(sockets.resume_accepting(&mut queue, now + left), None, "is armed again");
@@ -100,7 +100,7 @@ impl WakeBackend for Sleeper {
 fn only_a_message_that_fails_completes_at_its_sender() {
     let mut world = World::new(HostOptions::new(Vec::new(), None));
     let (mut other, no_ring) =
-        (RingQueue::new(true).expect("io_uring works here"), system::event().expect("is made"));
+        (RingQueue::new(true).expect("io_uring works here"), system::new_eventfd().expect("is made"));
     let sleepers =
         [other.descriptor(), no_ring.as_raw_fd()].map(|ring| Arc::new(Sleeper(ring, AtomicU64::new(0))));
     let [reached, missed] = sleepers.clone().map(|sleeper| Waker::new(sleeper));

@@ -42,7 +42,7 @@ impl NameConstraints {
                 && !excluded.has_address(*address)
         };
         let allows_domain = |permitted: &DomainConstraints, excluded: &DomainConstraints, name: &str| {
-            is_domain(name) && (permitted.is_empty() || permitted.contain(name)) && !excluded.overlap(name)
+            is_domain(name) && (permitted.is_empty() || permitted.covers(name)) && !excluded.overlap(name)
         };
         let allows_uri = |authority: &&str| {
             let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
@@ -57,7 +57,7 @@ impl NameConstraints {
             let mailbox = (local, domain.to_ascii_lowercase());
             let is_permitted = permitted.mailboxes.is_empty() && permitted.email_domains.is_empty()
                 || permitted.mailboxes.contains(&mailbox)
-                || permitted.email_domains.contain(domain);
+                || permitted.email_domains.covers(domain);
             is_permitted && !excluded.mailboxes.contains(&mailbox) && !excluded.email_domains.overlap(domain)
         };
         names.addresses.iter().all(allows_address)
@@ -159,7 +159,7 @@ impl DomainConstraints {
     }
 
     /// True if a constraint matches the name or one of its parent domains, ignoring case.
-    fn contain(&self, name: &str) -> bool {
+    fn covers(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let suffixes = name.match_indices('.').flat_map(|(dot, _)| [&name[dot..], &name[dot + 1..]]);
         ["", &name].into_iter().chain(suffixes).any(|suffix| self.all.contains(suffix))
@@ -167,7 +167,7 @@ impl DomainConstraints {
 
     /// True if the name is covered, or is a wildcard that could stand for a covered name.
     fn overlap(&self, name: &str) -> bool {
-        self.contain(name)
+        self.covers(name)
             || name.starts_with('*')
                 && parent(&name.to_ascii_lowercase()).is_some_and(|it| self.parents.contains(it))
     }

@@ -65,7 +65,7 @@ impl<'a> CertificateExtensions<'a> {
                 return Err("x509: key identifier or authority info access incorrectly marked critical");
             }
             let is_handled = match oid {
-                [0x55, 0x1d, arc] => extensions.add(*arc, value).ok_or_else(|| invalid(*arc))?,
+                [0x55, 0x1d, arc] => extensions.add(*arc, value).ok_or_else(|| malformed_extension_text(*arc))?,
                 AUTHORITY_INFO_ACCESS => {
                     validate_info_access(value).map(|()| true).ok_or("x509: invalid authority info access")?
                 }
@@ -132,7 +132,7 @@ impl<'a> CertificateExtensions<'a> {
     }
 }
 
-fn invalid(arc: u8) -> &'static str {
+fn malformed_extension_text(arc: u8) -> &'static str {
     match arc {
         SUBJECT_KEY_ID | AUTHORITY_KEY_ID => "x509: invalid key identifier",
         KEY_USAGE => "x509: invalid key usage",

@@ -35,7 +35,7 @@ impl CallFetches {
             };
             let (client, call, fetch) = self.waiting.pop_of(has_space)?;
             if is_alive(call) {
-                self.in_flight.push((client, call, fetch.wait()));
+                self.in_flight.push((client, call, fetch.waiter()));
                 return Some(fetch);
             }
             self.pinning.retain(|other| *other != call);
@@ -52,7 +52,7 @@ impl CallFetches {
         Some(call)
     }
 
-    pub(crate) fn pinning(&self) -> impl Iterator<Item = &SlabKey> {
+    pub(crate) fn pinning_calls(&self) -> impl Iterator<Item = &SlabKey> {
         self.pinning.iter()
     }
 }

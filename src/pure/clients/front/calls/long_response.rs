@@ -66,7 +66,7 @@ impl LongResponse {
 
     /// Makes the next part require its records again, because the kernel may evict them from the page cache while
     /// the response waits for its client.
-    pub(crate) fn pause(&mut self) {
+    pub(crate) fn reset_required_records(&mut self) {
         self.required = RequiredRecords::default();
     }
 

@@ -107,7 +107,7 @@ impl CallTable {
     }
 
     /// Puts a read at the end of the queue for slices.
-    pub(crate) fn read_in_turn(&mut self, key: SlabKey) {
+    pub(crate) fn queue_for_slice(&mut self, key: SlabKey) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
             self.reading.of((origin.client, origin.rpc.row().class.lists_keys())).push_back(key);
         }
@@ -116,7 +116,7 @@ impl CallTable {
     /// Parks a read until its records have been fetched.
     pub(crate) fn fetch_for(&mut self, key: SlabKey, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
-        let is_pinning = call.pinned().is_some();
+        let is_pinning = call.pinned_revision().is_some();
         #[cfg(any(test, feature = "testing"))]
         let is_pinning = is_pinning && self.fetch_bug != Some(FetchBug::PinsNothing);
         self.fetches.add(call.origin.client, key, is_pinning, fetch);
@@ -136,7 +136,7 @@ impl CallTable {
                 #[cfg(any(test, feature = "testing"))]
                 _ if self.fetch_bug == Some(FetchBug::LostWake) => {}
                 Some(CallState::Responding(response)) if response.is_short() => return self.all.remove(key),
-                _ => self.read_in_turn(key),
+                _ => self.queue_for_slice(key),
             }
         }
         None
@@ -162,7 +162,7 @@ impl CallTable {
     /// `bytes_min`.
     pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<SlabKey> {
         let lists = || {
-            let reads = self.reading.values().chain(self.fetches.pinning());
+            let reads = self.reading.values().chain(self.fetches.pinning_calls());
             let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));
             reads.filter(|(_, call)| matches!(call.state, CallState::Range { .. } | CallState::Txn { .. }))
         };
@@ -174,8 +174,8 @@ impl CallTable {
 
     /// The lowest revision that reads need.
     pub(crate) fn oldest_pinned(&self) -> Option<Revision> {
-        let reads = self.reading.values().chain(self.fetches.pinning());
-        let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::pinned);
+        let reads = self.reading.values().chain(self.fetches.pinning_calls());
+        let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::pinned_revision);
         reads.chain(self.snapshot_pins.oldest()).min()
     }
 }
@@ -453,7 +453,7 @@ impl Call {
     }
 
     /// The lowest revision whose history the cleaner has to keep for this call.
-    pub(crate) fn pinned(&self) -> Option<Revision> {
+    pub(crate) fn pinned_revision(&self) -> Option<Revision> {
         match &self.state {
             CallState::Range { walk, .. } => Some(walk.revision()),
             CallState::Txn { revision, .. } => Some(*revision),

@@ -87,11 +87,11 @@ impl StreamRead {
     }
 
     /// How many more records the request's limit allows, or `None` without a limit.
-    fn left(&self) -> Option<i64> {
+    fn records_left(&self) -> Option<i64> {
         (self.request.limit > 0).then(|| self.request.limit - self.sent)
     }
 
-    /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
+    /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt_chunk_size`] has to be
     /// called with its size.
     pub(crate) fn step(
         &mut self,
@@ -101,8 +101,8 @@ impl StreamRead {
     ) -> SliceStep<RangeChunk> {
         let (found, mut required) = match self.found.take() {
             Some(found) => found,
-            None => match self.walk(view).step(view, work) {
-                SliceStep::Done(found) if !self.begin_in_key_order(&found) => (found, 0),
+            None => match self.current_walk(view).step(view, work) {
+                SliceStep::Done(found) if !self.restart_in_key_order(&found) => (found, 0),
                 SliceStep::Done(_) | SliceStep::More => return SliceStep::More,
             },
         };
@@ -118,10 +118,10 @@ impl StreamRead {
     }
 
     /// The walk of the current chunk, which is started if there is none. A limit of 0 reads all records.
-    fn walk(&mut self, view: &KvView) -> &mut RangeWalk {
+    fn current_walk(&mut self, view: &KvView) -> &mut RangeWalk {
         // etcd sends everything at once when the limit is negative. Records in files may not all fit into
         // memory.
-        let limit = match self.left() {
+        let limit = match self.records_left() {
             Some(left) => left.min(self.chunk_max),
             None if self.request.limit < 0
                 && (self.request.sort_target != 0 || self.sent == 0 && !view.has_files()) =>
@@ -144,9 +144,9 @@ impl StreamRead {
     /// Restarts in key order if these records are the first of several chunks and are sorted by something else,
     /// which a request without a sort order may specify. etcd sorts each chunk and continues from its last key, so
     /// it skips some keys and repeats others. Returns true if it has restarted.
-    fn begin_in_key_order(&mut self, found: &RangeResult) -> bool {
+    fn restart_in_key_order(&mut self, found: &RangeResult) -> bool {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
-        let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
+        let begins_again = is_sorted && found.more && self.records_left() != Some(found.records.len() as i64);
         if begins_again {
             self.walk = None;
             self.is_in_key_order = true;
@@ -160,7 +160,7 @@ impl StreamRead {
         self.walk = None;
         let before = self.sent;
         self.sent += i64::try_from(found.records.len()).expect("fewer than 2^63 records");
-        let is_last = !found.more || self.left() == Some(0);
+        let is_last = !found.more || self.records_left() == Some(0);
         if let Some(last) = found.records.last() {
             // The next chunk starts at the smallest key after the last one.
             let mut next = last.key().to_vec();
@@ -182,7 +182,7 @@ impl StreamRead {
 
     /// Doubles or halves the number of records of the next chunk, so that messages approach the request
     /// limit.
-    pub(crate) fn adapt(&mut self, message_bytes: usize) {
+    pub(crate) fn adapt_chunk_size(&mut self, message_bytes: usize) {
         if message_bytes < self.request_bytes_max / 2 {
             self.chunk_max = self.chunk_max.saturating_mul(2);
         } else if message_bytes > self.request_bytes_max * 2 {
@@ -222,7 +222,7 @@ mod tests {
                 SliceStep::More => panic!("a slice is enough"),
                 SliceStep::Done(chunk) => chunk,
             };
-            read.adapt(0);
+            read.adapt_chunk_size(0);
             let name = |record: &RecordRef| String::from_utf8(record.key().to_vec()).expect("a name");
             chunks.push((response.records.iter().map(name).collect(), response.count));
             if is_last {

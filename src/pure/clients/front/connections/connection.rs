@@ -193,13 +193,13 @@ impl ClientConnection {
     }
 
     /// Unregisters a waiting call, because its handler is about to resume it.
-    pub(crate) fn take_up(&mut self, call: &mut Call) {
+    pub(crate) fn unregister_call(&mut self, call: &mut Call) {
         self.release(call);
         self.calls.remove(&call.origin.stream);
     }
 
     /// True if a long response of this weight may start now.
-    pub(crate) fn may_make(&mut self, weight: u32) -> bool {
+    pub(crate) fn may_start_long_response(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
         self.long_responses.has_space(weight, account, sent_lately) && !self.session.is_backlogged()
@@ -217,7 +217,7 @@ impl ClientConnection {
     /// Applies backpressure to a stream: holds its requests while its unsent responses exceed a byte limit, and
     /// releases them at half of that. Returns true if requests were released. etcd behaves likewise, because it
     /// does not read a stream whose responses are blocked.
-    pub(crate) fn pace(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
+    pub(crate) fn apply_backpressure(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
         if waiting_bytes > UNREAD_RESPONSES_BYTES_MAX {
             self.session.hold_messages(stream);
         }
@@ -266,7 +266,7 @@ impl ClientConnection {
             && self.received_seen == received;
         // Responses hold much memory, and the client does not read them.
         let kept = self.session.account().map_or(0, |account| account.held(MemoryPurpose::LongResponses));
-        let gives_no_space = share.is_some_and(|share| kept > share) && !self.long_responses.is_making();
+        let gives_no_space = share.is_some_and(|share| kept > share) && !self.long_responses.is_building();
         let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_space);
         self.sent_seen = sent;
         self.received_seen = received;

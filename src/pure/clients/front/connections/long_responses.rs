@@ -38,7 +38,7 @@ pub(crate) struct LongResponses {
 
 impl LongResponses {
     /// True while responses are being built. If nothing is sent meanwhile, the client is not stalled.
-    pub(crate) fn is_making(&self) -> bool {
+    pub(crate) fn is_building(&self) -> bool {
         self.weight > 0
     }
 

@@ -55,7 +55,7 @@ impl OutputQueues {
     }
 
     /// Queues the connection if it has something to send, and pauses or resumes reading from it.
-    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
+    pub(crate) fn update_connection(&mut self, connection: &mut ClientConnection) {
         if connection.session.wants_transmit() || connection.session.wants_close() {
             self.add(connection);
         }
@@ -100,7 +100,7 @@ impl OutputQueues {
                 continue;
             }
             transmit.set_bytes_max(limits::shard::SEND_BYTES_MAX);
-            let outgoing = fill(connection, scheduler, transmit);
+            let outgoing = prepare_send(connection, scheduler, transmit);
             if outgoing.is_some() {
                 return outgoing;
             }
@@ -114,7 +114,7 @@ impl OutputQueues {
                 limits::shard::SEND_QUANTUM_BYTES
             });
             let Some(connection) = connections.get_mut(key) else { continue };
-            let outgoing = fill(connection, scheduler, transmit);
+            let outgoing = prepare_send(connection, scheduler, transmit);
             if outgoing.is_none() && connection.session.is_measuring() {
                 connection.is_in_output = true;
                 self.large.of(connection.client).push_back(key);
@@ -132,7 +132,7 @@ impl OutputQueues {
 
 /// Fills the transmit with the bytes that a connection has to send, and marks it as sending. If there are none,
 /// returns `Close` for a finished session, unless it waits for the client to close first.
-fn fill(
+fn prepare_send(
     connection: &mut ClientConnection,
     scheduler: &mut ClientScheduler,
     transmit: &mut Transmit,
@@ -159,7 +159,7 @@ fn fill(
     }
     if connection.receive_paused && connection.session.wants_read() {
         // Everything has been sent, so no send completion will resume the connection's input. The next turn does.
-        scheduler.wait(connection);
+        scheduler.queue_connection(connection);
     }
     None
 }

@@ -111,14 +111,14 @@ impl ConnectionTable {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
-            self.note_stage(connection, is_silent, is_in_handshake);
+            self.update_silent_and_handshake(connection, is_silent, is_in_handshake);
         }
-        self.arm(connection);
+        self.arm_timer(connection);
     }
 
     /// Updates the connection's entries in the set of silent connections and in the queue of handshakes.
     #[cold]
-    fn note_stage(&mut self, connection: &mut ClientConnection, is_silent: bool, is_in_handshake: bool) {
+    fn update_silent_and_handshake(&mut self, connection: &mut ClientConnection, is_silent: bool, is_in_handshake: bool) {
         let entry = (connection.received_at, connection.key);
         if let Some(since) = std::mem::replace(&mut connection.silent_since, is_silent.then_some(entry.0)) {
             self.silent.remove(&(since, connection.key));
@@ -158,14 +158,14 @@ impl ConnectionTable {
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
-        match self.next_to_make_space() {
+        match self.eviction_candidate() {
             None => timer,
             Some((since, _)) => timer.min(Some(since + GRACE)),
         }
     }
 
     /// The connection that has been silent for longest, if descriptors run low.
-    fn next_to_make_space(&self) -> Option<(Monotonic, SlabKey)> {
+    fn eviction_candidate(&self) -> Option<(Monotonic, SlabKey)> {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
@@ -174,13 +174,13 @@ impl ConnectionTable {
     /// never if it is the only silent one.
     #[inline]
     pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<SlabKey> {
-        let (since, key) = self.next_to_make_space()?;
+        let (since, key) = self.eviction_candidate()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
     /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found
     /// when the earlier one fires.
-    fn arm(&mut self, connection: &mut ClientConnection) {
+    fn arm_timer(&mut self, connection: &mut ClientConnection) {
         let timeouts = [
             connection.session.next_timeout(),
             connection.linger_until,

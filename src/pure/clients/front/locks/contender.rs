@@ -90,7 +90,7 @@ impl LockContender {
     }
 
     /// Records the result of the transaction that adds the key. Returns true if the lock has other keys.
-    pub(crate) fn note_entry(&mut self, txn: &TxnResponse) -> bool {
+    pub(crate) fn record_entry_txn(&mut self, txn: &TxnResponse) -> bool {
         let revision = txn.header.revision;
         let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
             unreachable!("the transaction ends with a count")

@@ -26,7 +26,7 @@ pub(crate) fn without_code(status: Status) -> Status {
 }
 
 /// Proposes a transaction whose response is only a header.
-pub(crate) fn change(request: &mut IncomingRequest<'_>, txn: &TxnRequest) -> HandlerResult {
+pub(crate) fn propose_header_only_txn(request: &mut IncomingRequest<'_>, txn: &TxnRequest) -> HandlerResult {
     let mut admitted = request.admit(RequiredAccess::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
     Ok(admitted.send_request(SequencerRequest::Propose(proposal), CallState::InnerTxn))
@@ -72,7 +72,7 @@ pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockCo
         let kv = &admitted.view.kv;
         let created = kv.get(&contender.key(), kv.revision()).map(|version| version.create);
         let reported = created.filter(|created| admitted.context.granted_keys.contains(*created));
-        let txn = entry(rpc, &contender, reported);
+        let txn = entry_txn(rpc, &contender, reported);
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_typed(header, &txn))
     };
     Ok(admitted.propose_for(proposal?, |admission| {
@@ -84,7 +84,7 @@ pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockCo
 /// The transaction that adds the contender's key, and then counts the keys of the lock. If the lease already has a
 /// key, the transaction reads its create revision, and marks it so that its creator's clean-up spares it (see
 /// `locks::withdrawal`). `reported` is the create revision of a key that needs no mark.
-fn entry(rpc: Rpc, contender: &LockContender, reported: Option<Revision>) -> TxnRequest {
+fn entry_txn(rpc: Rpc, contender: &LockContender, reported: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {
         RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })

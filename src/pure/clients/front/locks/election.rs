@@ -45,7 +45,7 @@ pub(crate) fn proclaim(request: &mut IncomingRequest<'_>) -> HandlerResult {
     // Without a lease in the request, the key keeps its own.
     let put =
         PutRequest { key: key.clone(), value, lease, ignore_lease: lease == 0, ..PutRequest::default() };
-    change(request, &key, rev, RequestOp::Put(put))
+    change_leader_key(request, &key, rev, RequestOp::Put(put))
 }
 
 /// Deletes the leader's key, if it still has the create revision that the request names.
@@ -53,11 +53,11 @@ pub(crate) fn resign(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let ResignRequest { leader } = decode_request(request.message)?;
     let LeaderKey { key, rev, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-    change(request, &key, rev, RequestOp::DeleteRange(delete))
+    change_leader_key(request, &key, rev, RequestOp::DeleteRange(delete))
 }
 
 /// Modifies the leader's key, if it still exists with this create revision.
-fn change(
+fn change_leader_key(
     request: &mut IncomingRequest<'_>,
     key: &Bytes,
     created: Revision,
@@ -65,23 +65,23 @@ fn change(
 ) -> HandlerResult {
     let txn = if_created(key, created, operation);
     validate::validate_txn(&txn, 1)?;
-    contest::change(request, &txn)
+    contest::propose_header_only_txn(request, &txn)
 }
 
 /// Starts a search for the current leader, who is the response.
 pub(crate) fn leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode_request(request.message)?;
-    search(request, leader)
+    begin_leader_search(request, leader)
 }
 
 /// Starts a stream that reports the current leader, and each change.
 pub(crate) fn observe(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode(request.message).map_err(Status::undecodable_message)?;
-    search(request, leader)
+    begin_leader_search(request, leader)
 }
 
 /// Admits a Leader or Observe request to read the election's keys, and starts its search.
-fn search(request: &mut IncomingRequest<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
+fn begin_leader_search(request: &mut IncomingRequest<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
     let observer = ElectionObserver::new(name, request.meta.require_leader, request.subscriber());
     let admitted = request.admit(RequiredAccess::Keys(&first, &end))?;
@@ -94,7 +94,7 @@ pub(crate) fn follow_users(calls: &mut CallTable, auth: &AuthState) {
     let observers = calls.iter().filter(|(_, call)| matches!(call.state, CallState::Observer(_)));
     for key in observers.map(|(key, _)| key).collect::<Vec<_>>() {
         if let Some(Call { state: CallState::Observer(observer), .. }) = calls.get_mut(key) {
-            observer.subscriber.iter_mut().for_each(|subscriber| subscriber.follow(auth));
+            observer.subscriber.iter_mut().for_each(|subscriber| subscriber.detect_deletion(auth));
         }
     }
 }
@@ -160,7 +160,7 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>)
     let hub_stream = to.watch(&watch);
     observer.stage = ObserverStage::Watching { hub_stream, has_leader };
     let call = to.open_charged_call(CallState::Observer(observer));
-    to.context.watches.give(hub_stream, call);
+    to.context.watches.assign_call(hub_stream, call);
 }
 
 /// Resumes an observer whose stream has space again.
@@ -169,7 +169,7 @@ pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
         return;
     };
     match observer.stage {
-        ObserverStage::Searching(_) => scope.context.calls.read_in_turn(key),
+        ObserverStage::Searching(_) => scope.context.calls.queue_for_slice(key),
         ObserverStage::Found(..) => {}
         ObserverStage::Watching { .. } => deliver(scope, key),
     }
@@ -231,7 +231,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
         if is_found {
             scope.context.steps.push_back(key);
         } else {
-            scope.context.calls.read_in_turn(key);
+            scope.context.calls.queue_for_slice(key);
         }
         return;
     }

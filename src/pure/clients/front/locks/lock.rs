@@ -32,7 +32,7 @@ pub(crate) fn unlock(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let UnlockRequest { key } = decode_request(request.message)?;
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     validate::validate_delete_range(&delete)?;
-    contest::change(
+    contest::propose_header_only_txn(
         request,
         &TxnRequest { success: vec![RequestOp::DeleteRange(delete)], ..TxnRequest::default() },
     )

@@ -47,7 +47,7 @@ impl ElectionObserver {
     /// before `auth enable` may retry with its credentials.
     pub(crate) fn denial(&mut self, auth: &AuthState) -> Option<Status> {
         let subscriber = self.subscriber.as_mut().filter(|_| auth.is_enabled())?;
-        subscriber.follow(auth);
+        subscriber.detect_deletion(auth);
         if subscriber.may_read(auth, &prefix(&self.name), &prefix_end(&self.name)) {
             return None;
         }

@@ -30,7 +30,7 @@ pub(crate) fn handle_reply(
 ) -> Option<Call> {
     scope.connection.calls.remove(&origin.stream);
     if matches!(reply, SequencerReply::ReadIndex) {
-        own(&mut scope.responder(origin), contender);
+        grant_ownership(&mut scope.responder(origin), contender);
         return None;
     }
     match outcome_of(reply) {
@@ -39,9 +39,9 @@ pub(crate) fn handle_reply(
             add_key(scope.responder(origin), contender);
         }
         Ok(ApplyOutcome::Txn(txn)) => {
-            contender.has_rivals = contender.note_entry(&txn);
+            contender.has_rivals = contender.record_entry_txn(&txn);
             if !contender.has_rivals {
-                own(&mut scope.responder(origin), contender);
+                grant_ownership(&mut scope.responder(origin), contender);
                 return None;
             }
             scope.context.waiting_lines.join(&contender.name);
@@ -85,7 +85,7 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBud
     } else if !has_key {
         lose(to, &mut contender);
     } else if is_first && to.view.local_read_ok {
-        own(to, contender);
+        grant_ownership(to, contender);
     } else {
         to.resume_later(CallState::Contender(contender));
     }
@@ -121,7 +121,7 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<LockContender>, key: Bytes, r
     to.context.watches.hub.create(hub_stream, &own, Ok(()), &to.view.kv);
     contender.stage = ContenderStage::Waiting(hub_stream);
     let call = to.open_charged_call(CallState::Contender(contender));
-    to.context.watches.give(hub_stream, call);
+    to.context.watches.assign_call(hub_stream, call);
 }
 
 /// Makes a contender search again if one of the keys that it watches was deleted.
@@ -143,13 +143,13 @@ pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     if is_over {
         context.watches.close(hub_stream);
         contender.stage = ContenderStage::Searching(None);
-        context.calls.read_in_turn(key);
+        context.calls.queue_for_slice(key);
     }
 }
 
 /// Responds with success to a contender that has no older rival. The request fails instead if its key is gone, its
 /// user may no longer read that key, or the member has no data.
-fn own(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
+fn grant_ownership(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
     if to.view.install == InstallPhase::NoData {
         return fail(to, &mut contender, status::LOST_IN_SNAPSHOT);
     }

@@ -50,7 +50,7 @@ impl KeyWithdrawal {
     /// The transaction that deletes the key, or `None` if the rules of some member allow none.
     pub(crate) fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {
-            return (rules == LockRules::EntersAgain).then(|| self.if_waiting());
+            return (rules == LockRules::EntersAgain).then(|| self.delete_if_waiting_txn());
         }
         // In a cluster with etcd members, the creator deletes a key shared with calls on etcd anyway, because
         // those leave no mark. Sparing a marked key that is still waiting would protect no holder, and would block
@@ -60,13 +60,13 @@ impl KeyWithdrawal {
         Some(TxnRequest {
             compare: vec![is_unused],
             success: vec![RequestOp::DeleteRange(delete)],
-            failure: vec![RequestOp::Txn(self.if_waiting())],
+            failure: vec![RequestOp::Txn(self.delete_if_waiting_txn())],
         })
     }
 
     /// Deletes the key if the lock has an older one. The key is given as a range, which is how members recognize a
     /// withdrawal.
-    fn if_waiting(&self) -> TxnRequest {
+    fn delete_if_waiting_txn(&self) -> TxnRequest {
         let range_end = [&self.key[..], b"\0"].concat().into();
         let delete = DeleteRangeRequest { key: self.key.clone(), range_end, prev_kv: false };
         let is_first = Compare {

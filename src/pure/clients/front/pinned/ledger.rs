@@ -184,7 +184,7 @@ impl PinLedger {
     }
 
     /// Carries the stall, pin and sparseness state over from the previous scan.
-    pub(super) fn following(mut self, before: &PinLedger, now: Monotonic) -> PinLedger {
+    pub(super) fn carry_over_from(mut self, before: &PinLedger, now: Monotonic) -> PinLedger {
         for (holder, holding) in &mut self.holders {
             let before = before.holders.get(holder);
             let unmoved =

@@ -126,7 +126,7 @@ impl PinTracker {
         }
         self.paused_until = context.now + PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
         self.fetch = scan.cold.take_fetch();
-        self.ledger = scan.ledger.following(&self.ledger, context.now);
+        self.ledger = scan.ledger.carry_over_from(&self.ledger, context.now);
         if self.ledger.has_new_sparse() {
             self.settled_at = None;
         }

@@ -123,12 +123,12 @@ impl RecordVisitor<'_> {
         let (PinHolder::Stream(key, _) | PinHolder::Send(key, _)) = self.holder;
         let Some(connection) = connections.get_mut(key) else { return };
         match self.holder {
-            PinHolder::Stream(_, stream) => self.stream(context, connection, stream),
+            PinHolder::Stream(_, stream) => self.visit_stream(context, connection, stream),
             PinHolder::Send(_, bytes) if connection.is_sending && bytes == connection.sent_bytes => {
                 self.scan.ledger.set_progress(self.holder, bytes);
-                self.own(connection.oversized_send);
+                self.count_own_bytes(connection.oversized_send);
                 for memory in connection.in_flight.iter().filter_map(Weak::upgrade) {
-                    record_in(&memory).into_iter().for_each(|record| self.count(record));
+                    record_in(&memory).into_iter().for_each(|record| self.count_if_orphaned(record));
                 }
             }
             PinHolder::Send(..) => {}
@@ -136,56 +136,56 @@ impl RecordVisitor<'_> {
     }
 
     /// Records a stream's progress, and visits what its session, its watches and its call hold for it.
-    fn stream(&mut self, context: &mut ShardContext, connection: &mut ClientConnection, stream: StreamId) {
+    fn visit_stream(&mut self, context: &mut ShardContext, connection: &mut ClientConnection, stream: StreamId) {
         let of_http1 =
             (connection.is_sending && !connection.session.is_http2()).then_some(connection.sent_bytes);
         if let Some(progress) = connection.session.stream_progress(stream).or(of_http1) {
             self.scan.ledger.set_progress(self.holder, progress);
         }
-        connection.session.visit_unsent(stream, |pieces| self.session_pieces(pieces));
+        connection.session.visit_unsent(stream, |pieces| self.visit_session_pieces(pieces));
         let Some(call) = connection.calls.get(&stream).and_then(|key| context.calls.get_mut(*key)) else {
             return;
         };
-        self.own(call.charged_bytes);
+        self.count_own_bytes(call.charged_bytes);
         if let Some(hub_stream) = call.hub_stream() {
-            context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.batch(batch));
+            context.watches.hub.batches_mut(hub_stream).for_each(|batch| self.visit_batch(batch));
         }
         match &mut call.state {
             CallState::Responding(response) => {
                 let (lists, encoded) = response.parts_mut();
-                lists.iter_mut().for_each(|list| self.records(list.records_mut()));
-                encoded.iter_mut().for_each(|unsent| self.response_pieces(unsent.pieces_mut()));
+                lists.iter_mut().for_each(|list| self.visit_records(list.records_mut()));
+                encoded.iter_mut().for_each(|unsent| self.visit_response_pieces(unsent.pieces_mut()));
             }
-            CallState::Snapshot(read) => self.records(&mut read.parts.records_mut()),
+            CallState::Snapshot(read) => self.visit_records(&mut read.parts.records_mut()),
             // No other call holds records while it waits for its client.
             _ => {}
         }
     }
 
-    fn records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
-        self.each(records.len(), |visitor, at| visitor.record(records[at].borrow_mut()));
+    fn visit_records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
+        self.each(records.len(), |visitor, at| visitor.visit_record(records[at].borrow_mut()));
     }
 
-    fn response_pieces(&mut self, pieces: &mut [responses::BodyPiece]) {
+    fn visit_response_pieces(&mut self, pieces: &mut [responses::BodyPiece]) {
         self.each(pieces.len(), |visitor, at| {
             if let responses::BodyPiece::Record(record) = &mut pieces[at] {
-                visitor.record(record);
+                visitor.visit_record(record);
             }
         });
     }
 
-    fn session_pieces(&mut self, pieces: &mut [session::ResponsePiece]) {
+    fn visit_session_pieces(&mut self, pieces: &mut [session::ResponsePiece]) {
         self.each(pieces.len(), |visitor, at| match &mut pieces[at] {
             session::ResponsePiece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
             session::ResponsePiece::Shared(memory, _) => {
-                if let Some(copy) = record_in(memory).and_then(|record| visitor.replacement(record)) {
+                if let Some(copy) = record_in(memory).and_then(|record| visitor.count_or_copy(record)) {
                     *memory = Arc::new(RecordMemory(copy));
                 }
             }
         });
     }
 
-    fn batch(&mut self, batch: &mut Arc<EventBatch>) {
+    fn visit_batch(&mut self, batch: &mut Arc<EventBatch>) {
         self.each(batch.pieces.len(), |visitor, at| {
             let record = match &batch.pieces[at] {
                 watch::MessagePiece::Bytes(buffer) => {
@@ -194,15 +194,15 @@ impl RecordVisitor<'_> {
                 watch::MessagePiece::Record(record) => record,
             };
             if batch.pieces.len() > BATCH_PIECES_MAX {
-                visitor.count(record);
-            } else if let Some(copy) = visitor.replacement(record) {
+                visitor.count_if_orphaned(record);
+            } else if let Some(copy) = visitor.count_or_copy(record) {
                 Arc::make_mut(batch).pieces[at] = watch::MessagePiece::Record(copy);
             }
         });
     }
 
     /// Counts memory that only this holder uses, as one item.
-    fn own(&mut self, bytes: usize) {
+    fn count_own_bytes(&mut self, bytes: usize) {
         self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
 
@@ -221,15 +221,15 @@ impl RecordVisitor<'_> {
     }
 
     /// Counts a record, and replaces it with a copy if its orphan is sparse.
-    fn record(&mut self, record: &mut RecordRef) {
-        if let Some(copy) = self.replacement(record) {
+    fn visit_record(&mut self, record: &mut RecordRef) {
+        if let Some(copy) = self.count_or_copy(record) {
             *record = copy;
         }
     }
 
     /// Returns a copy to replace a record, if its orphan is sparse, it is resident and the copy fits. Counts the
     /// copy, or else the record.
-    fn replacement(&mut self, record: &RecordRef) -> Option<RecordRef> {
+    fn count_or_copy(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };
         let is_worthwhile = self.before.is_sparse(orphan) && cost <= self.scan.copy_space;
@@ -238,7 +238,7 @@ impl RecordVisitor<'_> {
             self.work.charge(1 + (record.stored_bytes() / BYTES_PER_UNIT) as u32);
             self.copies.copy(record, self.orphans)
         });
-        self.count(copy.as_ref().unwrap_or(record));
+        self.count_if_orphaned(copy.as_ref().unwrap_or(record));
         copy
     }
 
@@ -252,7 +252,7 @@ impl RecordVisitor<'_> {
         is_resident
     }
 
-    fn count(&mut self, record: &RecordRef) {
+    fn count_if_orphaned(&mut self, record: &RecordRef) {
         if let Some(orphan) = record.orphan() {
             self.scan.ledger.add_record(self.holder, orphan, record.stored_bytes());
         }

@@ -87,7 +87,7 @@ impl OpenLine {
     }
 
     /// Records that ReadIndex has completed.
-    pub(crate) fn confirmed(&mut self, now: Monotonic) {
+    pub(crate) fn record_read_index(&mut self, now: Monotonic) {
         self.line.quorum += advance(&mut self.until, now);
     }
 

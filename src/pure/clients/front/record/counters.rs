@@ -78,7 +78,7 @@ impl RpcDurations {
 }
 
 /// An empty histogram of requests' durations, with the default buckets of Prometheus' client libraries.
-pub fn seconds() -> Histogram {
+pub fn default_seconds_histogram() -> Histogram {
     Histogram::with_bounds(&[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
 }
 
@@ -92,7 +92,7 @@ pub struct ShardCounters {
     rpcs: Vec<RpcCounts>,
     /// The durations of each RPC's requests, in the order of `Rpc::ALL`.
     durations: Vec<RpcDurations>,
-    /// The durations in the buckets of [`seconds`], in the order of `Rpc::ALL`. The list is empty unless they
+    /// The durations in the buckets of [`default_seconds_histogram`], in the order of `Rpc::ALL`. The list is empty unless they
     /// are measured (`--metrics=extensive`).
     seconds: Vec<Histogram>,
     /// The numbers of requests by the version of the clients. The most frequent versions usually come first.
@@ -112,7 +112,7 @@ impl ShardCounters {
             over_limits: 0,
             rpcs: vec![RpcCounts::default(); Rpc::ALL.len()],
             durations: Rpc::ALL.iter().map(|rpc| RpcDurations::of(*rpc)).collect(),
-            seconds: vec![seconds(); timed],
+            seconds: vec![default_seconds_histogram(); timed],
             clients: Vec::new(),
             bounds_reached: [0; ClientLimit::ALL.len()],
             received_bytes: 0,
@@ -135,7 +135,7 @@ impl ShardCounters {
         &self.durations
     }
 
-    /// Durations of each RPC's requests in the buckets of [`seconds`], in the order of `Rpc::ALL`; empty if
+    /// Durations of each RPC's requests in the buckets of [`default_seconds_histogram`], in the order of `Rpc::ALL`; empty if
     /// they are not measured.
     pub fn seconds(&self) -> &[Histogram] {
         &self.seconds

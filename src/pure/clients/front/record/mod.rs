@@ -194,7 +194,7 @@ impl RequestRecorder {
 
     /// Charges a long read's slice of `units` work units to its client and, if sampled, to its prefixes. The
     /// connection had `unsent_bytes` before it.
-    pub(crate) fn has_read(
+    pub(crate) fn record_read_slice(
         &mut self,
         call: &Call,
         on: &mut ClientConnection,
@@ -235,7 +235,7 @@ impl RequestRecorder {
 
     /// Notes that a request continues as a long read in this call, so that [`RequestRecorder::offer_key`] stores
     /// its key there.
-    pub(crate) fn continues(&mut self, origin: CallOrigin, call: SlabKey) {
+    pub(crate) fn await_key_for_call(&mut self, origin: CallOrigin, call: SlabKey) {
         self.key_target = Some((origin, KeyTarget::Call(call)));
     }
 
@@ -303,7 +303,7 @@ impl RequestRecorder {
         }
         if let Some(line) = self.access_log.of(&call.origin) {
             match (&message.reply, &message.stages) {
-                (SequencerReply::ReadIndex, _) => line.confirmed(now),
+                (SequencerReply::ReadIndex, _) => line.record_read_index(now),
                 (SequencerReply::Applied(outcome), Some(stages)) => {
                     line.applied(stages, outcome.revision_of_write())
                 }
@@ -313,7 +313,7 @@ impl RequestRecorder {
     }
 
     /// Counts a request to watch this key: as a watch, or as over a per-client limit if it `is_rejected`.
-    pub(crate) fn watches(
+    pub(crate) fn record_watch_request(
         &mut self,
         origin: &CallOrigin,
         on: &mut ClientConnection,
@@ -341,7 +341,7 @@ impl RequestRecorder {
 
     /// Counts a message to a watcher, with its events. `head_bytes` gives its length without the events.
     #[inline]
-    pub(crate) fn notified(
+    pub(crate) fn record_watch_message(
         &mut self,
         origin: &CallOrigin,
         on: &mut ClientConnection,
@@ -387,13 +387,13 @@ impl RequestRecorder {
             self.key_target = Some((*origin, KeyTarget::SlowLog));
         }
         self.meter.ended(origin.rpc, status.code, now.0.saturating_sub(origin.begun.0));
-        self.left(origin, status, now);
+        self.end_line_and_span(origin, status, now);
     }
 
     /// Ends the access log line and the span of a request whose client no longer waits. The metrics count it only
     /// when it has [`ended`](RequestRecorder::ended).
     #[inline]
-    pub(crate) fn left(&mut self, origin: &CallOrigin, status: &Status, now: Monotonic) {
+    pub(crate) fn end_line_and_span(&mut self, origin: &CallOrigin, status: &Status, now: Monotonic) {
         if let Some(line) = self.access_log.of(origin) {
             line.ended(status.code, now);
         }

@@ -119,7 +119,7 @@ impl ClientScheduler {
         let units = self.work.used();
         self.units_of_turn += units;
         self.units_since_reads = self.units_since_reads.saturating_add(units);
-        self.shares.worked(at_beginning, units);
+        self.shares.record_work(at_beginning, units);
         self.charge_pace(at_end, units);
         units
     }
@@ -145,12 +145,12 @@ impl ClientScheduler {
     }
 
     /// Charges a slice of a long read to the client's pacing bucket, if it lists keys.
-    pub(crate) fn has_read(&mut self, client: ClientKey, class: SchedulingClass, units: u32) {
+    pub(crate) fn charge_read_slice(&mut self, client: ClientKey, class: SchedulingClass, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
 
     /// Puts a connection into the queue, so that the next turn with credits handles its events.
-    pub(crate) fn wait(&mut self, connection: &mut ClientConnection) {
+    pub(crate) fn queue_connection(&mut self, connection: &mut ClientConnection) {
         if !connection.is_in_input {
             connection.is_in_input = true;
             self.waiting.of(connection.client).push_back(connection.key);
@@ -210,7 +210,7 @@ impl ClientScheduler {
     }
 
     /// The number of connections in the queue.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn waiting_connections(&self) -> usize {
         self.waiting_count
     }
 

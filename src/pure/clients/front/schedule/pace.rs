@@ -81,7 +81,7 @@ impl ClientPacer {
             self.unit_nanoseconds =
                 (used / std::mem::take(&mut self.units)).clamp(UNIT_NANOSECONDS_MIN, UNIT_NANOSECONDS_MAX);
         }
-        if self.crowding.has_both(now) && self.waits.is_due(now) && self.waits.waits_too_long(waits(), now) {
+        if self.crowding.has_greedy_and_modest(now) && self.waits.is_due(now) && self.waits.waits_too_long(waits(), now) {
             self.crowding.waiting.renew(CROWDED_MILLISECONDS, now);
         }
     }
@@ -102,8 +102,8 @@ impl ClientPacer {
     pub(crate) fn begin_turn(&mut self, percent: Option<u64>) {
         self.percent = percent.filter(|percent| (1..100).contains(percent));
         self.is_on = self.percent.is_some()
-            && self.crowding.has_both(self.now)
-            && self.crowding.waiting.holds(self.now);
+            && self.crowding.has_greedy_and_modest(self.now)
+            && self.crowding.waiting.is_set(self.now);
     }
 
     /// The time in which one unit drains from a bucket.
@@ -128,15 +128,15 @@ impl ClientPacer {
         bucket.0 = bucket.0.max(self.drained) + u64::from(units);
         let overflow = self.overflow(bucket);
         if overflow == 0 {
-            if !client.greedy.holds(now) {
+            if !client.greedy.is_set(now) {
                 self.crowding.modest.renew(MODEST_MILLISECONDS, now);
             }
             return;
         }
-        if !client.greedy.holds(now) {
+        if !client.greedy.is_set(now) {
             // This client counted as modest until now. Other modest clients set the flag again with their next
             // request.
-            self.crowding.modest.end();
+            self.crowding.modest.clear();
             self.is_on = false;
         }
         // A client does not pay later for work done while there was spare CPU, and one large write causes no long

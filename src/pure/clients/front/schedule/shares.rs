@@ -220,7 +220,7 @@ impl ClientShares {
 
     /// Records work for the client's requests in this turn.
     #[inline]
-    pub(super) fn worked(&mut self, client: ClientKey, units: u32) {
+    pub(super) fn record_work(&mut self, client: ClientKey, units: u32) {
         if let Some(ClientShare { worked, .. }) = self.clients.get_mut(client)
             && units > 0
         {

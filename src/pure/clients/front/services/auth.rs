@@ -22,7 +22,7 @@ use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_stdx::types::Revision;
 
 /// Handles an operation that only has to be applied.
-pub(crate) fn operate<T: Decode + Default>(
+pub(crate) fn propose_operation<T: Decode + Default>(
     request: &mut IncomingRequest<'_>,
     operation: impl FnOnce(T) -> AuthOperation,
 ) -> HandlerResult {
@@ -79,7 +79,7 @@ fn hash_password(
 ) -> HandlerOutcome {
     let cost = admitted.context.config.bcrypt_cost;
     let state = |admission| CallState::Password(Box::new(NewPassword { admission, operation }));
-    admitted.compute(CredentialJob::HashPassword { password, cost }, state)
+    admitted.start_credential_job(CredentialJob::HashPassword { password, cost }, state)
 }
 
 /// Starts a login with the password check.
@@ -106,7 +106,7 @@ fn check_password(mut admitted: AdmittedRequest<'_, '_>, request: AuthenticateRe
     let state = |admission| {
         CallState::Login(Box::new(LoginCall { admission, request, revision, phase: LoginPhase::Checking }))
     };
-    Ok(admitted.compute(job, state))
+    Ok(admitted.start_credential_job(job, state))
 }
 
 /// Resumes a login or a password change whose credential job has finished.
@@ -179,7 +179,7 @@ fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Res
 
 /// Responds to a login whose entry has been applied. If users or roles have changed since the password was looked
 /// up, the password is checked again, as in etcd. With JWT, the response waits for the token to be signed.
-pub(crate) fn respond_to_login(
+pub(crate) fn continue_applied_login(
     to: &mut Responder<'_>,
     state: CallState,
     revision: Revision,
@@ -200,5 +200,5 @@ pub(crate) fn respond_to_login(
         revision: login.revision,
         unix_seconds: to.context.authenticator.unix_seconds(),
     };
-    to.compute(job, CallState::Login(Box::new(LoginCall { phase: LoginPhase::Signing(revision), ..*login })));
+    to.start_credential_job(job, CallState::Login(Box::new(LoginCall { phase: LoginPhase::Signing(revision), ..*login })));
 }

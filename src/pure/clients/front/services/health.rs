@@ -34,5 +34,5 @@ pub(crate) fn watch(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let status = if is_known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
     admitted.send(&HealthCheckResponse { status });
     admitted.open_call(CallState::Health);
-    Ok(admitted.leave())
+    Ok(admitted.finish_handling())
 }

@@ -20,7 +20,7 @@ use etchd_state::api::requests::{
 };
 use etchd_state::api::responses::{
     BodyBuilder, DeleteRangeResponse, HeaderOnly, LongTxn, PutResponse, RangeResponse, ResponseOp, StoredKv,
-    TxnResponse, ValueInclusion, range_stream_chunk,
+    TxnResponse, ValueInclusion, encode_range_stream_chunk,
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
@@ -64,7 +64,7 @@ fn get_key(request: &mut IncomingRequest<'_>, key: &[u8]) -> HandlerResult {
     let mut body = BodyBuilder::with_capacity(0, capacity_for(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
     respond_with_records(&mut admitted, body);
-    Ok(admitted.leave())
+    Ok(admitted.finish_handling())
 }
 
 /// Starts the walk of a range, or fails if its revision is compacted or in the future.
@@ -174,7 +174,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
     let stream = to.origin.stream;
     // A short response is queued whole, and thousands of them may have been waiting for the disk.
     if response.is_short() && to.connection.session.is_backlogged() {
-        response.pause();
+        response.reset_required_records();
         return SliceOutcome::Deferred;
     }
     if !response.announced {
@@ -191,7 +191,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
     loop {
         let space = to.connection.session.stream_space(stream);
         if space == 0 {
-            response.pause();
+            response.reset_required_records();
             return to.wait_for_space();
         }
         let part = space.min(limits::response::PART_BYTES);
@@ -253,8 +253,8 @@ pub(crate) fn read_range_stream(
         return SliceOutcome::More;
     };
     let mut body = BodyBuilder::with_capacity(0, capacity_for(&response.records));
-    range_stream_chunk(&response, &mut body);
-    read.adapt(body.message_len());
+    encode_range_stream_chunk(&response, &mut body);
+    read.adapt_chunk_size(body.message_len());
     to.send_body(body);
     if !is_last {
         return SliceOutcome::More;
@@ -321,7 +321,7 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.query_alone(SequencerRequest::Propose(proposal), |_| CallState::Requested),
+        None => admitted.send_request_alone(SequencerRequest::Propose(proposal), |_| CallState::Requested),
     })
 }
 

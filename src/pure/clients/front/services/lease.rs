@@ -67,7 +67,7 @@ pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let wanted = if keys { RequiredAccess::LeaseKeys(lease) } else { RequiredAccess::Nothing };
     let query = SequencerRequest::TimeToLive { lease, with_keys: keys };
     let (admitted, state) = (request.admit(wanted)?, |admission| CallState::TimeToLive { lease, admission });
-    Ok(if keys { admitted.query_alone(query, state) } else { admitted.request_for(query, state) })
+    Ok(if keys { admitted.send_request_alone(query, state) } else { admitted.request_for(query, state) })
 }
 
 /// `left` is `None` for an unknown lease, which is reported with a TTL of -1, as in etcd. The call fails if its
@@ -91,7 +91,7 @@ pub(crate) fn leases(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request
         .admit(RequiredAccess::AllLeases)?
-        .query_alone(SequencerRequest::Leases, |_| CallState::Requested))
+        .send_request_alone(SequencerRequest::Leases, |_| CallState::Requested))
 }
 
 pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
@@ -160,7 +160,7 @@ pub(crate) fn respond_to_keepalive(
         scope.context.end_stream(scope.connection, stream, &Status::OK);
     } else if pace(scope, stream) {
         // Handle the released requests in the next turn, even if this client sends nothing else.
-        scope.context.scheduler.wait(scope.connection);
+        scope.context.scheduler.queue_connection(scope.connection);
     }
 }
 
@@ -175,11 +175,11 @@ pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: SlabKey) -> bool {
     if waiting > limits::request::UNREAD_RESPONSES_BYTES_MAX / 2 {
         scope.connection.session.want_space(stream);
     }
-    scope.connection.pace(stream, waiting)
+    scope.connection.apply_backpressure(stream, waiting)
 }
 
 /// Handles the half-close of a keepalive stream. The stream ends once every keepalive has its response.
-pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: SlabKey) {
+pub(crate) fn handle_half_close(scope: &mut ConnectionScope<'_>, stream: SlabKey) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     if let CallState::KeepAlive { outstanding, half_closed, .. } = &mut call.state {
         *half_closed = true;

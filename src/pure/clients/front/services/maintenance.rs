@@ -52,7 +52,7 @@ pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let response = StatusResponse {
         header: admitted.newest_header(),
         version: config.version.to_owned(),
-        db_size: signed(view.db_bytes.max(EMPTY_BYTES)),
+        db_size: saturating_i64(view.db_bytes.max(EMPTY_BYTES)),
         leader: view.leader,
         raft_index: view.committed.0,
         raft_term: view.term.0,
@@ -64,11 +64,11 @@ pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
             .chain(full_memory)
             .chain(view.is_superseded.then(|| status::SPLIT_BRAIN.to_owned()))
             .collect(),
-        db_size_in_use: signed(view.db_bytes_in_use.max(EMPTY_BYTES)),
+        db_size_in_use: saturating_i64(view.db_bytes_in_use.max(EMPTY_BYTES)),
         is_learner: view.is_learner,
         storage_version: shown_storage_version(&admitted),
         // etcd shows the value of its flag, which is negative without a quota.
-        db_size_quota: view.settings.quota_bytes.map_or(-1, signed),
+        db_size_quota: view.settings.quota_bytes.map_or(-1, saturating_i64),
         downgrade_info: DowngradeInfo {
             enabled: view.downgrade_target.is_some(),
             target_version: view.downgrade_target.as_deref().unwrap_or_default().to_owned(),
@@ -77,7 +77,7 @@ pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.respond(&response))
 }
 
-fn signed(bytes: u64) -> i64 {
+fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
@@ -176,15 +176,15 @@ fn digest(hash_kv: u32, view: &View) -> u32 {
 pub(crate) fn snapshot(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;
-    if !admitted.connection.may_make(1) {
+    if !admitted.connection.may_start_long_response(1) {
         return Ok(admitted.wait_for_turn());
     }
     let origin = (admitted.origin.connection, admitted.origin.stream);
     let version = storage_version(&admitted);
     let read = SnapshotRead::new(admitted.view, version, origin, &mut admitted.context.calls.snapshot_pins);
     let call = admitted.open_charged_call(CallState::Snapshot(Box::new(read)));
-    admitted.context.calls.read_in_turn(call);
-    Ok(admitted.leave())
+    admitted.context.calls.queue_for_slice(call);
+    Ok(admitted.finish_handling())
 }
 
 /// Runs a slice of a snapshot download, or waits while the stream is full. The checksum is the last message.

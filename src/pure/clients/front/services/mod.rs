@@ -82,27 +82,27 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::Snapshot => Call(maintenance::snapshot),
         Rpc::MoveLeader => Call(maintenance::move_leader),
         Rpc::Downgrade => Read(downgrade::downgrade, |_, _| ViewFreshness::Linearizable),
-        Rpc::AuthEnable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Enable)),
-        Rpc::AuthDisable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Disable)),
-        Rpc::AuthStatus => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Status)),
+        Rpc::AuthEnable => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Enable)),
+        Rpc::AuthDisable => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Disable)),
+        Rpc::AuthStatus => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Status)),
         // A login must see every user that any client has observed.
         Rpc::Authenticate => Read(auth::authenticate, |_, _| ViewFreshness::Linearizable),
         Rpc::AuthUserAdd => Call(auth::user_add),
-        Rpc::AuthUserGet => Call(|request| auth::operate(request, AuthOperation::UserGet)),
-        Rpc::AuthUserList => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::UserList)),
-        Rpc::AuthUserDelete => Call(|request| auth::operate(request, AuthOperation::UserDelete)),
+        Rpc::AuthUserGet => Call(|request| auth::propose_operation(request, AuthOperation::UserGet)),
+        Rpc::AuthUserList => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::UserList)),
+        Rpc::AuthUserDelete => Call(|request| auth::propose_operation(request, AuthOperation::UserDelete)),
         Rpc::AuthUserChangePassword => Call(auth::change_password),
-        Rpc::AuthUserGrantRole => Call(|request| auth::operate(request, AuthOperation::UserGrantRole)),
-        Rpc::AuthUserRevokeRole => Call(|request| auth::operate(request, AuthOperation::UserRevokeRole)),
-        Rpc::AuthRoleAdd => Call(|request| auth::operate(request, AuthOperation::RoleAdd)),
-        Rpc::AuthRoleGet => Call(|request| auth::operate(request, AuthOperation::RoleGet)),
-        Rpc::AuthRoleList => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::RoleList)),
-        Rpc::AuthRoleDelete => Call(|request| auth::operate(request, AuthOperation::RoleDelete)),
+        Rpc::AuthUserGrantRole => Call(|request| auth::propose_operation(request, AuthOperation::UserGrantRole)),
+        Rpc::AuthUserRevokeRole => Call(|request| auth::propose_operation(request, AuthOperation::UserRevokeRole)),
+        Rpc::AuthRoleAdd => Call(|request| auth::propose_operation(request, AuthOperation::RoleAdd)),
+        Rpc::AuthRoleGet => Call(|request| auth::propose_operation(request, AuthOperation::RoleGet)),
+        Rpc::AuthRoleList => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::RoleList)),
+        Rpc::AuthRoleDelete => Call(|request| auth::propose_operation(request, AuthOperation::RoleDelete)),
         Rpc::AuthRoleGrantPermission => {
-            Call(|request| auth::operate(request, AuthOperation::RoleGrantPermission))
+            Call(|request| auth::propose_operation(request, AuthOperation::RoleGrantPermission))
         }
         Rpc::AuthRoleRevokePermission => {
-            Call(|request| auth::operate(request, AuthOperation::RoleRevokePermission))
+            Call(|request| auth::propose_operation(request, AuthOperation::RoleRevokePermission))
         }
         Rpc::Lock => Call(|request| lock::lock(request).map_err(without_code)),
         Rpc::Unlock => Call(|request| lock::unlock(request).map_err(without_code)),
@@ -152,7 +152,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
             cluster::respond_to_change(to, *changed);
         }
         (state @ CallState::Login(_), SequencerReply::Applied(ApplyOutcome::Auth { revision, response })) => {
-            auth::respond_to_login(to, std::mem::replace(state, CallState::Requested), revision, &response);
+            auth::continue_applied_login(to, std::mem::replace(state, CallState::Requested), revision, &response);
         }
         (_, SequencerReply::Applied(outcome)) => respond_with_outcome(to, outcome),
         (state, SequencerReply::Remaining(left)) => lease::respond_to_time_to_live(to, state, left),

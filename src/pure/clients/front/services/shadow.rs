@@ -26,5 +26,5 @@ pub(crate) fn report(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let mut body = BodyBuilder::new(0);
     body.out().extend(report.encode_to_vec());
     admitted.respond_with_body(body);
-    Ok(admitted.leave())
+    Ok(admitted.finish_handling())
 }

@@ -31,16 +31,16 @@ pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
         member_id: config.member_id,
         member_name: own.map(|member| member.name.clone()).unwrap_or_default(),
         is_leader: view.leader == config.member_id,
-        state: Some(state(view)),
+        state: Some(member_health(view)),
         members: if view.is_learner { members(view) } else { Vec::new() },
         ..config.usage_stats.report(window, NAMES_KEPT, admitted.context.now)
     };
     respond(&mut admitted, &response);
-    Ok(admitted.leave())
+    Ok(admitted.finish_handling())
 }
 
 /// The leader, size, quota and alarms for a Usage response. A quota of 0 means that there is none.
-fn state(view: &View) -> MemberState {
+fn member_health(view: &View) -> MemberState {
     MemberState {
         leader_id: view.leader,
         is_learner: view.is_learner,

@@ -28,7 +28,7 @@ pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
     let hub_stream = to.context.watches.open(to.context.now);
     let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
     let call = to.open_call(CallState::Watch { hub_stream, meta, watches });
-    to.context.watches.give(hub_stream, call);
+    to.context.watches.assign_call(hub_stream, call);
     call
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
 /// charge for its watches, and sends the queued messages.
 pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
-    let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
+    let Some(hub_stream) = hub_stream_of(&request.scope(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
     let Responder { context, connection, view, .. } = request.without_admission();
     let mut changed = None;
@@ -76,7 +76,7 @@ pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-fn stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
+fn hub_stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
     match scope.context.calls.get(call) {
         Some(Call { state: CallState::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
         _ => None,
@@ -121,7 +121,7 @@ fn create(
 fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), String> {
     let (origin, ConnectionScope { context, connection, view }) = (request.origin(), request.scope());
     let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
-    context.recorder.watches(&origin, connection, key, admitted.is_err(), view, context.now);
+    context.recorder.record_watch_request(&origin, connection, key, admitted.is_err(), view, context.now);
     admitted.map_err(|status| status.message.into_owned())
 }
 
@@ -129,11 +129,11 @@ fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), Stri
 /// Events have their own limit.
 pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     let has_space = deliver(scope, call);
-    let Some(hub_stream) = stream_of(scope, call) else { return };
+    let Some(hub_stream) = hub_stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };
     // If the stream has no space, the session will report when it does.
     let waiting = if has_space { 0 } else { scope.context.watches.hub.queued_bytes(hub_stream) };
-    scope.connection.pace(call.origin.stream, waiting);
+    scope.connection.apply_backpressure(call.origin.stream, waiting);
 }
 
 /// Sends the messages of a watch stream while it has space. Returns false if it ran out. The session then reports
@@ -153,7 +153,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) -> bool {
     // Messages in the session are copies for this stream alone, while those in the hub are shared. The
     // session therefore gets only a few.
     let unsent_bytes_max = context.watches.hub.unsent_bytes_max(hub_stream);
-    let mut space = space_of(connection, stream, unsent_bytes_max);
+    let mut space = sendable_bytes(connection, stream, unsent_bytes_max);
     loop {
         let Some(message) = context.watches.hub.poll_message(hub_stream, space) else {
             if space == 0 {
@@ -165,19 +165,19 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) -> bool {
             context.end_stream(connection, call, &status::WATCH_STREAM_ENDED);
             return true;
         }
-        context.recorder.notified(&origin, connection, &message, || encoder.head(&message).len());
+        context.recorder.record_watch_message(&origin, connection, &message, || encoder.head(&message).len());
         space = space.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
         send(connection, stream, &message, &mut encoder);
         if space == 0 {
             // A message may have been compressed, or may be smaller than it was counted.
-            space = space_of(connection, stream, unsent_bytes_max);
+            space = sendable_bytes(connection, stream, unsent_bytes_max);
         }
     }
 }
 
 /// The number of bytes that may be queued on a watch stream. It is 0 until the client has read most of what it was
 /// sent, and then large. While it is 0, some bytes are queued, and the completion of their send reports the space.
-fn space_of(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_max: usize) -> usize {
+fn sendable_bytes(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_max: usize) -> usize {
     let unsent = connection.session.stream_unsent(stream);
     if unsent > unsent_bytes_max / REFILL_PARTS {
         return 0;

@@ -101,7 +101,7 @@ fn a_token_counts_until_it_ends() {
     }
     assert_eq!(world.reads(connection, &meta, b"anna"), Ok(()));
     // The connection remembers the token, and still notices that it has ended.
-    tokens.end_all_of("anna");
+    tokens.invalidate_user("anna");
     world.view.tokens = tokens.table().clone();
     assert_eq!(world.reads(connection, &meta, b"anna"), Err(status::INVALID_AUTH_TOKEN));
 }
@@ -129,7 +129,7 @@ fn a_watch_stops_with_the_permission_for_its_range_before_any_later_event() {
         assert_eq!(world.front.gauges().watch.watchers, 2);
 
         // The end of the token ends no watch.
-        tokens.end_all_of("anna");
+        tokens.invalidate_user("anna");
         store.put(b"anna", b"still shown", 0);
         store.put(b"ben", b"secret", 0);
         store.end_txn();
@@ -213,7 +213,7 @@ fn a_use_is_reported_also_after_another_token_ended() {
     for _ in 0..2 {
         assert_eq!(world.reads(connection, &meta, b"anna"), Ok(()));
         assert_eq!(std::mem::take(&mut world.front.context.authenticator.tokens_used), ["t.1".into()]);
-        tokens.end_all_of("ben");
+        tokens.invalidate_user("ben");
         world.view.tokens = tokens.table().clone();
     }
 }
@@ -227,7 +227,7 @@ fn a_signed_token_expires_to_the_second() {
     world.front = ClientFrontend::new(FrontConfig { jwt: Some(Arc::new(jwt)), ..config() });
     let connection = world.connect();
     for (second, result) in [(1_000, Ok(())), (1_009, Ok(())), (1_010, Err(status::INVALID_AUTH_TOKEN))] {
-        world.front.read_machine(|| second, Duration::default, Default::default, || u64::MAX, world.now);
+        world.front.sample_machine_state(|| second, Duration::default, Default::default, || u64::MAX, world.now);
         assert_eq!(world.reads(connection, &meta, b"anna"), result, "at {second}");
     }
 }

@@ -88,7 +88,7 @@ fn reads_that_share_a_read_index_wait_for_the_client() {
 #[test]
 fn reads_from_disk_wait_for_the_client() {
     let ((mut world, mut store, client), cache) = (scene(), Arc::new(Cache::default()));
-    store.cut().segments.iter().for_each(|segment| cache.map(&segment.image));
+    store.seal_for_checkpoint().segments.iter().for_each(|segment| cache.map(&segment.image));
     world.view.kv = store.view();
     cache.evict();
     send_calls(&mut world, client, "/etcdserverpb.KV/Range", &encode(&list()));

@@ -132,7 +132,7 @@ fn without_a_leader_the_writes_of_clients_that_have_gone_are_given_up() {
     world.send(staying, &[put(1), put(3)].concat());
     world.send(leaving, &put(1));
     let tickets: Vec<_> = world.requested().iter().map(|request| request.ticket).collect();
-    world.send(staying, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    world.send(staying, &raw_frame(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     world.front.handle_closed(leaving, true, &world.view, world.now);
     assert!(world.requested().is_empty(), "a leader has them");
     world.view.leader = 0;

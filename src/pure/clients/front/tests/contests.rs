@@ -495,7 +495,7 @@ fn a_clean_up_comes_before_the_next_request_of_its_connection() {
     let client = contest.world.connect();
     let request = encode(&LockRequest { name: "l".into(), lease: 2 });
     let lock = |stream| call(stream, "/v3lockpb.Lock/Lock", &request);
-    let cancel = |stream| raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+    let cancel = |stream| raw_frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
     for bytes in [lock(1), [cancel(1), lock(3)].concat(), cancel(3)] {
         contest.world.send(client, &bytes);
         contest.settle();

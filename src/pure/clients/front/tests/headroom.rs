@@ -16,7 +16,7 @@ fn rejected(rpc: Rpc, space: u64, request: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     }
     for _ in 0..2_000 {
         world.now = world.now + Duration::from_micros(100);
-        world.front.read_machine(|| 0, Duration::default, Default::default, || space, world.now);
+        world.front.sample_machine_state(|| 0, Duration::default, Default::default, || space, world.now);
         world.front.turn(&world.view, world.now);
         world.front.read(&world.view);
     }

@@ -4,7 +4,7 @@ use super::*;
 use etchd_protocol::session::MemoryPressure;
 use etchd_protocol::wire::h2::frame::{self, flag};
 use etchd_protocol::wire::h2::testkit::{self, fields};
-use etchd_protocol::wire::websocket::masked;
+use etchd_protocol::wire::websocket::masked_frame;
 use etchd_state::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::usage::HeldResource;
 
@@ -59,7 +59,7 @@ fn a_request_over_http_is_awaited_until_its_client_leaves() {
     let origins = [(); 3].map(|()| world.front.poll_http().expect("a request has come").0);
     assert_eq!(origins.map(|origin| world.front.is_awaited(origin)), [true; 3]);
     assert!(!world.front.handle_closed(first, false, &world.view, world.now), "it may still read");
-    world.send(second, &testkit::raw(frame::kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
+    world.send(second, &testkit::raw_frame(frame::kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
     assert_eq!(origins.map(|origin| world.front.is_awaited(origin)), [false, false, true]);
 }
 
@@ -140,7 +140,7 @@ fn settings_are_not_changed_through_a_proxy_and_a_change_names_its_client() {
 fn unfinished_requests_count_for_their_client_on_every_listener() {
     const LIMIT: u64 = 2 << 20;
     let text = vec![b' '; 900_000];
-    let in_frames = |kind| text.chunks(16_000).flat_map(move |part| raw(kind, 0, 1, part));
+    let in_frames = |kind| text.chunks(16_000).flat_map(move |part| raw_frame(kind, 0, 1, part));
     let http2 = |head: Vec<u8>, begin: &[u8]| {
         [hello(&[]), head, data(1, false, begin), in_frames(kind::DATA).collect()].concat()
     };
@@ -161,16 +161,16 @@ fn unfinished_requests_count_for_their_client_on_every_listener() {
             "block",
             [
                 hello(&[]),
-                raw(kind::HEADERS, flag::END_STREAM, 1, &[]),
+                raw_frame(kind::HEADERS, flag::END_STREAM, 1, &[]),
                 in_frames(kind::CONTINUATION).collect(),
             ]
             .concat(),
         ),
         ("body over HTTP/2", http2(headers(1, false, &post), b"{")),
         ("gRPC", http2(headers(1, false, &put), &[0, 0, 16, 0, 0])),
-        ("frame", socket(&[&masked(0x81, &text)[..text.len()]])),
-        ("fragments", socket(&[&masked(0x01, b""), &masked(0x00, &text[..9_000]).repeat(100)])),
-        ("messages", socket(&[&masked(0x81, b"{"), &masked(0x81, &text[..9_000]).repeat(100)])),
+        ("frame", socket(&[&masked_frame(0x81, &text)[..text.len()]])),
+        ("fragments", socket(&[&masked_frame(0x01, b""), &masked_frame(0x00, &text[..9_000]).repeat(100)])),
+        ("messages", socket(&[&masked_frame(0x81, b"{"), &masked_frame(0x81, &text[..9_000]).repeat(100)])),
     ] {
         let mut world = World::new(usize::MAX);
         world.view.settings.client_limits.bytes = Some(LIMIT);
@@ -211,7 +211,7 @@ fn the_limit_of_bytes_is_none_for_one_request_or_for_keepalives() {
     assert!(world.ended(client).is_empty() && world.front.poll_request().is_some());
     world.upload(client, &long(5));
     let rejection =
-        frames(&world.sent[&client].0).into_iter().find(|frame| frame.ends()).expect("one is refused");
+        frames(&world.sent[&client].0).into_iter().find(|frame| frame.ends_stream()).expect("one is refused");
     assert_eq!(
         (rejection.stream, fields(&rejection).pop()),
         (5, Some(format!("grpc-message: {}", MemoryPressure::CLIENT_TEXT)))

@@ -49,7 +49,7 @@ impl Scene {
         world.now = world.now + MILLISECOND;
         waits.nanoseconds += u64::from(is_crowded) * 500_000;
         waits.count += 1;
-        world.front.read_machine(
+        world.front.sample_machine_state(
             || 0,
             || Duration::from_nanos(world.now.0 * 1_000),
             || *waits,
@@ -172,7 +172,7 @@ fn a_request_counts_from_its_arrival_also_if_it_wakes_the_shard() {
     let mut scene = Scene::paced();
     scene.world.now = scene.world.now + 2 * MODEST_MILLISECONDS as u32 * MILLISECOND;
     scene.call(scene.modest, RANGE, 1);
-    assert!(scene.world.front.context.config.usage_stats.crowding.modest.holds(scene.world.now));
+    assert!(scene.world.front.context.config.usage_stats.crowding.modest.is_set(scene.world.now));
 }
 
 #[test]

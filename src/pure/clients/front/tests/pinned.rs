@@ -112,7 +112,7 @@ fn records_in_files_are_fetched_before_they_are_copied() {
     let (mut scene, cache) = (Scene::new(), Arc::new(Cache::default()));
     scene.fill(10, 5_000, 100_000);
     scene.stall(&list());
-    scene.store.cut().segments.iter().for_each(|segment| cache.map(&segment.image));
+    scene.store.seal_for_checkpoint().segments.iter().for_each(|segment| cache.map(&segment.image));
     scene.compact();
     cache.evict();
     scene.world.wait(1);

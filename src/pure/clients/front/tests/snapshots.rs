@@ -77,7 +77,7 @@ fn a_snapshot_that_is_given_up_holds_nothing_back() {
     let (key, other) = (world.connect(), world.connect());
     world.send(key, &send_request(1));
     world.send(other, &send_request(1));
-    world.send(key, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
+    world.send(key, &raw_frame(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     assert_eq!(world.front.oldest_pinned(), Some(5));
     assert!(world.front.handle_closed(other, true, &world.view, world.now));
     assert_eq!(world.front.oldest_pinned(), None);

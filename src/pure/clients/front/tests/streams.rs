@@ -247,7 +247,7 @@ fn a_keepalive_stream_outlasts_its_token_but_not_its_password() {
         let mut fixture = Fixture::logged_in();
         fixture.open("/etcdserverpb.Lease/LeaseKeepAlive");
         let World { front, now, .. } = &mut fixture.world;
-        front.read_machine(|| 11, Duration::default, Default::default, || u64::MAX, *now);
+        front.sample_machine_state(|| 11, Duration::default, Default::default, || u64::MAX, *now);
         fixture.set_user(Some("first"), &["a", "b"]);
         assert!(fixture.renews());
         fixture.set_user(password, &["a", "b"]);
@@ -263,7 +263,7 @@ fn an_outdated_signed_token_gains_nothing_from_a_keepalive_stream() {
     fixture.open("/etcdserverpb.Lease/LeaseKeepAlive");
     assert!(fixture.renews(), "a lease without keys needs no permission");
     let World { front, now, .. } = &mut fixture.world;
-    front.read_machine(|| 11, Duration::default, Default::default, || u64::MAX, *now);
+    front.sample_machine_state(|| 11, Duration::default, Default::default, || u64::MAX, *now);
     assert!(!fixture.renews());
 }
 

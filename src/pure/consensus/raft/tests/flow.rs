@@ -73,7 +73,7 @@ fn a_turn_sends_a_member_that_catches_up_only_a_part_of_its_window() {
 fn a_member_that_has_got_its_last_part_learns_of_the_commit() {
     let mut raft = leader_with(1);
     poll(&mut raft);
-    raft.handle_persisted(on_disk(raft.disk.all().unwrap().0, 2, 4)).unwrap();
+    raft.handle_persisted(on_disk(raft.disk.log_barrier().unwrap().0, 2, 4)).unwrap();
     raft.propose([Bytes::from(vec![1; MIB])]).unwrap();
     respond(&mut raft, THIRD, MessageKind::AppendResponse, 4);
     assert_eq!(sent(&mut raft, OTHER, MessageKind::Append).last().unwrap().commit, LogIndex(4));

@@ -43,7 +43,7 @@ pub(super) struct HttpCall {
 }
 
 impl HttpCall {
-    pub(super) fn message_bytes(&self) -> usize {
+    pub(super) fn body_capacity(&self) -> usize {
         self.body.capacity()
     }
 
@@ -106,13 +106,13 @@ impl RpcSession {
         } else if end {
             // A few bytes of HPACK can expand to a long header list, so even a complete request is checked against
             // the memory limits.
-            self.bound_request(key);
+            self.enforce_memory_limits(key);
             self.end_http(key);
         } else {
             if expects {
                 self.connection.send_head(key, &head_block(100, &[], None), false);
             }
-            self.bound_request(key);
+            self.enforce_memory_limits(key);
         }
     }
 
@@ -133,8 +133,8 @@ impl RpcSession {
         } else if end {
             self.end_http(key);
         } else {
-            self.bound_request(key);
-            self.open_window(key);
+            self.enforce_memory_limits(key);
+            self.request_long_window(key);
         }
     }
 
@@ -162,7 +162,7 @@ impl RpcSession {
 
     /// Builds the event that passes a complete request to the application, and releases the charge for its
     /// headers.
-    pub(super) fn give_http(
+    pub(super) fn take_http_event(
         &mut self,
         key: SlabKey,
         stream: StreamId,
@@ -185,7 +185,7 @@ impl RpcSession {
         let http = self.connection.app(key).and_then(StreamCall::http);
         let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
         let (status, kind, text) = (self.rejection)(path, status);
-        self.write_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
+        self.settle_and_respond(key, status, &[("Content-Type", kind)], Bytes::from(text));
     }
 
     /// Sends the whole response to an HTTP request. Does nothing if the request has one already, or became a JSON
@@ -193,11 +193,11 @@ impl RpcSession {
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_none()) {
-            self.write_response(key, status, fields, body);
+            self.settle_and_respond(key, status, fields, body);
         }
     }
 
-    fn write_response(&mut self, key: SlabKey, status: u16, fields: &[(&str, &str)], body: Bytes) {
+    fn settle_and_respond(&mut self, key: SlabKey, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let http = self.settle_http(key);
         let is_bodyless = http.is_some_and(|http| http.is_bodyless);
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
@@ -211,10 +211,10 @@ impl RpcSession {
         let ended =
             StreamCall { phase: CallPhase::Responded, delivered: call.delivered, ..StreamCall::default() };
         let call = mem::replace(call, ended);
-        self.forget(&call);
+        self.release_memory(&call);
         let released = http.as_ref().map_or(0, |http| http.request_bytes);
         self.connection.account.release(MemoryPurpose::Requests, released);
-        let kept = http.as_ref().map_or(0, |http| http.message_bytes());
+        let kept = http.as_ref().map_or(0, |http| http.body_capacity());
         self.connection.account.release(MemoryPurpose::Messages, kept);
         http
     }
@@ -282,7 +282,7 @@ impl RpcSession {
             return self.end_json(key, code, text);
         }
         if let Some(call) = self.connection.reset(key, reset) {
-            self.forget(&call);
+            self.release_memory(&call);
         }
     }
 
@@ -313,7 +313,7 @@ impl RpcSession {
 
     /// Continues a JSON response after the client has read part of it. Returns false if the application needs no
     /// `Writable` event.
-    pub(super) fn pass_space(&mut self, stream: StreamId) -> bool {
+    pub(super) fn resume_json_response(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
         if self.connection.app(key).and_then(StreamCall::http).is_none() {
             return true;

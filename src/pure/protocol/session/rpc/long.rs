@@ -68,7 +68,7 @@ impl LongMessages {
 impl RpcSession {
     /// Queues a message that does not fit into its stream's window, and admits it if it may be. For an admitted
     /// message, records its progress and lends more window if padding has used some.
-    pub(super) fn open_window(&mut self, key: SlabKey) {
+    pub(super) fn request_long_window(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);
         let missing = self.missing_bytes(call, window);
@@ -136,7 +136,7 @@ impl RpcSession {
     }
 
     /// Admits more at a time if the admitted messages have stalled while others wait.
-    pub(super) fn check_long(&mut self, now: Monotonic) {
+    pub(super) fn check_long_stall(&mut self, now: Monotonic) {
         if self.long.check_at.is_none_or(|at| at > now) {
             return;
         }

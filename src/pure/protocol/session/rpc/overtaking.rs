@@ -38,7 +38,7 @@ impl RpcSession {
                     next
                 }
             };
-            if let Some(event) = self.take(pending) {
+            if let Some(event) = self.take_event(pending) {
                 return Some(event);
             }
         }

@@ -160,7 +160,7 @@ impl RpcSession {
             ..StreamCall::default()
         };
         let call = mem::replace(call, ended);
-        self.forget(&call);
+        self.release_memory(&call);
         if call.head_sent {
             self.connection.send_end(key, Some(status::trailers_block(code, text)));
         } else {
@@ -182,7 +182,7 @@ impl RpcSession {
         self.ended_streams += 1;
         if is_in_message && self.connection.has_sent_data(key) {
             let call = self.connection.reset(key, reset).expect("alive");
-            self.forget(&call);
+            self.release_memory(&call);
             return;
         }
         self.connection.drop_queue(key);

@@ -106,7 +106,7 @@ fn calls_that_expire_or_are_cancelled_release_the_window_at_once() {
         if expires {
             uploader.client.session.handle_timeout(uploader.client.now + Duration::from_secs(1));
         } else {
-            let cancel = |stream| raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
+            let cancel = |stream| raw_frame(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
             uploader.client.send(&[5, 7, 9, 11].map(cancel).concat());
         }
         uploader.calls.values_mut().for_each(|(_, unsent)| unsent.clear());

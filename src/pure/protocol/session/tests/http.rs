@@ -39,7 +39,7 @@ fn begin(client: &mut Client, stream: StreamId, kind: RpcKind) {
 /// The bytes in DATA frames, and whether the last one has ended the stream.
 fn body_of(frames: &[TestFrame]) -> (Vec<u8>, bool) {
     let data = frames.iter().filter(|frame| frame.kind == kind::DATA);
-    (data.flat_map(|frame| frame.payload.clone()).collect(), frames.iter().any(TestFrame::ends))
+    (data.flat_map(|frame| frame.payload.clone()).collect(), frames.iter().any(TestFrame::ends_stream))
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_long_body_is_admitted_up_to_the_bound() {
 fn a_request_ends_with_its_client() {
     let mut client = Client::greeted(&[]);
     let idle = kept(&mut client);
-    let reset = raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes());
+    let reset = raw_frame(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes());
     client.send(&[requested(1, false, "POST", "/x", &[]), data(1, false, b"begun"), reset].concat());
     assert_eq!(client.events(), [""; 0]);
     client.send(&requested(3, true, "POST", "/v3/watch", &[]));
@@ -119,7 +119,7 @@ fn a_request_ends_with_its_client() {
     begin(&mut client, stream, RpcKind::ClientStream);
     assert_eq!(client.events(), ["request 3 7", "message 3 3", "half-closed 3"]);
     client.session.send_message(stream, &[0; 100_000]);
-    client.send(&raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    client.send(&raw_frame(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     assert_eq!(client.events(), ["cancelled 3"]);
     assert_eq!(kept(&mut client), idle);
 }
@@ -216,9 +216,9 @@ fn a_megabyte_of_header_fields_is_taken_over_both_versions() {
     let http1 = format!("\r\nGET / HTTP/1.1\r\nHost: a\r\n{lines}\r\n").into_bytes();
     let base = [(":method", "GET"), (":authority", "a"), (":scheme", "http"), (":path", "/")];
     let (block, mut http2) = (block(&[&base[..], &more].concat()), hello(&[]));
-    http2.extend(raw(kind::HEADERS, flag::END_STREAM, 1, &[]));
-    block.chunks(FRAME_BYTES_MAX).for_each(|part| http2.extend(raw(kind::CONTINUATION, 0, 1, part)));
-    http2.extend(raw(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
+    http2.extend(raw_frame(kind::HEADERS, flag::END_STREAM, 1, &[]));
+    block.chunks(FRAME_BYTES_MAX).for_each(|part| http2.extend(raw_frame(kind::CONTINUATION, 0, 1, part)));
+    http2.extend(raw_frame(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
     for bytes in [http1, http2] {
         let (mut client, (most, end)) = (Client::new(), bytes.split_at(bytes.len() - 3));
         most.chunks(1_000).for_each(|part| client.send(part));
@@ -239,7 +239,7 @@ fn short_blocks_that_stand_for_long_lists_are_bounded() {
     // A 4,000-byte HPACK table entry, and 200 references to it.
     let long = [&base[..], &[0x40, 1, b'a', 0x7f, 0xa1, 0x1e], &[b'v'; 4_000], &[0xbe; 200]].concat();
     for stream in (1..40).step_by(2) {
-        client.send(&raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &long));
+        client.send(&raw_frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &long));
     }
     assert_eq!((client.events().len(), reached(&mut client, ClientLimit::KeptBytes)), (3, 17));
 }

@@ -222,7 +222,7 @@ fn replay(name: &str, compressed: &[u8], expected: &[ClientLimit]) -> BTreeMap<&
                     let peak = peaks.entry(name).or_insert((0, bound));
                     peak.0 = peak.0.max(used);
                 }
-                ended.session.drain_bounds(&mut totals);
+                ended.session.drain_limit_counts(&mut totals);
                 assert!(
                     !ended.session.is_closed(),
                     "{name}: connection {number} was closed: {totals:?} {peaks:?}"

@@ -273,7 +273,7 @@ impl GrpcClient {
                 return Err("the server sent a frame that is too large");
             }
             let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
-            let last = self.handle(head, payload)?;
+            let last = self.handle_frame(head, payload)?;
             self.responses.extend(last);
             rest = after;
             // A later frame may end the connection, and the caller must get the responses before that error.
@@ -287,12 +287,12 @@ impl GrpcClient {
     }
 
     /// Handles one frame. Returns the call's result if the frame ends it. Streamed messages go to `responses`.
-    fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
+    fn handle_frame(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
             return Err(MALFORMED);
         }
-        let is_ours = self.is_ours(head);
+        let is_ours = self.is_for_pending_call(head);
         let number = |bytes: &[u8]| bytes.first_chunk().map(|bytes| u32::from_be_bytes(*bytes));
         match head.kind {
             kind::SETTINGS if !head.has(flag::ACK) => {
@@ -341,7 +341,7 @@ impl GrpcClient {
                     }
                 }
             }
-            kind::HEADERS | kind::CONTINUATION => return self.handle_block(head, payload),
+            kind::HEADERS | kind::CONTINUATION => return self.handle_header_fragment(head, payload),
             _ => {}
         }
         Ok(None)
@@ -357,12 +357,12 @@ impl GrpcClient {
         }
     }
 
-    fn is_ours(&self, head: FrameHead) -> bool {
+    fn is_for_pending_call(&self, head: FrameHead) -> bool {
         self.is_waiting && head.stream == self.stream
     }
 
     /// Handles a HEADERS or CONTINUATION frame. Returns the call's result if it completes the trailers.
-    fn handle_block(
+    fn handle_header_fragment(
         &mut self,
         head: FrameHead,
         payload: &[u8],
@@ -385,7 +385,7 @@ impl GrpcClient {
         }
         // Blocks on other streams are decoded, too, because the HPACK table has to stay up to date.
         let mut others = ResponseFields::default();
-        let is_ours = self.is_ours(head);
+        let is_ours = self.is_for_pending_call(head);
         let fields = if is_ours { &mut self.reading.fields } else { &mut others };
         if !self.decoder.decode(&block, fields).map_err(|_| MALFORMED)? {
             return Err(TOO_LONG);
@@ -408,7 +408,7 @@ impl GrpcClient {
             (Some(0), Some(message)) => Ok(message),
             (Some(0), None) if self.is_streaming => return Err("the server closed the stream"),
             (Some(0), None) => return Err("the server's response has no message"),
-            (code, _) => Err(GrpcError { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
+            (code, _) => Err(GrpcError { code: code.ok_or(MALFORMED)?, text: decode_status_text(&fields.text) }),
         }))
     }
 }
@@ -419,7 +419,7 @@ pub fn binary_value(bytes: &[u8]) -> String {
 }
 
 /// Decodes gRPC's percent-encoding.
-pub fn plain(encoded: &[u8]) -> String {
+pub fn decode_status_text(encoded: &[u8]) -> String {
     String::from_utf8_lossy(&etchd_stdx::percent::decode_lenient(encoded)).into_owned()
 }
 

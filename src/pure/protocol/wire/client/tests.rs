@@ -5,7 +5,7 @@ use crate::session::{Code, ResetCode, RpcKind, Session, SessionConfig, SessionEv
 use crate::wire::grpc::head::ResolvedPath;
 use crate::wire::grpc::message::prefix;
 use crate::wire::h2::frame::{flag, kind, setting, write_goaway, write_ping, write_settings};
-use crate::wire::h2::testkit::{block, data, raw};
+use crate::wire::h2::testkit::{block, data, raw_frame};
 use etchd_stdx::limits::discovery::RESPONSE_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
@@ -90,16 +90,16 @@ fn responses_of_all_forms() {
     let message = [&prefix(false, 2)[..], b"ok"].concat();
     let padded = [&[3][..], &message, b"000"].concat();
     let response = after_call(&[
-        &raw(kind::HEADERS, flag::END_HEADERS | flag::PRIORITY, 1, &[&[0; 5][..], &head].concat()),
-        &raw(kind::DATA, flag::PADDED | flag::PRIORITY, 1, &padded),
+        &raw_frame(kind::HEADERS, flag::END_HEADERS | flag::PRIORITY, 1, &[&[0; 5][..], &head].concat()),
+        &raw_frame(kind::DATA, flag::PADDED | flag::PRIORITY, 1, &padded),
         &data(3, true, b"of another stream"),
-        &raw(kind::HEADERS, flag::END_STREAM, 1, first),
-        &raw(kind::CONTINUATION, flag::END_HEADERS, 1, rest),
+        &raw_frame(kind::HEADERS, flag::END_STREAM, 1, first),
+        &raw_frame(kind::CONTINUATION, flag::END_HEADERS, 1, rest),
     ]);
     assert_eq!(response, Ok(Some(Ok(b"ok"[..].into()))));
     // The server does not need the rest of the request.
-    let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
-    let alone = raw(
+    let reset = raw_frame(kind::RST_STREAM, 0, 1, &[0; 4]);
+    let alone = raw_frame(
         kind::HEADERS,
         ends,
         1,
@@ -117,15 +117,15 @@ fn servers_that_break_the_rules() {
     let ends = flag::END_HEADERS | flag::END_STREAM;
     let ok = block(&[(":status", "200"), ("grpc-status", "0")]);
     let frames = [
-        (raw(kind::HEADERS, ends, 1, &ok), "the server's response has no message"),
-        (raw(kind::HEADERS, ends, 1, &block(&[(":status", "404")])), "the server does not speak gRPC"),
-        (raw(kind::HEADERS, ends, 1, b"\xff"), "the server sent malformed headers"),
-        (raw(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sent malformed headers"),
+        (raw_frame(kind::HEADERS, ends, 1, &ok), "the server's response has no message"),
+        (raw_frame(kind::HEADERS, ends, 1, &block(&[(":status", "404")])), "the server does not speak gRPC"),
+        (raw_frame(kind::HEADERS, ends, 1, b"\xff"), "the server sent malformed headers"),
+        (raw_frame(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sent malformed headers"),
         (data(1, true, b""), "the server's response ended without a status"),
         (data(1, false, &prefix(false, RESPONSE_BYTES_MAX + 1)), "the server's response is too large"),
-        (raw(kind::CONTINUATION, 0, 1, &ok), "the server sent a malformed frame"),
-        (raw(kind::PING, 0, 0, b"1"), "the server sent a malformed frame"),
-        (raw(kind::RST_STREAM, 0, 1, &[0; 4]), "the server reset the stream"),
+        (raw_frame(kind::CONTINUATION, 0, 1, &ok), "the server sent a malformed frame"),
+        (raw_frame(kind::PING, 0, 0, b"1"), "the server sent a malformed frame"),
+        (raw_frame(kind::RST_STREAM, 0, 1, &[0; 4]), "the server reset the stream"),
         (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), "the server sent a frame that is too large"),
     ];
     for (frame, expected) in frames {
@@ -141,12 +141,12 @@ fn what_the_server_requests() {
     write_settings(&mut requested, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
     write_ping(&mut requested, *b"12345678");
     assert_eq!(client.receive(&requested), Ok(None));
-    let expected = [raw(kind::SETTINGS, flag::ACK, 0, b""), raw(kind::PING, flag::ACK, 0, b"12345678")];
+    let expected = [raw_frame(kind::SETTINGS, flag::ACK, 0, b""), raw_frame(kind::PING, flag::ACK, 0, b"12345678")];
     assert_eq!(client.take_output(), expected.concat());
     client.call("/x", &[], b"123456").expect("the server stays");
     let fits = [&prefix(false, 6)[..], b"12345"].concat();
     assert!(client.take_output().ends_with(&data(1, false, &fits)), "a stream takes ten bytes");
-    assert_eq!(client.receive(&raw(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])), Ok(None));
+    assert_eq!(client.receive(&raw_frame(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])), Ok(None));
     assert_eq!(client.take_output(), data(1, true, b"6"));
     let mut leaving = Vec::new();
     write_goaway(&mut leaving, 1, ResetCode::NoError, b"");
@@ -162,7 +162,7 @@ fn a_request_waits_for_the_window_of_the_connection() {
     assert_eq!(client.receive(&wide), Ok(None));
     client.call("/x", &[], &[7; 65_531]).expect("the server stays");
     client.take_output();
-    assert_eq!(client.receive(&raw(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 9])), Ok(None));
+    assert_eq!(client.receive(&raw_frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 9])), Ok(None));
     assert_eq!(client.take_output(), data(1, true, &[7]));
 }
 
@@ -173,7 +173,7 @@ fn a_stream_gives_all_its_responses_in_order_and_then_its_status() {
     assert!(client.take_output().ends_with(&data(1, false, &prefix(false, 0))), "the stream stays open");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
     let status = block(&[("grpc-status", "14")]);
-    let end = raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &status);
+    let end = raw_frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &status);
     assert_eq!(client.receive(&[data(1, false, &messages), end].concat()), Ok(Some(Ok(b"a"[..].into()))));
     assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
     assert!(matches!(client.receive(&[]), Ok(Some(Err(rejection))) if rejection.code == 14));
@@ -185,7 +185,7 @@ fn the_responses_of_a_stream_come_before_the_error_that_follows_them() {
     let mut client = GrpcClient::new("x:1".to_owned(), true);
     client.open_stream("/x", &[], b"", false).expect("the server stays");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
-    let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
+    let reset = raw_frame(kind::RST_STREAM, 0, 1, &[0; 4]);
     assert_eq!(client.receive(&[data(1, false, &messages), reset].concat()), Ok(Some(Ok(b"a"[..].into()))));
     assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
     assert_eq!(client.receive(&[]), Err("the server reset the stream"));

@@ -45,7 +45,7 @@ impl ResolverSettings {
                 (Some("search"), _) => {
                     settings.search = words.filter(|word| *word != ".").map(str::to_owned).collect();
                 }
-                (Some("options"), _) => words.for_each(|option| settings.set(option)),
+                (Some("options"), _) => words.for_each(|option| settings.apply_option(option)),
                 _ => {}
             }
         }
@@ -56,7 +56,7 @@ impl ResolverSettings {
     }
 
     /// Applies one word of an `options` line. Numbers are clamped to the limits in resolv.conf(5).
-    fn set(&mut self, option: &str) {
+    fn apply_option(&mut self, option: &str) {
         let (name, number) = option.split_once(':').unwrap_or((option, ""));
         let number = number.parse::<u32>().unwrap_or_default();
         match name {

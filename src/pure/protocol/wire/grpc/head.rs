@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::known_heads::{KnownHead, KnownHeads};
+use super::known_heads::{KnownHead, HeaderBlockCache};
 use super::status::{Code, Status, quote};
 use super::trace_context::TraceContext;
 use crate::wire::hpack::{BlockOutline, FieldSink};
@@ -194,7 +194,7 @@ pub struct HeadReader {
     resolver: PathResolver,
     /// True if trace context fields are read.
     is_traced: bool,
-    known: KnownHeads<CacheableHead>,
+    known: HeaderBlockCache<CacheableHead>,
     /// Set on a hit in `known`. The per-request fields below are then meaningless.
     repeated: Option<CacheableHead>,
     // Per-request state.
@@ -235,7 +235,7 @@ impl HeadReader {
         HeadReader {
             resolver,
             is_traced,
-            known: KnownHeads::default(),
+            known: HeaderBlockCache::default(),
             repeated: None,
             outline: None,
             target: PathTarget::Malformed,
@@ -306,7 +306,7 @@ impl HeadReader {
     /// Accepts or rejects headers that are not in the cache, and caches them if they can be reused.
     fn finish_uncached(&mut self, now: Monotonic) -> Result<AcceptedHead, HeadRejection> {
         let subtype = std::mem::take(&mut self.subtype).into_boxed_slice();
-        let verdict = self.evaluate();
+        let verdict = self.validate_fields();
         let mut meta = std::mem::take(&mut self.meta);
         if self.texts != MetadataValues::default() {
             meta.texts = Some(self.share_texts());
@@ -372,7 +372,7 @@ impl HeadReader {
     }
 
     /// Returns the message encoding, or the HTTP status and the gRPC status of the first check that fails.
-    fn evaluate(&mut self) -> Result<MessageEncoding, (u16, Status)> {
+    fn validate_fields(&mut self) -> Result<MessageEncoding, (u16, Status)> {
         let reject = |http, code, text: String| Err((http, Status::new(code, text)));
         if self.hosts > 1 {
             let text = format!(
@@ -421,13 +421,13 @@ impl HeadReader {
         Err((200, Status::new(Code::Unimplemented, text)))
     }
 
-    fn path(&mut self, target: PathTarget, path: &[u8]) {
+    fn set_unresolved_path(&mut self, target: PathTarget, path: &[u8]) {
         self.target = target;
         self.path.extend_from_slice(path);
     }
 
     /// `value` is the subtype if the content type is `valid`, and otherwise the whole value, for the error text.
-    fn content_type(&mut self, valid: bool, value: &[u8]) {
+    fn set_content_type(&mut self, valid: bool, value: &[u8]) {
         if valid {
             self.content_type_valid = true;
             self.subtype.clear();
@@ -439,7 +439,7 @@ impl HeadReader {
     }
 
     /// `None` is an unsupported encoding, whose `name` is kept for the error text.
-    fn encoding(&mut self, encoding: Option<MessageEncoding>, name: &[u8]) {
+    fn set_encoding(&mut self, encoding: Option<MessageEncoding>, name: &[u8]) {
         self.encoding = encoding;
         if encoding.is_none() {
             self.encoding_name.clear();
@@ -448,7 +448,7 @@ impl HeadReader {
     }
 
     /// Parses a `grpc-timeout` field. A malformed value is recorded, and rejects the request later.
-    fn timeout(&mut self, value: &[u8]) {
+    fn set_timeout(&mut self, value: &[u8]) {
         self.timeouts += 1;
         match parse_timeout(value) {
             Ok(timeout) => self.timeout = Some(timeout),
@@ -553,18 +553,18 @@ impl FieldSink for HeadReader {
         match tag >> DATA_BITS {
             mark::NONE => {}
             mark::PATH => self.target = unpack_rpc(tag),
-            mark::PATH_UNKNOWN_METHOD => self.path(PathTarget::UnknownMethod, value),
-            mark::PATH_UNKNOWN_SERVICE => self.path(PathTarget::UnknownService, value),
-            mark::PATH_MALFORMED => self.path(PathTarget::Malformed, value),
+            mark::PATH_UNKNOWN_METHOD => self.set_unresolved_path(PathTarget::UnknownMethod, value),
+            mark::PATH_UNKNOWN_SERVICE => self.set_unresolved_path(PathTarget::UnknownService, value),
+            mark::PATH_MALFORMED => self.set_unresolved_path(PathTarget::Malformed, value),
             mark::METHOD_POST => self.post = true,
             mark::METHOD => self.method.extend_from_slice(value),
-            mark::CONTENT_TYPE => self.content_type(true, b""),
-            mark::CONTENT_TYPE_SUBTYPE => self.content_type(true, &value[b"application/grpc+".len()..]),
-            mark::CONTENT_TYPE_INVALID => self.content_type(false, value),
-            mark::ENCODING_IDENTITY => self.encoding(Some(MessageEncoding::Identity), value),
-            mark::ENCODING_GZIP => self.encoding(Some(MessageEncoding::Gzip), value),
-            mark::ENCODING_OTHER => self.encoding(None, value),
-            mark::TIMEOUT => self.timeout(value),
+            mark::CONTENT_TYPE => self.set_content_type(true, b""),
+            mark::CONTENT_TYPE_SUBTYPE => self.set_content_type(true, &value[b"application/grpc+".len()..]),
+            mark::CONTENT_TYPE_INVALID => self.set_content_type(false, value),
+            mark::ENCODING_IDENTITY => self.set_encoding(Some(MessageEncoding::Identity), value),
+            mark::ENCODING_GZIP => self.set_encoding(Some(MessageEncoding::Gzip), value),
+            mark::ENCODING_OTHER => self.set_encoding(None, value),
+            mark::TIMEOUT => self.set_timeout(value),
             // If a field is repeated, the first value wins, as in etcd's interceptors.
             mark::REQUIRE_LEADER | mark::REQUIRE_LEADER_OTHER => {
                 let first = !std::mem::replace(&mut self.leader_seen, true);

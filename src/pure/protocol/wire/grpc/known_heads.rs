@@ -14,15 +14,15 @@ pub(super) struct KnownHead<T> {
 
 /// At most [`KNOWN_HEADS_MAX`] entries, newest first.
 #[derive(Debug)]
-pub(super) struct KnownHeads<T>(Vec<KnownHead<T>>);
+pub(super) struct HeaderBlockCache<T>(Vec<KnownHead<T>>);
 
-impl<T> Default for KnownHeads<T> {
-    fn default() -> KnownHeads<T> {
-        KnownHeads(Vec::new())
+impl<T> Default for HeaderBlockCache<T> {
+    fn default() -> HeaderBlockCache<T> {
+        HeaderBlockCache(Vec::new())
     }
 }
 
-impl<T> KnownHeads<T> {
+impl<T> HeaderBlockCache<T> {
     pub(super) fn find(&self, outline: &BlockOutline) -> Option<&T> {
         self.0.iter().find(|known| *known.outline == *outline.words()).map(|known| &known.head)
     }

@@ -88,7 +88,7 @@ impl MessageAssembler {
     }
 
     /// True if a message has begun and is incomplete.
-    pub fn is_inside(&self) -> bool {
+    pub fn is_mid_message(&self) -> bool {
         self.inside.is_some()
     }
 }

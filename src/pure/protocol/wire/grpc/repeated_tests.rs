@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::head::{HeadReader, ResolvedPath, RpcKind};
 use crate::wire::h2::connection::{H2Config, H2Connection, H2Event};
 use crate::wire::h2::frame::{flag, kind};
-use crate::wire::h2::testkit::{block, hello, raw};
+use crate::wire::h2::testkit::{block, hello, raw_frame};
 use crate::wire::h2::transmit::Transmit;
 use crate::wire::hpack::{BlockOutline, FieldSink};
 use etchd_stdx::prng::Prng;
@@ -153,13 +153,13 @@ fn the_same_bytes_mean_another_head_after_the_table_has_changed() {
     let newest = || vec![0x80 | (STATIC_ENTRIES as u8 + 1)];
     let paths = [path(1), newest(), newest(), newest(), path(2), newest(), newest()];
     for (stream, path) in (1..).step_by(2).zip(paths) {
-        let frame = raw(kind::HEADERS, flag::END_HEADERS, stream, &[&start[..], &path, &end].concat());
+        let frame = raw_frame(kind::HEADERS, flag::END_HEADERS, stream, &[&start[..], &path, &end].concat());
         assert_eq!(repeating.read(&frame), decoding.read(&frame), "stream {stream}");
     }
     assert_eq!(repeating.reader.repeated, Some(3));
     // Trailers are never outlined, but they may change the table, too.
-    let late = raw(kind::HEADERS, flag::END_HEADERS, 13, &path(3));
-    let next = raw(kind::HEADERS, flag::END_HEADERS, 15, &[start, newest(), end].concat());
+    let late = raw_frame(kind::HEADERS, flag::END_HEADERS, 13, &path(3));
+    let next = raw_frame(kind::HEADERS, flag::END_HEADERS, 15, &[start, newest(), end].concat());
     for frame in [late, next] {
         assert_eq!(repeating.read(&frame), decoding.read(&frame));
     }
@@ -181,7 +181,7 @@ fn repeated_heads_mean_what_decoded_ones_do() {
             for (name, value) in random_head(&mut random, has_deadlines) {
                 fields.extend(client.encode(name, &value, makes_mistakes));
             }
-            let frame = raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &fields);
+            let frame = raw_frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &fields);
             assert_eq!(repeating.read(&frame), decoding.read(&frame), "seed {seed}, stream {stream}");
             fields.clear();
         }

@@ -35,7 +35,7 @@ fn messages_come_whole_out_of_any_pieces() {
             }
         }
         assert_eq!(seen, messages);
-        assert!(!assembler.is_inside());
+        assert!(!assembler.is_mid_message());
     }
 }
 
@@ -47,7 +47,7 @@ fn a_long_message_is_rejected_by_its_prefix_and_costs_nothing() {
     let mut assembler = MessageAssembler::default();
     assert_eq!(assembler.feed(&mut &prefix(false, 1 << 30)[..], 1 << 31), Ok(None));
     assert_eq!(assembler.kept_bytes(), 0);
-    assert!(assembler.is_inside());
+    assert!(assembler.is_mid_message());
 }
 
 #[test]

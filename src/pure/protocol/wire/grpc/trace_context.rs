@@ -68,7 +68,7 @@ fn parse_state(state: &[u8]) -> Option<String> {
         let (key, value) = member.split_once('=')?;
         let (key, value) = (key.trim_start_matches([' ', '\t']), value.trim_end_matches([' ', '\t']));
         let is_new = members.iter().all(|(other, _)| *other != key);
-        if !is_new || !is_key(key) || !is_value(value) || members.len() == STATE_MEMBERS_MAX {
+        if !is_new || !is_state_key(key) || !is_state_value(value) || members.len() == STATE_MEMBERS_MAX {
             return None;
         }
         members.push((key, value));
@@ -78,7 +78,7 @@ fn parse_state(state: &[u8]) -> Option<String> {
 }
 
 /// True for a valid `tracestate` key, `vendor` or `tenant@vendor`. The length limits are the specification's.
-fn is_key(key: &str) -> bool {
+fn is_state_key(key: &str) -> bool {
     let is_part = |part: &str, bytes_max: usize| {
         let rest = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/');
         !part.is_empty() && part.len() <= bytes_max && part.bytes().all(rest)
@@ -96,7 +96,7 @@ fn is_key(key: &str) -> bool {
     }
 }
 
-fn is_value(value: &str) -> bool {
+fn is_state_value(value: &str) -> bool {
     let is_valid = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'=';
     !value.is_empty() && value.len() <= 256 && value.bytes().all(is_valid)
 }

@@ -328,7 +328,7 @@ impl<T: Default> H2Connection<T> {
                 Ok(ReadStep::Done) => {}
                 Ok(ReadStep::Give(received)) => return Some(received),
                 Err(fault) => {
-                    if let Some(received) = self.punish(now, fault) {
+                    if let Some(received) = self.handle_peer_error(now, fault) {
                         return Some(received);
                     }
                 }
@@ -429,7 +429,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Sets whether the caller is holding back input. The timeout for an incomplete frame is suspended meanwhile,
     /// and restarts in full afterwards.
-    pub fn hold(&mut self, now: Monotonic, is_held: bool) {
+    pub fn set_input_held(&mut self, now: Monotonic, is_held: bool) {
         if std::mem::replace(&mut self.is_held, is_held) && !is_held {
             self.partial_at = now;
             if let Some(block) = &mut self.block {

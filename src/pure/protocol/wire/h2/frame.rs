@@ -98,7 +98,7 @@ impl FrameHead {
 
 /// Appends a frame with its payload.
 #[inline]
-fn frame(target: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+fn write_frame(target: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     let length = u32::try_from(payload.len()).expect("our frames are short");
     target.extend_from_slice(&FrameHead { length, kind, flags, stream }.to_bytes());
     target.extend_from_slice(payload);
@@ -111,33 +111,33 @@ pub fn write_settings(target: &mut Vec<u8>, settings: &[(u16, u32)]) {
         payload.extend_from_slice(&id.to_be_bytes());
         payload.extend_from_slice(&value.to_be_bytes());
     }
-    frame(target, kind::SETTINGS, 0, 0, &payload);
+    write_frame(target, kind::SETTINGS, 0, 0, &payload);
 }
 
 /// Appends the acknowledgement of a SETTINGS frame.
 pub fn write_settings_ack(target: &mut Vec<u8>) {
-    frame(target, kind::SETTINGS, flag::ACK, 0, &[]);
+    write_frame(target, kind::SETTINGS, flag::ACK, 0, &[]);
 }
 
 /// Appends a PING of our own.
 pub fn write_ping(target: &mut Vec<u8>, payload: [u8; 8]) {
-    frame(target, kind::PING, 0, 0, &payload);
+    write_frame(target, kind::PING, 0, 0, &payload);
 }
 
 /// Appends a PING acknowledgement.
 pub fn write_ping_ack(target: &mut Vec<u8>, payload: [u8; 8]) {
-    frame(target, kind::PING, flag::ACK, 0, &payload);
+    write_frame(target, kind::PING, flag::ACK, 0, &payload);
 }
 
 /// Appends a WINDOW_UPDATE. Stream 0 means the connection.
 pub fn write_window_update(target: &mut Vec<u8>, stream: u32, increment: u32) {
     debug_assert!(increment > 0 && i64::from(increment) <= WINDOW_MAX);
-    frame(target, kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes());
+    write_frame(target, kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes());
 }
 
 /// Appends an RST_STREAM.
 pub fn write_reset(target: &mut Vec<u8>, stream: u32, code: H2ErrorCode) {
-    frame(target, kind::RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
+    write_frame(target, kind::RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
 }
 
 /// Appends a GOAWAY.
@@ -146,7 +146,7 @@ pub fn write_goaway(target: &mut Vec<u8>, last_stream: u32, code: H2ErrorCode, d
     payload.extend_from_slice(&last_stream.to_be_bytes());
     payload.extend_from_slice(&(code as u32).to_be_bytes());
     payload.extend_from_slice(debug);
-    frame(target, kind::GOAWAY, 0, 0, &payload);
+    write_frame(target, kind::GOAWAY, 0, 0, &payload);
 }
 
 /// Appends a whole header block: a HEADERS frame, and CONTINUATION frames if it is long.
@@ -154,11 +154,11 @@ pub fn write_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_stream
     let (first, mut rest) = block.split_at(block.len().min(FRAME_BYTES_MAX));
     let last = |rest: &[u8]| if rest.is_empty() { flag::END_HEADERS } else { 0 };
     let end = if end_stream { flag::END_STREAM } else { 0 };
-    frame(target, kind::HEADERS, last(rest) | end, stream, first);
+    write_frame(target, kind::HEADERS, last(rest) | end, stream, first);
     while !rest.is_empty() {
         let (part, after) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
         rest = after;
-        frame(target, kind::CONTINUATION, last(rest), stream, part);
+        write_frame(target, kind::CONTINUATION, last(rest), stream, part);
     }
 }
 
@@ -167,7 +167,7 @@ pub fn write_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_stream
 pub fn write_short_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_stream: bool) {
     assert!(block.len() <= FRAME_BYTES_MAX, "the block needs no CONTINUATION");
     let end = if end_stream { flag::END_STREAM } else { 0 };
-    frame(target, kind::HEADERS, flag::END_HEADERS | end, stream, block);
+    write_frame(target, kind::HEADERS, flag::END_HEADERS | end, stream, block);
 }
 
 /// Appends the header of a DATA frame, whose payload has to follow.

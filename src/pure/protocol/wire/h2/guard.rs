@@ -174,7 +174,7 @@ impl PingGuard {
     }
 
     /// Notes that HEADERS or DATA were sent.
-    pub fn forgive(&mut self) {
+    pub fn note_response_sent(&mut self) {
         self.responded_since = true;
     }
 

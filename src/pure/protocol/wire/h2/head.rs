@@ -75,7 +75,7 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
 
     /// Checks a pseudo-header. It may appear only once, before the regular fields, and never in trailers (sections
     /// 8.1 and 8.3).
-    fn pseudo(&mut self, rule: u8) {
+    fn check_pseudo_header(&mut self, rule: u8) {
         let methods: u8 = 1 << rule::METHOD | 1 << rule::METHOD_CONNECT;
         let bit = 1_u8 << rule;
         let same = if bit & methods != 0 { methods } else { bit };
@@ -106,7 +106,7 @@ impl<S: FieldSink> FieldSink for HeaderValidator<'_, S> {
                 self.content_length = length;
             }
             rule::FORBIDDEN => self.malformed = true,
-            pseudo => self.pseudo(pseudo),
+            pseudo => self.check_pseudo_header(pseudo),
         }
         if self.part == BlockKind::Head {
             self.sink.field(tag & APP_TAG_MAX, name, value);

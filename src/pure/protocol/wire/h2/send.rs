@@ -28,7 +28,7 @@ impl<T: Default> H2Connection<T> {
     pub fn send_head(&mut self, key: SlabKey, block: &[u8], end: bool) {
         let Some(stream) = self.streams.get(key) else { return };
         let id = stream.id;
-        self.write_block(id, block, end);
+        self.write_header_block(id, block, end);
         if end {
             self.finish_local(key);
         }
@@ -184,7 +184,7 @@ impl<T: Default> H2Connection<T> {
         }
         stream.note_sent(length);
         let id = stream.id;
-        self.note_data(length, 1);
+        self.note_data_sent(length, 1);
         if self.output.capacity() < OUTPUT_SPACE_MIN {
             self.output.reserve(self.output_capacity.max(OUTPUT_SPACE_MIN));
         }
@@ -398,7 +398,7 @@ impl<T: Default> H2Connection<T> {
         }
         self.account.release(memory_purpose, freed);
         self.note_unqueued(is_endless, length);
-        self.note_data(length, frames);
+        self.note_data_sent(length, frames);
         if end {
             self.resets.earn(1);
             self.finish_local(key);
@@ -410,10 +410,10 @@ impl<T: Default> H2Connection<T> {
 
     /// Charges sent DATA to the connection's window, and credits the rate limits for the frames that it may
     /// provoke.
-    fn note_data(&mut self, bytes: usize, frames: u32) {
+    fn note_data_sent(&mut self, bytes: usize, frames: u32) {
         self.send_window -= bytes as i64;
         self.counters.data_bytes_sent += bytes as u64;
-        self.ping_guard.forgive();
+        self.ping_guard.note_response_sent();
         self.returns.sent(bytes);
         self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
@@ -424,7 +424,7 @@ impl<T: Default> H2Connection<T> {
         match end {
             ResponseEnd::Unknown => return,
             ResponseEnd::WithData => frame::write_data_head(&mut self.output, id, 0, true),
-            ResponseEnd::Trailers(block) => self.write_block(id, &block, true),
+            ResponseEnd::Trailers(block) => self.write_header_block(id, &block, true),
         }
         self.resets.earn(1);
         self.finish_local(key);
@@ -446,8 +446,8 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Writes a header block, preceded by an HPACK table size update if the peer is owed one.
-    fn write_block(&mut self, id: u32, block: &[u8], end: bool) {
-        self.ping_guard.forgive();
+    fn write_header_block(&mut self, id: u32, block: &[u8], end: bool) {
+        self.ping_guard.note_response_sent();
         if std::mem::take(&mut self.peer.table_update_owed) {
             let mut with_update = vec![encoder::TABLE_SIZE_ZERO];
             with_update.extend_from_slice(block);

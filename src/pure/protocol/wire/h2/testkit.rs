@@ -14,7 +14,7 @@ pub struct TestFrame {
 }
 
 impl TestFrame {
-    pub fn ends(&self) -> bool {
+    pub fn ends_stream(&self) -> bool {
         matches!(self.kind, kind::DATA | kind::HEADERS) && self.flags & flag::END_STREAM != 0
     }
 
@@ -25,7 +25,7 @@ impl TestFrame {
     }
 }
 
-pub fn raw(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub fn raw_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut bytes = FrameHead { length: payload.len() as u32, kind, flags, stream }.to_bytes().to_vec();
     bytes.extend_from_slice(payload);
     bytes
@@ -47,15 +47,15 @@ pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
 
 pub fn headers(stream: u32, end: bool, fields: &[(&str, &str)]) -> Vec<u8> {
     let flags = flag::END_HEADERS | if end { flag::END_STREAM } else { 0 };
-    raw(kind::HEADERS, flags, stream, &block(fields))
+    raw_frame(kind::HEADERS, flags, stream, &block(fields))
 }
 
 pub fn data(stream: u32, end: bool, payload: &[u8]) -> Vec<u8> {
-    raw(kind::DATA, if end { flag::END_STREAM } else { 0 }, stream, payload)
+    raw_frame(kind::DATA, if end { flag::END_STREAM } else { 0 }, stream, payload)
 }
 
 pub fn window_update(stream: u32, increment: u32) -> Vec<u8> {
-    raw(kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes())
+    raw_frame(kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes())
 }
 
 pub const GET: [(&str, &str); 4] =

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::connection::{H2Config, H2Connection, H2Event};
 use super::error::H2ErrorCode;
 use super::frame::{flag, kind, setting};
-use super::testkit::{self, GET, TestFrame, data, frames, headers, hello, raw, window_update};
+use super::testkit::{self, GET, TestFrame, data, frames, headers, hello, raw_frame, window_update};
 use super::transmit::{ResponsePiece, Transmit};
 use crate::wire::hpack::{FieldSink, encoder};
 use etchd_stdx::limits::http2::{
@@ -113,56 +113,56 @@ fn faults_get_responses_with_the_codes_of_the_rfc() {
     let open = headers(1, false, &GET);
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
         ("fine", get.clone(), ""),
-        ("4.2 frame too long", raw(kind::DATA, 0, 1, &vec![0; FRAME_BYTES_MAX + 1]), "goaway 6"),
-        ("4.3 block is not HPACK", raw(kind::HEADERS, 5, 1, &[0x80]), "goaway 9"),
+        ("4.2 frame too long", raw_frame(kind::DATA, 0, 1, &vec![0; FRAME_BYTES_MAX + 1]), "goaway 6"),
+        ("4.3 block is not HPACK", raw_frame(kind::HEADERS, 5, 1, &[0x80]), "goaway 9"),
         ("5.1 DATA on idle", data(1, true, b"x"), "goaway 1"),
-        ("5.1 RST_STREAM on idle", raw(kind::RST_STREAM, 0, 1, &[0; 4]), "goaway 1"),
+        ("5.1 RST_STREAM on idle", raw_frame(kind::RST_STREAM, 0, 1, &[0; 4]), "goaway 1"),
         ("5.1 WINDOW_UPDATE on idle", window_update(1, 1), "goaway 1"),
         ("5.1 DATA after END_STREAM", joined(&[get.clone(), data(1, true, b"x")]), "reset 1 5"),
         ("5.1 HEADERS after END_STREAM", joined(&[get.clone(), get.clone()]), "reset 1 5"),
         (
             "5.1 DATA after RST",
-            joined(&[open.clone(), raw(3, 0, 1, &[0; 4]), data(1, true, b"x")]),
+            joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 4]), data(1, true, b"x")]),
             "reset 1 5",
         ),
-        ("5.1 HEADERS after RST", joined(&[open.clone(), raw(3, 0, 1, &[0; 4]), get.clone()]), "goaway 5"),
+        ("5.1 HEADERS after RST", joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 4]), get.clone()]), "goaway 5"),
         ("5.1.1 even id", headers(2, true, &GET), "goaway 1"),
         ("5.1.1 id goes back", joined(&[headers(5, true, &GET), headers(3, true, &GET)]), "goaway 1"),
         ("6.1 DATA on stream 0", data(0, true, b"x"), "goaway 1"),
         (
             "6.1 padding too long",
-            joined(&[open.clone(), raw(kind::DATA, flag::PADDED, 1, &[9, 1])]),
+            joined(&[open.clone(), raw_frame(kind::DATA, flag::PADDED, 1, &[9, 1])]),
             "goaway 1",
         ),
-        ("6.2 HEADERS padding too long", raw(kind::HEADERS, 0xd, 1, &[200, 0x82]), "goaway 1"),
+        ("6.2 HEADERS padding too long", raw_frame(kind::HEADERS, 0xd, 1, &[200, 0x82]), "goaway 1"),
         (
             "6.2 interrupted block",
-            joined(&[raw(1, 0, 1, &[0x82]), raw(kind::PING, 0, 0, &[0; 8])]),
+            joined(&[raw_frame(1, 0, 1, &[0x82]), raw_frame(kind::PING, 0, 0, &[0; 8])]),
             "goaway 1",
         ),
-        ("6.3 PRIORITY on stream 0", raw(kind::PRIORITY, 0, 0, &[0; 5]), "goaway 1"),
-        ("6.3 PRIORITY of 4 bytes", joined(&[open.clone(), raw(kind::PRIORITY, 0, 1, &[0; 4])]), "reset 1 6"),
-        ("6.4 RST_STREAM on stream 0", raw(kind::RST_STREAM, 0, 0, &[0; 4]), "goaway 1"),
-        ("6.4 RST_STREAM of 3 bytes", joined(&[open.clone(), raw(3, 0, 1, &[0; 3])]), "goaway 6"),
-        ("6.5 SETTINGS on a stream", raw(kind::SETTINGS, 0, 1, &[]), "goaway 1"),
-        ("6.5 SETTINGS of 5 bytes", raw(kind::SETTINGS, 0, 0, &[0; 5]), "goaway 6"),
-        ("6.5 ack with payload", raw(kind::SETTINGS, flag::ACK, 0, &[0; 6]), "goaway 6"),
-        ("6.5.2 ENABLE_PUSH 2", raw(kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 2]), "goaway 1"),
-        ("6.5.2 window 2^31", raw(kind::SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0]), "goaway 3"),
-        ("6.5.2 frame size 16383", raw(kind::SETTINGS, 0, 0, &[0, 5, 0, 0, 0x3f, 0xff]), "goaway 1"),
-        ("6.5.2 frame size 2^24", raw(kind::SETTINGS, 0, 0, &[0, 5, 1, 0, 0, 0]), "goaway 1"),
-        ("6.5.2 unknown setting", raw(kind::SETTINGS, 0, 0, &[0xff, 0xff, 1, 0, 0, 0]), ""),
-        ("6.6 PUSH_PROMISE", raw(kind::PUSH_PROMISE, 4, 1, &[0, 0, 0, 2, 0x82]), "goaway 1"),
-        ("6.7 PING on a stream", raw(kind::PING, 0, 1, &[0; 8]), "goaway 1"),
-        ("6.7 PING of 7 bytes", raw(kind::PING, 0, 0, &[0; 7]), "goaway 6"),
-        ("6.8 GOAWAY on a stream", raw(kind::GOAWAY, 0, 1, &[0; 8]), "goaway 1"),
+        ("6.3 PRIORITY on stream 0", raw_frame(kind::PRIORITY, 0, 0, &[0; 5]), "goaway 1"),
+        ("6.3 PRIORITY of 4 bytes", joined(&[open.clone(), raw_frame(kind::PRIORITY, 0, 1, &[0; 4])]), "reset 1 6"),
+        ("6.4 RST_STREAM on stream 0", raw_frame(kind::RST_STREAM, 0, 0, &[0; 4]), "goaway 1"),
+        ("6.4 RST_STREAM of 3 bytes", joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 3])]), "goaway 6"),
+        ("6.5 SETTINGS on a stream", raw_frame(kind::SETTINGS, 0, 1, &[]), "goaway 1"),
+        ("6.5 SETTINGS of 5 bytes", raw_frame(kind::SETTINGS, 0, 0, &[0; 5]), "goaway 6"),
+        ("6.5 ack with payload", raw_frame(kind::SETTINGS, flag::ACK, 0, &[0; 6]), "goaway 6"),
+        ("6.5.2 ENABLE_PUSH 2", raw_frame(kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 2]), "goaway 1"),
+        ("6.5.2 window 2^31", raw_frame(kind::SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0]), "goaway 3"),
+        ("6.5.2 frame size 16383", raw_frame(kind::SETTINGS, 0, 0, &[0, 5, 0, 0, 0x3f, 0xff]), "goaway 1"),
+        ("6.5.2 frame size 2^24", raw_frame(kind::SETTINGS, 0, 0, &[0, 5, 1, 0, 0, 0]), "goaway 1"),
+        ("6.5.2 unknown setting", raw_frame(kind::SETTINGS, 0, 0, &[0xff, 0xff, 1, 0, 0, 0]), ""),
+        ("6.6 PUSH_PROMISE", raw_frame(kind::PUSH_PROMISE, 4, 1, &[0, 0, 0, 2, 0x82]), "goaway 1"),
+        ("6.7 PING on a stream", raw_frame(kind::PING, 0, 1, &[0; 8]), "goaway 1"),
+        ("6.7 PING of 7 bytes", raw_frame(kind::PING, 0, 0, &[0; 7]), "goaway 6"),
+        ("6.8 GOAWAY on a stream", raw_frame(kind::GOAWAY, 0, 1, &[0; 8]), "goaway 1"),
         ("6.9 increment 0, connection", window_update(0, 0), "goaway 1"),
         ("6.9 increment 0, stream", joined(&[open.clone(), window_update(1, 0)]), "reset 1 1"),
-        ("6.9 of 3 bytes", raw(kind::WINDOW_UPDATE, 0, 0, &[0; 3]), "goaway 6"),
+        ("6.9 of 3 bytes", raw_frame(kind::WINDOW_UPDATE, 0, 0, &[0; 3]), "goaway 6"),
         ("6.9.1 connection overflow", window_update(0, 0x7fff_ffff), "goaway 3"),
         ("6.9.1 stream overflow", joined(&[open.clone(), window_update(1, 0x7fff_ffff)]), "reset 1 3"),
-        ("6.10 CONTINUATION alone", raw(kind::CONTINUATION, 4, 1, &[0x82]), "goaway 1"),
-        ("5.5 unknown frame", raw(0xee, 0xff, 7, &[1, 2, 3]), ""),
+        ("6.10 CONTINUATION alone", raw_frame(kind::CONTINUATION, 4, 1, &[0x82]), "goaway 1"),
+        ("5.5 unknown frame", raw_frame(0xee, 0xff, 7, &[1, 2, 3]), ""),
         ("8.1 second HEADERS without END", joined(&[open.clone(), headers(1, false, &[])]), "reset 1 1"),
         ("8.1 pseudo-field in trailers", joined(&[open.clone(), headers(1, true, &GET[..1])]), "reset 1 1"),
         ("8.2 upper case", with(&[("X-Test", "1")]), "reset 1 1"),
@@ -199,8 +199,8 @@ fn faults_get_responses_with_the_codes_of_the_rfc() {
 fn the_preface_comes_first_then_settings() {
     for (bytes, expected) in [
         (b"GET / HTTP/1.1\r\n".to_vec(), "goaway 1"),
-        ([&hello(&[])[..24], &raw(kind::PING, 0, 0, &[0; 8])].concat(), "goaway 1"),
-        ([&hello(&[])[..24], &raw(kind::SETTINGS, flag::ACK, 0, &[])].concat(), "goaway 1"),
+        ([&hello(&[])[..24], &raw_frame(kind::PING, 0, 0, &[0; 8])].concat(), "goaway 1"),
+        ([&hello(&[])[..24], &raw_frame(kind::SETTINGS, flag::ACK, 0, &[])].concat(), "goaway 1"),
         (hello(&[]), ""),
     ] {
         let mut server = Server::new(H2Config::default());
@@ -232,8 +232,8 @@ fn padded_and_prioritized_frames_are_understood() {
     let mut payload = vec![3, 0, 0, 0, 0, 16];
     payload.extend(testkit::block(&GET));
     payload.extend([0; 3]);
-    server.feed(&raw(kind::HEADERS, flag::END_HEADERS | flag::PADDED | flag::PRIORITY, 1, &payload));
-    server.feed(&raw(kind::DATA, flag::PADDED | flag::END_STREAM, 1, &[2, b'a', b'b', b'c', 0, 0]));
+    server.feed(&raw_frame(kind::HEADERS, flag::END_HEADERS | flag::PADDED | flag::PRIORITY, 1, &payload));
+    server.feed(&raw_frame(kind::DATA, flag::PADDED | flag::END_STREAM, 1, &[2, b'a', b'b', b'c', 0, 0]));
     assert_eq!(server.reported, ["head 1 false", "data 3 true"]);
     assert_eq!(server.verdict(), "");
 }
@@ -242,12 +242,12 @@ fn padded_and_prioritized_frames_are_understood() {
 fn a_block_may_go_on_in_continuations_but_not_for_ever() {
     let block = testkit::block(&GET);
     let mut server = Server::greeted(&[]);
-    server.feed(&raw(kind::HEADERS, flag::END_STREAM, 1, &block[..3]));
-    server.feed(&raw(kind::CONTINUATION, 0, 1, &block[3..4]));
-    server.feed(&raw(kind::CONTINUATION, flag::END_HEADERS, 1, &block[4..]));
+    server.feed(&raw_frame(kind::HEADERS, flag::END_STREAM, 1, &block[..3]));
+    server.feed(&raw_frame(kind::CONTINUATION, 0, 1, &block[3..4]));
+    server.feed(&raw_frame(kind::CONTINUATION, flag::END_HEADERS, 1, &block[4..]));
     assert_eq!(server.reported, ["head 1 true"]);
-    server.feed(&raw(kind::HEADERS, 0, 3, &[]));
-    (0..=CONTINUATION_FRAMES_MAX).for_each(|_| server.feed(&raw(kind::CONTINUATION, 0, 3, &[])));
+    server.feed(&raw_frame(kind::HEADERS, 0, 3, &[]));
+    (0..=CONTINUATION_FRAMES_MAX).for_each(|_| server.feed(&raw_frame(kind::CONTINUATION, 0, 3, &[])));
     assert_eq!(server.verdict(), "goaway 11");
 }
 
@@ -258,9 +258,9 @@ fn too_many_headers_end_only_their_request() {
     let value = [b'v'; 4_000];
     (0..=HEADER_LIST_BYTES_MAX / value.len()).for_each(|_| encoder::field(&mut block, b"x", &value));
     let (first, rest) = block.split_at(FRAME_BYTES_MAX);
-    server.feed(&raw(kind::HEADERS, flag::END_STREAM, 1, first));
-    rest.chunks(FRAME_BYTES_MAX).for_each(|part| server.feed(&raw(kind::CONTINUATION, 0, 1, part)));
-    server.feed(&raw(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
+    server.feed(&raw_frame(kind::HEADERS, flag::END_STREAM, 1, first));
+    rest.chunks(FRAME_BYTES_MAX).for_each(|part| server.feed(&raw_frame(kind::CONTINUATION, 0, 1, part)));
+    server.feed(&raw_frame(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
     server.feed(&headers(3, true, &GET));
     assert_eq!(server.reported, ["head 3 true"]);
     assert_eq!(server.verdict(), "reset 1 6");
@@ -320,7 +320,7 @@ fn sending_keeps_to_one_byte_windows() {
         let frames: Vec<TestFrame> = server.sent().into_iter().filter(|f| f.kind == kind::DATA).collect();
         assert_eq!(frames.len(), 1, "round {round}");
         assert_eq!(frames[0].payload.len(), 1);
-        assert_eq!(frames[0].ends(), round == 9);
+        assert_eq!(frames[0].ends_stream(), round == 9);
         seen.extend_from_slice(&frames[0].payload);
         server.feed(&window_update(1, 1));
     }
@@ -355,7 +355,7 @@ fn a_lowered_initial_window_may_turn_windows_negative() {
     assert_eq!(data_bytes(&server.sent()), 65_535);
     server.feed(&window_update(0, 100_000));
     // 65,535 bytes were sent, so a new initial window of 10 makes the stream's window 10 - 65,535.
-    server.feed(&raw(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 10]));
+    server.feed(&raw_frame(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 10]));
     server.feed(&window_update(1, 65_535 - 10));
     assert_eq!(data_bytes(&server.sent()), 0);
     server.feed(&window_update(1, 5));
@@ -429,7 +429,7 @@ fn a_lowered_header_table_is_acknowledged_in_the_next_block() {
 
 #[test]
 fn pings_that_come_too_early_are_struck() {
-    let ping = raw(kind::PING, 0, 0, &[9; 8]);
+    let ping = raw_frame(kind::PING, 0, 0, &[9; 8]);
     // Columns: milliseconds between PINGs, whether a stream is open, whether a response is sent in between, and
     // the number of PINGs (of 10) until GOAWAY.
     let cases = [
@@ -444,12 +444,12 @@ fn pings_that_come_too_early_are_struck() {
         server.feed(&headers(1, false, &GET));
         let key = server.keys[0];
         if !open {
-            server.feed(&raw(kind::RST_STREAM, 0, 1, &[0; 4]));
+            server.feed(&raw_frame(kind::RST_STREAM, 0, 1, &[0; 4]));
         }
         let mut ended_at = None;
         for count in 1..=10 {
             server.now = server.now + Duration::from_millis(millis);
-            server.feed(&raw(kind::PING, flag::ACK, 0, &[1; 8]));
+            server.feed(&raw_frame(kind::PING, flag::ACK, 0, &[1; 8]));
             server.feed(&ping);
             let sent = server.sent();
             assert_eq!(sent[0].kind, kind::PING);
@@ -475,11 +475,11 @@ fn a_response_forgives_all_strikes() {
     let key = server.keys[0];
     for _ in 0..4 {
         // Two of the three PINGs are too early. The one after a response is free.
-        (0..3).for_each(|_| server.feed(&raw(kind::PING, 0, 0, &[0; 8])));
+        (0..3).for_each(|_| server.feed(&raw_frame(kind::PING, 0, 0, &[0; 8])));
         server.connection.send_head(key, &[0x88], false);
     }
     assert!(!server.connection.is_closed());
-    (0..4).for_each(|_| server.feed(&raw(kind::PING, 0, 0, &[0; 8])));
+    (0..4).for_each(|_| server.feed(&raw_frame(kind::PING, 0, 0, &[0; 8])));
     assert!(server.connection.is_closed());
 }
 
@@ -493,7 +493,7 @@ fn silence_is_probed_and_ends_the_connection() {
     let late = two_hours + Duration::from_secs(20);
     assert_eq!(server.connection.next_timeout(), Some(late));
     server.now = two_hours + Duration::from_secs(19);
-    server.feed(&raw(kind::PING, flag::ACK, 0, &[0; 8]));
+    server.feed(&raw_frame(kind::PING, flag::ACK, 0, &[0; 8]));
     server.connection.handle_timeout(late);
     assert!(!server.connection.is_closed());
     let again = server.connection.next_timeout().unwrap();
@@ -516,7 +516,7 @@ fn a_graceful_end_serves_what_was_in_flight() {
         assert_eq!(sent[1].kind, kind::PING);
         server.feed(&headers(3, true, &GET));
         if acked {
-            server.feed(&raw(kind::PING, flag::ACK, 0, &sent[1].payload));
+            server.feed(&raw_frame(kind::PING, flag::ACK, 0, &sent[1].payload));
         } else {
             server.connection.handle_timeout(server.now + Duration::from_secs(5));
         }
@@ -531,20 +531,20 @@ fn a_graceful_end_serves_what_was_in_flight() {
             server.connection.send_head(key, &[0x88], true);
         }
         assert!(server.connection.is_closed());
-        assert_eq!(server.sent().iter().filter(|f| f.ends()).count(), 2);
+        assert_eq!(server.sent().iter().filter(|f| f.ends_stream()).count(), 2);
     }
 }
 
 #[test]
 fn floods_end_the_connection() {
     let reset =
-        |i: u32| [headers(2 * i + 1, false, &GET), raw(kind::RST_STREAM, 0, 2 * i + 1, &[0; 4])].concat();
+        |i: u32| [headers(2 * i + 1, false, &GET), raw_frame(kind::RST_STREAM, 0, 2 * i + 1, &[0; 4])].concat();
     type Flood = Box<dyn Fn(u32) -> Vec<u8>>;
     let cases: Vec<(&str, Flood)> = vec![
-        ("SETTINGS", Box::new(|_| raw(kind::SETTINGS, 0, 0, &[]))),
-        ("PRIORITY", Box::new(|_| raw(kind::PRIORITY, 0, 1, &[0; 5]))),
+        ("SETTINGS", Box::new(|_| raw_frame(kind::SETTINGS, 0, 0, &[]))),
+        ("PRIORITY", Box::new(|_| raw_frame(kind::PRIORITY, 0, 1, &[0; 5]))),
         ("idle WINDOW_UPDATE", Box::new(|_| window_update(0, 1))),
-        ("unknown", Box::new(|_| raw(99, 0, 0, &[]))),
+        ("unknown", Box::new(|_| raw_frame(99, 0, 0, &[]))),
         ("resets", Box::new(reset)),
         ("empty DATA", Box::new(|i| if i == 0 { headers(1, false, &GET) } else { data(1, false, b"") })),
     ];
@@ -568,7 +568,7 @@ fn floods_end_the_connection() {
 }
 
 fn reset(stream: u32) -> Vec<u8> {
-    raw(kind::RST_STREAM, 0, stream, &[0; 4])
+    raw_frame(kind::RST_STREAM, 0, stream, &[0; 4])
 }
 
 /// A server that rejects all streams, and has already rejected `streams` of them.
@@ -804,9 +804,9 @@ fn chunking_of_the_input_changes_nothing() {
     let mut bytes = hello(&[(setting::INITIAL_WINDOW_SIZE, 100)]);
     for i in 0..20 {
         bytes.extend(headers(2 * i + 1, false, &GET));
-        bytes.extend(raw(kind::DATA, flag::PADDED, 2 * i + 1, &[&[5][..], &[b'x'; 300], &[0; 5]].concat()));
+        bytes.extend(raw_frame(kind::DATA, flag::PADDED, 2 * i + 1, &[&[5][..], &[b'x'; 300], &[0; 5]].concat()));
         if i == 7 {
-            bytes.extend(raw(kind::PING, 0, 0, &[7; 8]));
+            bytes.extend(raw_frame(kind::PING, 0, 0, &[7; 8]));
         }
         bytes.extend(headers(2 * i + 1, true, &[("trailer", "yes")]));
     }
@@ -863,11 +863,11 @@ fn random_frame(prng: &mut Prng) -> Vec<u8> {
         0..=2 => headers(stream | 1, prng.chance(1, 2), &GET),
         3 => data(stream | 1, prng.chance(1, 4), &vec![0; prng.below(3_000) as usize]),
         4 => window_update(stream, prng.below(100_000) as u32),
-        5 => raw(kind::RST_STREAM, 0, stream, &[0; 4]),
-        6 => raw(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, prng.next_u64() as u8, 0]),
+        5 => raw_frame(kind::RST_STREAM, 0, stream, &[0; 4]),
+        6 => raw_frame(kind::SETTINGS, 0, 0, &[0, 4, 0, 0, prng.next_u64() as u8, 0]),
         _ => {
             let payload: Vec<u8> = (0..prng.below(40)).map(|_| prng.next_u64() as u8).collect();
-            raw(prng.below(11) as u8, prng.next_u64() as u8, stream, &payload)
+            raw_frame(prng.below(11) as u8, prng.next_u64() as u8, stream, &payload)
         }
     }
 }

@@ -126,7 +126,7 @@ impl HpackDecoder {
             if first & 0x80 != 0 {
                 updates_left = 0;
                 let index = read_integer(&mut rest, 7)?;
-                self.indexed(index, &mut left, sink)?;
+                self.decode_indexed(index, &mut left, sink)?;
             } else if first & 0xe0 == 0x20 {
                 // Section 4.2 allows changes of the size only at the beginning of a block.
                 updates_left = updates_left.checked_sub(1).ok_or(HpackError)?;
@@ -135,7 +135,7 @@ impl HpackDecoder {
                 updates_left = 0;
                 let (prefix_bits, keep) = if first & 0x40 != 0 { (6, true) } else { (4, false) };
                 let index = read_integer(&mut rest, prefix_bits)?;
-                self.literal(index, keep, &mut rest, &mut left, sink)?;
+                self.decode_literal(index, keep, &mut rest, &mut left, sink)?;
             }
         }
         if self.scratch.capacity() > KEPT_CAPACITY_BYTES {
@@ -244,7 +244,7 @@ impl HpackDecoder {
         self.table_bytes
     }
 
-    fn indexed(
+    fn decode_indexed(
         &mut self,
         index: usize,
         left: &mut HeaderBudget,
@@ -271,7 +271,7 @@ impl HpackDecoder {
     }
 
     /// Passes a literal field to `sink` if it fits into `left`. With `keep`, it also enters the dynamic table.
-    fn literal(
+    fn decode_literal(
         &mut self,
         name_index: usize,
         keep: bool,

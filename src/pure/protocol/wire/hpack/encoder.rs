@@ -16,27 +16,27 @@ pub fn field(target: &mut Vec<u8>, name: &[u8], value: &[u8]) {
             continue;
         }
         if *static_value == value && !value.is_empty() {
-            integer(target, 0x80, 7, position + 1);
+            put_integer(target, 0x80, 7, position + 1);
             return;
         }
         if name_index == 0 {
             name_index = position + 1;
         }
     }
-    integer(target, 0x00, 4, name_index);
+    put_integer(target, 0x00, 4, name_index);
     if name_index == 0 {
-        string(target, name);
+        put_string(target, name);
     }
-    string(target, value);
+    put_string(target, value);
 }
 
-fn string(target: &mut Vec<u8>, bytes: &[u8]) {
-    integer(target, 0x00, 7, bytes.len());
+fn put_string(target: &mut Vec<u8>, bytes: &[u8]) {
+    put_integer(target, 0x00, 7, bytes.len());
     target.extend_from_slice(bytes);
 }
 
 /// Appends an integer (section 5.1). The first byte also has the bits of `pattern`.
-fn integer(target: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
+fn put_integer(target: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
     let prefix_max = (1_usize << prefix_bits) - 1;
     if value < prefix_max {
         target.push(pattern | value as u8);

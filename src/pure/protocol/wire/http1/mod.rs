@@ -8,7 +8,7 @@ mod body;
 
 use bytes::Bytes;
 
-use super::http::{first, keeps_connection};
+use super::http::{first_field, keeps_connection};
 use etchd_stdx::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX};
 
 pub use super::http::{HeaderFields, HttpVersion, Request};
@@ -35,7 +35,7 @@ pub struct ResponseHead {
 impl ResponseHead {
     /// The first value of a field. `name` has to be in lower case.
     pub fn field(&self, name: &str) -> Option<&[u8]> {
-        first(&self.fields, name)
+        first_field(&self.fields, name)
     }
 
     /// True if the connection stays open after this response.
@@ -95,14 +95,14 @@ fn take_request_within(
         head = httparse::Request::new(&mut many);
         parsed = head.parse(input);
     }
-    let Some(head_bytes) = complete(parsed, input.len(), bytes_max)? else { return Ok(None) };
+    let Some(head_bytes) = head_length(parsed, input.len(), bytes_max)? else { return Ok(None) };
     let target = head.path.ok_or(Http1Error(400))?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let request = Request {
         method: head.method.ok_or(Http1Error(400))?.to_owned(),
         path: path.to_owned(),
         query: query.to_owned(),
-        fields: owned(head.headers),
+        fields: owned_fields(head.headers),
         body: Bytes::new(),
         version: version(head.version),
     };
@@ -123,11 +123,11 @@ fn take_request_within(
 pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFraming)>, Http1Error> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_USUAL];
     let mut head = httparse::Response::new(&mut fields);
-    let Some(head_bytes) = complete(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
+    let Some(head_bytes) = head_length(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
         return Ok(None);
     };
     let status = head.code.ok_or(Http1Error(400))?;
-    let response = ResponseHead { status, fields: owned(head.headers), version: version(head.version) };
+    let response = ResponseHead { status, fields: owned_fields(head.headers), version: version(head.version) };
     let body = match status {
         // Our requests never invite an informational response.
         100..200 => return Err(Http1Error(400)),
@@ -140,7 +140,7 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFr
 
 /// The length of a complete head; `None` if it is incomplete. Fails with 431 if it is too large, or else with 400
 /// if it is malformed.
-fn complete(
+fn head_length(
     parsed: httparse::Result<usize>,
     input_bytes: usize,
     bytes_max: usize,
@@ -157,7 +157,7 @@ fn version(minor: Option<u8>) -> HttpVersion {
     if minor == Some(1) { HttpVersion::Http11 } else { HttpVersion::Http10 }
 }
 
-fn owned(headers: &[httparse::Header<'_>]) -> HeaderFields {
+fn owned_fields(headers: &[httparse::Header<'_>]) -> HeaderFields {
     headers.iter().map(|h| (h.name.to_ascii_lowercase(), Bytes::copy_from_slice(h.value))).collect()
 }
 

@@ -289,7 +289,7 @@ impl<'a> PageCursor<'a> {
     }
 
     /// Reads the next element. Returns its key, and in a leaf its value.
-    fn pass(&mut self) -> Result<[&'a [u8]; 2], BoltError> {
+    fn read_element(&mut self) -> Result<[&'a [u8]; 2], BoltError> {
         let data = if self.page.is_leaf {
             self.data(self.field(1), [self.field(2), self.field(3)])?
         } else {
@@ -354,7 +354,7 @@ impl<'a> LeafElements<'a> {
                 }
             } else if page.is_leaf {
                 let is_bucket = frame.field(0) & BUCKET != 0;
-                let [key, value] = frame.pass()?;
+                let [key, value] = frame.read_element()?;
                 let element = LeafElement { key, value, is_bucket, page: page.id, number };
                 if key <= self.last_key {
                     return Err(element.error(PageError::Order));
@@ -372,7 +372,7 @@ impl<'a> LeafElements<'a> {
     fn descend(&mut self) -> Result<(), BoltError> {
         let frame = self.open.last_mut().expect("a branch is being read");
         let number = u64::from(frame.field(2)) | u64::from(frame.field(3)) << 32;
-        frame.pass()?;
+        frame.read_element()?;
         let child = self.database.page(number)?;
         let error = |error| BoltError::Page { page: child.id, error };
         if child.count == 0 {
@@ -391,7 +391,7 @@ impl<'a> LeafElements<'a> {
             let mut here = *frame;
             while here.next < here.page.count {
                 let before = here;
-                let [found, _] = here.pass()?;
+                let [found, _] = here.read_element()?;
                 if found > key || found == key && here.page.is_leaf {
                     break;
                 }
@@ -412,7 +412,7 @@ impl<'a> LeafElements<'a> {
     }
 
     /// The fraction of all pages that was read, from 0 to 1.
-    fn part(&self) -> f64 {
+    fn fraction_read(&self) -> f64 {
         let (mut part, mut all) = (0.0, 1.0);
         for frame in &self.open {
             all /= f64::from(frame.page.count.max(1));
@@ -463,8 +463,8 @@ impl<'a> BucketPairs<'a> {
 
     /// The fraction of the pairs that was read, from 0 to 1. It is an estimate, because not all pages are equally
     /// full.
-    pub fn part(&self) -> f64 {
-        self.0.part()
+    pub fn fraction_read(&self) -> f64 {
+        self.0.fraction_read()
     }
 
     /// Identifies the state of the database that the pairs belong to.

@@ -104,7 +104,7 @@ fn pairs_are_found_by_key() {
             let expected = pairs.get(number.div_ceil(2) as usize);
             let next = found.next().unwrap();
             assert_eq!(next, expected.map(|(key, value)| (&key[..], &value[..])), "{number} of {count}");
-            parts.push(found.part());
+            parts.push(found.fraction_read());
             let rest = std::iter::from_fn(|| found.next().unwrap()).count();
             assert_eq!(rest, pairs.len().saturating_sub(number.div_ceil(2) as usize + 1));
         }

@@ -67,7 +67,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
         let pages = self.packer.add(|| key.to_vec(), key.len(), value.as_ref().len());
-        self.write(pages);
+        self.queue_pages(pages);
         self.leaf.add(0, key, value);
     }
 
@@ -78,7 +78,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         let mut value = Vec::with_capacity(root.value_bytes());
         match root {
             BucketRoot::Page(page) => {
-                self.write(pages);
+                self.queue_pages(pages);
                 value.extend_from_slice(&page.to_le_bytes());
                 value.extend_from_slice(&[0; 8]);
             }
@@ -102,11 +102,11 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
             assert!(self.last_key < name, "buckets come in the order of their names");
             self.last_key.clone_from(&name);
             let pages = self.packer.add(|| name.clone(), name.len(), value.len());
-            self.write(pages);
+            self.queue_pages(pages);
             self.leaf.add_bucket(&name, &value);
         }
         let (root, pages) = self.packer.end_in_pages();
-        self.write(pages);
+        self.queue_pages(pages);
         assert_eq!((root, self.packer.pages()), (self.layout.root, self.layout.pages), "it was measured so");
         self.finished = true;
     }
@@ -149,12 +149,12 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
     }
 
     /// Encodes completed pages into the output. A leaf takes the pairs collected so far.
-    fn write(&mut self, pages: Vec<PackedPage<Vec<u8>>>) {
+    fn queue_pages(&mut self, pages: Vec<PackedPage<Vec<u8>>>) {
         for page in pages {
             match page {
                 PackedPage::Leaf { id } => self.output.extend(self.leaf.take(id)),
                 PackedPage::Branch { id, children } => {
-                    self.output.push_back(FilePiece::Bytes(branch(id, &children)))
+                    self.output.push_back(FilePiece::Bytes(branch_page(id, &children)))
                 }
             }
         }
@@ -194,7 +194,7 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
 
     fn add_element(&mut self, flags: u32, key_bytes: usize, value_bytes: usize) {
         self.data_bytes += key_bytes + value_bytes;
-        self.elements.push((flags, length(key_bytes), length(value_bytes)));
+        self.elements.push((flags, length_u32(key_bytes), length_u32(value_bytes)));
     }
 
     /// Takes all pairs as one page, zero-padded to the page size unless it is an inline page (`id` 0).
@@ -205,7 +205,7 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
         let mut head = page_header(id, LEAF, count, bytes);
         let mut position = count * ELEMENT_BYTES;
         for (flags, key_bytes, value_bytes) in self.elements.drain(..) {
-            for field in [flags, length(position), key_bytes, value_bytes] {
+            for field in [flags, length_u32(position), key_bytes, value_bytes] {
                 head.extend_from_slice(&field.to_le_bytes());
             }
             // The next element follows this one, and its data follows the data of this one.
@@ -231,7 +231,7 @@ fn append<V>(pieces: &mut Vec<FilePiece<V>>, bytes: &[u8]) {
     pieces.push(FilePiece::Bytes(piece));
 }
 
-fn length(bytes: usize) -> u32 {
+fn length_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a page is smaller than 4 GiB")
 }
 
@@ -242,18 +242,18 @@ fn page_header(id: u64, flags: u16, count: usize, bytes: usize) -> Vec<u8> {
     header.extend_from_slice(&flags.to_le_bytes());
     let count = u16::try_from(count).expect("elements are larger than a page's 65,536th part");
     header.extend_from_slice(&count.to_le_bytes());
-    header.extend_from_slice(&length(bytes.div_ceil(PAGE_BYTES) - 1).to_le_bytes());
+    header.extend_from_slice(&length_u32(bytes.div_ceil(PAGE_BYTES) - 1).to_le_bytes());
     header
 }
 
-fn branch(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
+fn branch_page(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
     let keys_bytes: usize = children.iter().map(|(key, _)| key.len()).sum();
     let bytes = PAGE_HEADER_BYTES + children.len() * ELEMENT_BYTES + keys_bytes;
     let mut page = page_header(id, BRANCH, children.len(), bytes);
     let mut position = children.len() * ELEMENT_BYTES;
     for (key, child) in children {
-        page.extend_from_slice(&length(position).to_le_bytes());
-        page.extend_from_slice(&length(key.len()).to_le_bytes());
+        page.extend_from_slice(&length_u32(position).to_le_bytes());
+        page.extend_from_slice(&length_u32(key.len()).to_le_bytes());
         page.extend_from_slice(&child.to_le_bytes());
         position = position + key.len() - ELEMENT_BYTES;
     }
@@ -268,7 +268,7 @@ fn branch(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
 /// to the other.
 fn meta_page(layout: &FileLayout, number: u64) -> Vec<u8> {
     let mut page = page_header(number, META, 0, PAGE_BYTES);
-    for field in [MAGIC, VERSION, length(PAGE_BYTES), 0] {
+    for field in [MAGIC, VERSION, length_u32(PAGE_BYTES), 0] {
         page.extend_from_slice(&field.to_le_bytes());
     }
     for field in [layout.root, 0, NO_FREE_LIST, layout.pages, number] {

@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 
 use super::records::RevisionKey;
 use crate::etcd::membership::EtcdMembership;
-use crate::etcd::wal::numbers;
+use crate::etcd::wal::decode_three_varints;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::context::{self, decode_member};
 use etchd_consensus::raft::{ConfState, MemberId};
@@ -84,8 +84,8 @@ impl EtcdTables {
     /// later releases and are ignored, as in etcd.
     pub(super) fn read(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Option<()> {
         match (bucket, key) {
-            ("meta", b"consistent_index") => self.consistent_index = LogIndex(number(value)?),
-            ("meta", b"term") => self.term = Term(number(value)?),
+            ("meta", b"consistent_index") => self.consistent_index = LogIndex(decode_u64(value)?),
+            ("meta", b"term") => self.term = Term(decode_u64(value)?),
             ("meta", b"confState") => self.conf_state = Some(decode_conf_state(value)?),
             ("meta", b"storageVersion") => self.storage_version = Some(text(value)?),
             ("meta", b"scheduledCompactRev") => {
@@ -95,7 +95,7 @@ impl EtcdTables {
             ("lease", _) => self.leases.push(StoredLease::decode(key, value)?),
             ("alarm", _) => self.alarms.push(decode_alarm(key)?),
             ("auth", b"authEnabled") => self.auth.is_enabled = value == [1],
-            ("auth", b"authRevision") => self.auth.revision = number(value)?,
+            ("auth", b"authRevision") => self.auth.revision = decode_u64(value)?,
             ("authUsers", _) => self.auth.users.push(User::decode(key, value)?),
             ("authRoles", _) => self.auth.roles.push(Role::decode(key, value)?),
             ("members", _) => self.membership.members.push(member(key, value)?),
@@ -110,9 +110,9 @@ impl EtcdTables {
     /// The pairs of a bucket in their order in the file. The key space and the leases are not available here.
     pub fn pairs(&self, bucket: &str) -> Vec<TablePair> {
         let mut pairs = match bucket {
-            "meta" => self.meta(),
+            "meta" => self.meta_pairs(),
             "alarm" => self.alarms.iter().map(|alarm| (encode(alarm), Vec::new())).collect(),
-            "auth" => self.auth.settings(),
+            "auth" => self.auth.settings_pairs(),
             "authUsers" => self.auth.users.iter().map(User::encode).collect(),
             "authRoles" => self.auth.roles.iter().map(Role::encode).collect(),
             "members" => {
@@ -122,18 +122,18 @@ impl EtcdTables {
             "members_removed" => {
                 self.membership.removed.iter().map(|id| (hex(*id), b"removed".to_vec())).collect()
             }
-            "cluster" => self.cluster(),
+            "cluster" => self.cluster_pairs(),
             _ => unreachable!("its pairs are written one by one"),
         };
         pairs.sort_unstable();
         pairs
     }
 
-    fn meta(&self) -> Vec<TablePair> {
+    fn meta_pairs(&self) -> Vec<TablePair> {
         let revision = |main: Revision| RevisionKey::new(main, 0, false).as_bytes().to_vec();
-        present([
-            ("consistent_index", nonzero(self.consistent_index.0)),
-            ("term", nonzero(self.term.0)),
+        present_pairs([
+            ("consistent_index", encode_nonzero(self.consistent_index.0)),
+            ("term", encode_nonzero(self.term.0)),
             ("confState", self.conf_state.as_ref().map(encode_conf_state)),
             ("storageVersion", self.storage_version.clone().map(String::into_bytes)),
             ("scheduledCompactRev", self.scheduled_compaction.map(revision)),
@@ -141,15 +141,15 @@ impl EtcdTables {
         ])
     }
 
-    fn cluster(&self) -> Vec<TablePair> {
-        present([
+    fn cluster_pairs(&self) -> Vec<TablePair> {
+        present_pairs([
             ("clusterVersion", self.membership.cluster_version.clone().map(String::into_bytes)),
             ("downgrade", self.downgrade.as_ref().map(StoredDowngrade::encode)),
         ])
     }
 }
 
-fn present<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<TablePair> {
+fn present_pairs<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<TablePair> {
     pairs.into_iter().filter_map(|(key, value)| Some((key.as_bytes().to_vec(), value?))).collect()
 }
 
@@ -164,14 +164,14 @@ impl StoredLease {
     }
 
     fn decode(key: &[u8], message: &[u8]) -> Option<StoredLease> {
-        let [id, ttl, remaining_ttl] = numbers(message)?.map(u64::cast_signed);
+        let [id, ttl, remaining_ttl] = decode_three_varints(message)?.map(u64::cast_signed);
         (id != 0 && key == id.to_be_bytes()).then_some(StoredLease { id, ttl, remaining_ttl })
     }
 }
 
 /// Decodes an alarm from its key. The value of such a pair is empty.
 fn decode_alarm(key: &[u8]) -> Option<AlarmMember> {
-    let [member_id, alarm, _] = numbers(key)?;
+    let [member_id, alarm, _] = decode_three_varints(key)?;
     Some(AlarmMember { member_id, alarm: i32::try_from(alarm).ok()? })
 }
 
@@ -188,14 +188,14 @@ impl From<&auth::AuthState> for AuthTables {
 
 impl AuthTables {
     /// Converts users and roles to the member's in-memory form.
-    pub fn state(self) -> auth::AuthState {
+    pub fn into_auth_state(self) -> auth::AuthState {
         auth::AuthState::restore(self.is_enabled, self.revision, self.users, self.roles)
     }
 
-    fn settings(&self) -> Vec<TablePair> {
-        present([
+    fn settings_pairs(&self) -> Vec<TablePair> {
+        present_pairs([
             ("authEnabled", Some(vec![u8::from(self.is_enabled)])),
-            ("authRevision", nonzero(self.revision)),
+            ("authRevision", encode_nonzero(self.revision)),
         ])
     }
 }
@@ -249,11 +249,11 @@ fn member_id(key: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
 }
 
-fn nonzero(number: u64) -> Option<Vec<u8>> {
+fn encode_nonzero(number: u64) -> Option<Vec<u8>> {
     (number != 0).then(|| number.to_be_bytes().to_vec())
 }
 
-fn number(value: &[u8]) -> Option<u64> {
+fn decode_u64(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::memory::{MemoryPolicy, RemainingBudget, WritePolicy};
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::messages::{Proposal, Ticket};
 use etchd_consensus::raft::Message;
 use etchd_state::api::log_payload;
@@ -43,7 +43,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 }
 
 /// True while a new leader can't check requests, because nothing is reserved for the entries of previous leaders.
-fn awaits_former_entries(core: &NodeState, space: &RemainingBudget) -> bool {
+fn awaits_former_entries(core: &SharedNodeState, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
@@ -86,7 +86,7 @@ impl WriteAdmission {
     #[inline]
     pub(super) fn check_own(
         &self,
-        core: &NodeState,
+        core: &SharedNodeState,
         memory: &MemoryPolicy,
         proposal: &Proposal,
         reclaim_status: ReclaimStatus,
@@ -94,7 +94,7 @@ impl WriteAdmission {
         let Some(space) = memory.budget() else { return AdmissionVerdict::Fits(0) };
         match space.estimate(proposal.payload.len() as u64, self.reserved(core)) {
             Some(bytes) if proposal.is_plain => AdmissionVerdict::Fits(bytes),
-            _ => self.classify(core, memory, &proposal.payload, true, reclaim_status),
+            _ => self.check_exactly(core, memory, &proposal.payload, true, reclaim_status),
         }
     }
 
@@ -102,7 +102,7 @@ impl WriteAdmission {
     /// are queued and checked one by one, because each can change what the next one needs.
     pub(super) fn check_forwarded(
         &mut self,
-        core: &NodeState,
+        core: &SharedNodeState,
         memory: &MemoryPolicy,
         message: &Message,
         reclaim_status: ReclaimStatus,
@@ -110,7 +110,7 @@ impl WriteAdmission {
         let Some(space) = memory.budget() else { return AdmissionVerdict::Fits(0) };
         let verdict = match (space.estimate(bytes_of(message), self.reserved(core)), &message.entries[..]) {
             (Some(bytes), _) => AdmissionVerdict::Fits(bytes),
-            (None, [entry]) => self.classify(core, memory, &entry.payload, false, reclaim_status),
+            (None, [entry]) => self.check_exactly(core, memory, &entry.payload, false, reclaim_status),
             (None, _) => AdmissionVerdict::Waits,
         };
         if let AdmissionVerdict::Fits(bytes) = verdict {
@@ -124,7 +124,7 @@ impl WriteAdmission {
     /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the
     /// log.
     #[inline]
-    fn reserved(&self, core: &NodeState) -> u64 {
+    fn reserved(&self, core: &SharedNodeState) -> u64 {
         if core.bugs().reserves_nothing {
             return 0;
         }
@@ -134,9 +134,9 @@ impl WriteAdmission {
     /// Decodes a request and checks its estimated memory: alone, and then beside the reservations. It is too large
     /// only if it does not fit alone. `is_own` is true for a client of this member, whose response counts, too.
     #[cold]
-    fn classify(
+    fn check_exactly(
         &self,
-        core: &NodeState,
+        core: &SharedNodeState,
         memory: &MemoryPolicy,
         payload: &Bytes,
         is_own: bool,
@@ -172,7 +172,7 @@ impl WriteAdmission {
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
         let MemoryEstimate { data, response, adds } =
-            if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
+            if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiter_count()) };
         let fits = |bytes, space| bytes == 0 || reserved + bytes <= space;
         let fits_beside_others = reserved < space.budget.in_flight_max
             && fits(data, space.for_writes(core, adds, is_own))
@@ -206,7 +206,7 @@ impl WriteAdmission {
 
     /// Makes a new leader recheck those of its own requests that it admitted as a follower and could not forward.
     #[inline]
-    pub(super) fn recall_unproposed(&mut self, core: &mut NodeState, memory: &MemoryPolicy) {
+    pub(super) fn recall_unproposed(&mut self, core: &mut SharedNodeState, memory: &MemoryPolicy) {
         if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
                 self.put_back(core.now, AdmissionRequest::Own(ticket, proposal));
@@ -216,7 +216,7 @@ impl WriteAdmission {
 
     /// Takes the first waiting request, with the time at which it was queued.
     #[inline]
-    pub(super) fn take_first(&mut self, core: &NodeState) -> Option<(Monotonic, AdmissionRequest)> {
+    pub(super) fn take_first(&mut self, core: &SharedNodeState) -> Option<(Monotonic, AdmissionRequest)> {
         let first = self.waiting.pop_front()?;
         self.waiting_bytes -= first.1.bytes();
         self.checked_at = core.applied;
@@ -231,18 +231,18 @@ impl WriteAdmission {
 
     /// True if reservations may have been released since the first request was checked.
     #[inline]
-    pub(super) fn has_updates(&self, core: &NodeState) -> bool {
+    pub(super) fn has_updates(&self, core: &SharedNodeState) -> bool {
         self.has_waiting() && self.checked_at != core.applied
     }
 
     /// The latest time at which the first request must be checked again.
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         self.waiting.front().map(|(since, _)| *since + core.request_timeout())
     }
 
     /// Releases the reservations for forwarded entries that are applied, or that Raft has not accepted.
     #[inline]
-    pub(super) fn release_applied(&mut self, core: &NodeState) {
+    pub(super) fn release_applied(&mut self, core: &SharedNodeState) {
         while let Some(&(index, bytes)) = self.forwarded.front()
             && (index <= core.applied || index > core.raft.last_index() || !core.leads())
         {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use super::admission::bytes_of;
 use super::memory::{MemoryPolicy, RemainingBudget};
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use etchd_consensus::raft::{Entry, EntryKind, Message};
 use etchd_state::api::log_payload;
 use etchd_state::apply::need::{EstimateContext, MemoryEstimate};
@@ -33,7 +33,7 @@ impl AppendReservations {
     /// does not fit although the whole log is applied, appends are blocked.
     pub(super) fn admit(
         &mut self,
-        core: &NodeState,
+        core: &SharedNodeState,
         memory: &mut MemoryPolicy,
         mut message: Message,
     ) -> Option<Message> {
@@ -71,7 +71,7 @@ impl AppendReservations {
     #[cold]
     fn truncate(
         &self,
-        core: &NodeState,
+        core: &SharedNodeState,
         space: &RemainingBudget,
         message: &mut Message,
     ) -> (u64, Option<u64>) {
@@ -106,7 +106,7 @@ impl AppendReservations {
     }
 }
 
-fn need_of(core: &NodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
+fn need_of(core: &SharedNodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
     request.flatten().map_or_else(MemoryEstimate::default, |request| {
         core.applier.need(&request.operation, estimate_context)

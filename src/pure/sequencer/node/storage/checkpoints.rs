@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::log::WalDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::messages::{RequestRejection, SequencerReply, Ticket};
 use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
@@ -93,7 +93,7 @@ impl CheckpointScheduler {
     }
 
     /// Forgets the positions in the old WAL.
-    pub(super) fn wal_replaced(&mut self, core: &NodeState) {
+    pub(super) fn wal_replaced(&mut self, core: &SharedNodeState) {
         (self.begun_at, self.applied) = (Lsn(0), core.applied);
         self.durable = (self.begun_at, self.applied);
     }
@@ -138,7 +138,7 @@ impl CheckpointScheduler {
     /// The bytes that a new WAL segment must leave free. If the WAL took the space needed to checkpoint the
     /// records that only it holds, it could never shrink. If the checkpoint does not fit anyway, the WAL has
     /// priority, because deletes need it.
-    pub(super) fn owed_bytes(&self, core: &NodeState, log: &WalDriver) -> u64 {
+    pub(super) fn owed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> u64 {
         if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
         }
@@ -146,19 +146,19 @@ impl CheckpointScheduler {
     }
 
     /// The bytes of new records that are in no file, not even one of the checkpoint in progress.
-    pub(super) fn unwritten_bytes(&self, core: &NodeState) -> u64 {
+    pub(super) fn unwritten_bytes(&self, core: &SharedNodeState) -> u64 {
         core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
     }
 
     /// The bytes of in-memory segments that can't be evicted yet, because they have no durable file.
-    pub(super) fn undurable_bytes(&self, core: &NodeState) -> u64 {
+    pub(super) fn undurable_bytes(&self, core: &SharedNodeState) -> u64 {
         let in_memory = core.applier.store().segments().filter(|(_, image)| !image.is_in_file());
         let undurable = in_memory.filter(|(file, _)| !self.files().contains(&FileName::Records(*file)));
         undurable.map(|(_, image)| image.len() as u64).sum()
     }
 
     /// The part of [`CheckpointScheduler::undurable_bytes`] that the cleaner has rewritten.
-    pub(super) fn rewritten_bytes(&self, core: &NodeState) -> u64 {
+    pub(super) fn rewritten_bytes(&self, core: &SharedNodeState) -> u64 {
         core.applier.store().rewritten_bytes(|file| self.files().contains(&FileName::Records(file)))
     }
 
@@ -169,7 +169,7 @@ impl CheckpointScheduler {
 
     /// The approximate memory that startup would need to hold the WAL: now, and once the latest checkpoint is
     /// durable.
-    pub(super) fn replayed_bytes(&self, core: &NodeState, log: &WalDriver) -> (u64, u64) {
+    pub(super) fn replayed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
         };
@@ -194,7 +194,7 @@ impl CheckpointScheduler {
     /// checkpoint frees.
     pub(super) fn turn(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         log: &mut WalDriver,
         is_disk_full: bool,
         delays_writes: bool,
@@ -253,13 +253,13 @@ impl CheckpointScheduler {
 
     /// True if a checkpoint that begins now would make files obsolete, because records were cleaned or because WAL
     /// segments are no longer needed.
-    fn would_make_space(&self, core: &NodeState, log: &WalDriver) -> bool {
+    fn would_make_space(&self, core: &SharedNodeState, log: &WalDriver) -> bool {
         core.applier.store().bytes().total < self.records_bytes
             || log.writer.would_release(log.writer.start_after(core.applied))
     }
 
     /// Captures the state for a checkpoint, and assigns the waiting clients to it. Writing starts in `turn`.
-    fn begin(&mut self, core: &mut NodeState, log: &WalDriver) {
+    fn begin(&mut self, core: &mut SharedNodeState, log: &WalDriver) {
         self.begun_at = log.writer.end();
         self.applied = core.applied;
         self.records_bytes = core.applier.store().bytes().total;
@@ -271,14 +271,14 @@ impl CheckpointScheduler {
         self.taken = Some(StateSnapshot {
             identity: log.writer.identity(),
             applied: (core.applied_term, applied),
-            kv: core.applier.store_mut().cut(),
+            kv: core.applier.store_mut().seal_for_checkpoint(),
             replicated: core.applier.replicated(),
             log: log.writer.start_after(applied),
         });
     }
 
     /// Requests another checkpoint at once, and makes this one's clients wait for that.
-    fn resume(&mut self) {
+    fn request_follow_up(&mut self) {
         self.waiting.append(&mut self.served);
         self.want();
     }
@@ -289,7 +289,7 @@ impl CheckpointScheduler {
     /// There was no space for the checkpoint, which is then retried later.
     pub(super) fn step_done(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         log: &mut WalDriver,
         result: Result<(), NoSpace>,
     ) -> Result<(), NoSpace> {
@@ -306,14 +306,14 @@ impl CheckpointScheduler {
                     log.writer.give_back_spares();
                 }
                 if self.lacks_space {
-                    self.resume();
+                    self.request_follow_up();
                 }
                 core.report(NodeReport::Checkpointed { applied: self.applied });
                 Ok(())
             }
             CheckpointJobResult::TooLarge => {
                 self.lacks_space = true;
-                self.resume();
+                self.request_follow_up();
                 Err(NoSpace)
             }
             CheckpointJobResult::NoSpace => {

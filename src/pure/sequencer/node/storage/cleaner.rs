@@ -111,7 +111,7 @@ impl CleanerDriver {
     }
 
     /// True if a slice would find work.
-    pub(super) fn wants(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
+    pub(super) fn wants_slice(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
         let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }
@@ -129,13 +129,13 @@ impl CleanerDriver {
         let pass = *self.pass.get_or_insert(ScheduledPass { up_to: now, compacted, forced });
         match store.clean(pass.up_to, pass.forced, work) {
             SliceStep::More => Vec::new(),
-            SliceStep::Done(()) => self.finish(pass),
+            SliceStep::Done(()) => self.finish_pass(pass),
         }
     }
 
     /// Ends a pass, and returns the replies to the compactions that it covers. Only a forced pass completes
     /// defragmentations and demands for space.
-    fn finish(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
+    fn finish_pass(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);
         let mut done = Vec::new();
@@ -158,10 +158,10 @@ mod tests {
 
     #[test]
     fn a_start_after_a_compaction_cleans_once() {
-        assert!(!CleanerDriver::new(-1).wants(-1, None));
+        assert!(!CleanerDriver::new(-1).wants_slice(-1, None));
         let mut cleaner = CleanerDriver::new(5);
-        assert!(cleaner.wants(5, None));
+        assert!(cleaner.wants_slice(5, None));
         cleaner.clean(&mut Store::new(1), None, &mut WorkBudget::new(100));
-        assert!(!cleaner.wants(5, None));
+        assert!(!cleaner.wants_slice(5, None));
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::cleaner::CleanerDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::reports::NodeReport;
 use etchd_state::api::requests::{AlarmRequest, LogOperation};
 use etchd_state::apply::alarms::{action, kind};
@@ -27,7 +27,7 @@ pub(super) struct AutoDisarm {
 
 impl AutoDisarm {
     /// The id of the member whose alarm should be cleared next.
-    fn alarm(core: &NodeState) -> Option<u64> {
+    fn alarm_to_clear(core: &SharedNodeState) -> Option<u64> {
         let alarms =
             Some(core.applier.alarms()).filter(|alarms| core.policy.disarms && alarms.has(kind::NO_SPACE))?;
         let is_orphan = |id: &u64| core.leads() && core.members().iter().all(|member| member.id != *id);
@@ -37,9 +37,9 @@ impl AutoDisarm {
 
     /// Proposes to clear an alarm once the data has stayed below the threshold for `CALM`. Demands a cleaning pass
     /// if only dead records keep it above.
-    pub(crate) fn turn(&mut self, core: &mut NodeState, cleaner: &mut CleanerDriver) {
+    pub(crate) fn turn(&mut self, core: &mut SharedNodeState, cleaner: &mut CleanerDriver) {
         // During startup, the size is that of an earlier state.
-        let Some(member_id) = AutoDisarm::alarm(core).filter(|_| core.is_ready()) else {
+        let Some(member_id) = AutoDisarm::alarm_to_clear(core).filter(|_| core.is_ready()) else {
             *self = AutoDisarm::default();
             return;
         };

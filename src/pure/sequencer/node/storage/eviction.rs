@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::checkpoints::CheckpointScheduler;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::reports::NodeReport;
 use etchd_stdx::append::AppendBuf;
 use etchd_store::files::{FileJob, FileName, JobToken};
@@ -20,7 +20,7 @@ pub(super) struct Eviction {
 
 impl Eviction {
     /// Maps the oldest segment in memory that has a durable file, unless another one is being mapped.
-    pub(super) fn move_oldest(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler) {
+    pub(super) fn move_oldest(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler) {
         let store = core.applier.store();
         let is_early = |file| core.bugs().maps_early && file + 1 < store.next_file();
         let is_durable = |file| checkpoints.files().contains(&FileName::Records(file)) || is_early(file);
@@ -35,7 +35,7 @@ impl Eviction {
     }
 
     /// Reports once to the operator that records are now read from files.
-    pub(super) fn report(&mut self, core: &mut NodeState, budget: u64) {
+    pub(super) fn report(&mut self, core: &mut SharedNodeState, budget: u64) {
         if core.counters.bytes_in_files > 0 && !std::mem::replace(&mut self.has_reported, true) {
             core.report(NodeReport::ReadsFromDisk { bytes: core.applier.store().bytes().total, budget });
         }
@@ -47,7 +47,7 @@ impl Eviction {
     }
 
     /// True if the records in this file have no copy in memory, or that copy is being evicted.
-    pub(super) fn depends_on(&self, core: &NodeState, file: u64) -> bool {
+    pub(super) fn depends_on(&self, core: &SharedNodeState, file: u64) -> bool {
         let is_moving = self.moving.as_ref().is_some_and(|(moving, _)| *moving == file);
         core.applier.store().segments().any(|(of, image)| of == file && (is_moving || image.is_in_file()))
     }

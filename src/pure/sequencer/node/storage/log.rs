@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use etchd_consensus::raft::{PersistRequest, PersistedPosition};
 use etchd_consensus::wal::{BatchBuffer, Lsn, NeedSegment, WalPoisoned, WalWriter, WriteBatch};
 use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
@@ -59,21 +59,21 @@ impl WalDriver {
     }
 
     /// Continues in the WAL that follows the snapshot.
-    pub(super) fn replace(&mut self, core: &mut NodeState, writer: WalWriter) {
+    pub(super) fn replace(&mut self, core: &mut SharedNodeState, writer: WalWriter) {
         let queued = std::mem::replace(self, WalDriver::new(writer)).queued.expect("the old WAL was closed");
         queued.into_iter().for_each(|persist| self.append(core, persist));
     }
 
     /// Runs the timers that are due.
-    pub(crate) fn turn(&mut self, core: &mut NodeState) {
-        if self.next_mark().is_some_and(|at| at <= core.now) {
+    pub(crate) fn turn(&mut self, core: &mut SharedNodeState) {
+        if self.next_end_mark_at().is_some_and(|at| at <= core.now) {
             self.write_end_mark(core);
         }
         if self.retry_segment_at.take_if(|at| *at <= core.now).is_some() {
             self.writer.retry_segment();
         }
         if self.idle_since.take_if(|since| core.now.since(*since) >= IDLE_BATCH_AFTER).is_some() {
-            self.writer.idle_batch();
+            self.writer.request_idle_batch();
         }
     }
 
@@ -82,15 +82,15 @@ impl WalDriver {
             Some(since) if self.writer.needs_idle_batch() => Some(since + IDLE_BATCH_AFTER),
             _ => None,
         };
-        [idle_batch, self.retry_segment_at, self.next_mark()].into_iter().flatten().min()
+        [idle_batch, self.retry_segment_at, self.next_end_mark_at()].into_iter().flatten().min()
     }
 
-    fn next_mark(&self) -> Option<Monotonic> {
+    fn next_end_mark_at(&self) -> Option<Monotonic> {
         self.mark_at.filter(|_| !self.is_marking && self.queued.is_none())
     }
 
     #[cold]
-    fn write_end_mark(&mut self, core: &mut NodeState) {
+    fn write_end_mark(&mut self, core: &mut SharedNodeState) {
         (self.marked_to, self.mark_at, self.is_marking) = (self.writer.acknowledged_to(), None, true);
         let (mark, is_last) = (self.writer.end_mark().encode(), self.has_last_mark);
         core.start_job(JobToken::EndMark, FileJob::WriteEndMark { mark, is_last });
@@ -98,7 +98,7 @@ impl WalDriver {
 
     /// Appends Raft's hard state and entries. Unless the disk is far behind, entries may be applied before they
     /// are durable here, so that a slow write delays no client.
-    pub(crate) fn append(&mut self, core: &mut NodeState, persist: PersistRequest) {
+    pub(crate) fn append(&mut self, core: &mut SharedNodeState, persist: PersistRequest) {
         if let Some(queued) = &mut self.queued {
             return queued.push(persist);
         }
@@ -114,8 +114,8 @@ impl WalDriver {
     /// Also starts the idle timer if an empty batch is needed.
     pub(super) fn request_segments(
         &mut self,
-        core: &mut NodeState,
-        owed: impl Fn(&NodeState, &WalDriver) -> u64,
+        core: &mut SharedNodeState,
+        owed: impl Fn(&SharedNodeState, &WalDriver) -> u64,
     ) {
         if self.queued.is_some() {
             return;
@@ -201,14 +201,14 @@ impl WalDriver {
 
     /// Updates the end mark and, if needed, writes an empty batch to prove that all earlier writes are durable.
     /// Returns true until both are on disk.
-    pub(crate) fn prove_end(&mut self, core: &mut NodeState) -> bool {
+    pub(crate) fn prove_end(&mut self, core: &mut SharedNodeState) -> bool {
         let is_marked = self.has_last_mark && self.mark_at.is_none();
         if !is_marked && !self.is_marking && self.queued.is_none() {
             self.has_last_mark = true;
             self.write_end_mark(core);
         }
         let is_due = self.writer.needs_idle_batch();
-        self.writer.idle_batch();
+        self.writer.request_idle_batch();
         is_due || self.writer.write_token().is_some() || self.is_marking
     }
 }

@@ -23,7 +23,7 @@ use self::thresholds::{
 };
 use super::checkpoints::CheckpointScheduler;
 use super::log::WalDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::memory_use::{MemoryUse, start_bytes};
 use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
@@ -49,7 +49,7 @@ pub(super) struct RemainingBudget {
 
 impl RemainingBudget {
     /// Bytes that the store, entries and requests have taken since the measurement.
-    fn spent(&self, core: &NodeState) -> u64 {
+    fn spent(&self, core: &SharedNodeState) -> u64 {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
     }
 
@@ -64,14 +64,14 @@ impl RemainingBudget {
 
     /// Bytes that requests may take if they are admitted now. `is_local` is false for those that another member
     /// has forwarded.
-    pub(crate) fn for_writes(&self, core: &NodeState, adds_data: bool, is_local: bool) -> u64 {
+    pub(crate) fn for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
     }
 
     /// Bytes that all unapplied entries may take if a follower appends a put now.
-    pub(crate) fn for_appends(&self, core: &NodeState) -> u64 {
+    pub(crate) fn for_appends(&self, core: &SharedNodeState) -> u64 {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
@@ -126,7 +126,7 @@ struct BlockedEntry {
 
 impl BlockedEntry {
     /// True if the entry may no longer exist, because another leader has been elected.
-    fn is_obsolete(&self, core: &NodeState) -> bool {
+    fn is_obsolete(&self, core: &SharedNodeState) -> bool {
         matches!(self.step, EntryStage::Append(term) if term != core.raft.term())
     }
 }
@@ -216,13 +216,13 @@ impl MemoryPolicy {
     }
 
     /// Rebases the budget on the new store until the next measurement, which is due at once.
-    pub(crate) fn store_replaced(&mut self, core: &NodeState) {
+    pub(crate) fn store_replaced(&mut self, core: &SharedNodeState) {
         self.space.iter_mut().for_each(|space| space.grown_bytes_before = core.applier.store().grown_bytes());
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
     }
 
     /// True if a measurement is due.
-    pub(super) fn is_due(&self, core: &NodeState, written: u64, now: Monotonic) -> bool {
+    pub(super) fn is_due(&self, core: &SharedNodeState, written: u64, now: Monotonic) -> bool {
         self.space.as_ref().is_none_or(|space| {
             written.abs_diff(self.marks.written).max(space.received_bytes)
                 > space.budget.of_margin(REMEASURE_AFTER)
@@ -244,7 +244,7 @@ impl MemoryPolicy {
     /// Collects the inputs of the budget.
     fn usage(
         &mut self,
-        core: &NodeState,
+        core: &SharedNodeState,
         memory: MemoryUse,
         around: &StorageConditions<'_>,
     ) -> AccountedUsage {
@@ -282,7 +282,7 @@ impl MemoryPolicy {
     /// Returns true if a segment should be evicted to its file.
     pub(super) fn measured(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         memory: MemoryUse,
         around: StorageConditions<'_>,
     ) -> bool {
@@ -350,7 +350,7 @@ impl MemoryPolicy {
     }
 
     /// Passes the store and Raft their shares of the budget.
-    fn set_limits(&self, core: &mut NodeState, budget: &MemoryBudget) {
+    fn set_limits(&self, core: &mut SharedNodeState, budget: &MemoryBudget) {
         let log_max = if core.bugs().keeps_any_log { u64::MAX } else { budget.log_max(self.is_exhausted()) };
         let log_max = match core.is_installing() {
             true => log_max.min(budget.log_max_beside_snapshot(self.snapshot_bytes)),
@@ -362,7 +362,7 @@ impl MemoryPolicy {
     }
 
     /// Changes the state, and reports to the operator any change that affects clients.
-    fn enter(&mut self, core: &mut NodeState, state: MemoryState, space: RemainingBudget) {
+    fn enter(&mut self, core: &mut SharedNodeState, state: MemoryState, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == WritePolicy::Rejected;
         self.space = Some(space);
@@ -382,7 +382,7 @@ impl MemoryPolicy {
     /// Accounts for received entries or a request of size `bytes`, if they fit. They may use half of the reserve
     /// that applying entries leaves free.
     #[inline]
-    pub(super) fn may_receive(&mut self, core: &NodeState, bytes: u64) -> bool {
+    pub(super) fn may_receive(&mut self, core: &SharedNodeState, bytes: u64) -> bool {
         let Some(space) = &mut self.space else { return true };
         let fits = bytes == 0 || space.spent(core) + bytes <= space.budget.receive_max;
         space.received_bytes += if fits { bytes } else { 0 };
@@ -390,7 +390,7 @@ impl MemoryPolicy {
     }
 
     /// Notes that the whole log is applied, and that the leader's next entry needs `bytes` and does not fit.
-    pub(super) fn block_append(&mut self, core: &NodeState, bytes: u64) {
+    pub(super) fn block_append(&mut self, core: &SharedNodeState, bytes: u64) {
         self.blocked =
             Some(BlockedEntry { bytes, step: EntryStage::Append(core.raft.term()), since: core.now });
         self.is_outdated = true;
@@ -404,7 +404,7 @@ impl MemoryPolicy {
     /// True if a put whose log entry has size `bytes` may be applied. Otherwise it is blocked until the next
     /// measurement. The reserve covers the version chunk that it may allocate.
     #[inline]
-    pub(crate) fn may_put(&mut self, core: &NodeState, put: &PutView<'_>, bytes: usize) -> bool {
+    pub(crate) fn may_put(&mut self, core: &SharedNodeState, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, EntryStage::Apply)
     }
@@ -413,7 +413,7 @@ impl MemoryPolicy {
     /// waits for it. An entry that does not fit is blocked, and a large response is charged to the budget.
     pub(crate) fn may_apply(
         &mut self,
-        core: &NodeState,
+        core: &SharedNodeState,
         entry: &Entry,
         operation: &LogOperation,
         has_response: impl FnOnce() -> bool,
@@ -448,7 +448,7 @@ impl MemoryPolicy {
 
     /// True if an entry may allocate `bytes`. Otherwise it is blocked until the next measurement.
     #[inline]
-    fn fits(&mut self, core: &NodeState, bytes: u64, step: EntryStage) -> bool {
+    fn fits(&mut self, core: &SharedNodeState, bytes: u64, step: EntryStage) -> bool {
         let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.for_entry(step));
         if !fits && !core.bugs().applies_anything {
             self.blocked = Some(BlockedEntry { bytes, step, since: core.now });

@@ -39,7 +39,7 @@ use quota::QuotaGate;
 use reserve::DiskReserve;
 use scrubber::Scrubber;
 
-use super::core::{NodeState, StopState};
+use super::core::{SharedNodeState, StopState};
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
 use super::memory_use::MemoryUse;
@@ -140,13 +140,13 @@ impl StorageManager {
     }
 
     /// Continues in the WAL that follows the snapshot.
-    pub(super) fn wal_replaced(&mut self, core: &mut NodeState, writer: WalWriter) {
+    pub(super) fn wal_replaced(&mut self, core: &mut SharedNodeState, writer: WalWriter) {
         self.log.replace(core, writer);
         self.checkpoints.wal_replaced(core);
     }
 
     /// Continues with the snapshot's checkpoint, whose state the core now has.
-    pub(super) fn state_replaced(&mut self, core: &NodeState, checkpointer: Checkpointer) {
+    pub(super) fn state_replaced(&mut self, core: &SharedNodeState, checkpointer: Checkpointer) {
         // This names every part, so that the compiler reports a new one that is missing.
         let StorageManager {
             log: _,
@@ -180,7 +180,7 @@ impl StorageManager {
 
     /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
     /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
-    fn may_write(&self, core: &NodeState, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
+    fn may_write(&self, core: &SharedNodeState, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
         // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
             return if core.stop == StopState::No {
@@ -245,7 +245,7 @@ impl StorageManager {
 
     /// True if the leader's entries do not fit on disk or in memory. The other members continue without this one,
     /// and should serve its clients.
-    pub(super) fn is_left_behind(&self, core: &NodeState) -> bool {
+    pub(super) fn is_left_behind(&self, core: &SharedNodeState) -> bool {
         let wal = &self.log.writer;
         let is_wal_full =
             if core.bugs().forgets_full_wal { wal.spare_capacity() == 0 } else { wal.is_full() };
@@ -256,20 +256,20 @@ impl StorageManager {
     }
 
     /// True if the next entry, or the snapshot that supersedes it, does not fit.
-    pub(super) fn has_stopped_applying(&self, core: &NodeState) -> bool {
+    pub(super) fn has_stopped_applying(&self, core: &SharedNodeState) -> bool {
         self.memory.is_exhausted() || core.applied < self.rejected_snapshot && !core.leads()
     }
 
     /// Filters a peer's message, and returns it if Raft may process it now. Entries are dropped during shutdown or
     /// if they do not fit, and the leader resends them later. Proposals may be queued here.
-    pub(super) fn take(
+    pub(super) fn admit_peer_message(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         transfer: &mut LeaderTransfer,
         message: Message,
     ) -> Option<Message> {
         let message = match message.kind {
-            MessageKind::Append if !self.takes_entries() => return None,
+            MessageKind::Append if !self.accepts_leader_entries() => return None,
             MessageKind::Append => self.appends.admit(core, &mut self.memory, message)?,
             _ => message,
         };
@@ -295,7 +295,7 @@ impl StorageManager {
         }
     }
 
-    fn takes_entries(&self) -> bool {
+    fn accepts_leader_entries(&self) -> bool {
         match self.memory.rules().entry {
             WritePolicy::Taken => true,
             // On a full disk no checkpoint would end the delay, and deletes must get through.
@@ -306,7 +306,7 @@ impl StorageManager {
 
     /// True if forwarded proposals must wait here for the next leader. If Raft held them and this member were
     /// elected, they would bypass admission.
-    fn holds_for_next_leader(&self, core: &NodeState) -> bool {
+    fn holds_for_next_leader(&self, core: &SharedNodeState) -> bool {
         core.raft.is_between_leaders()
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
@@ -316,7 +316,7 @@ impl StorageManager {
     /// leading.
     fn check_forwarded(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         transfer: &mut LeaderTransfer,
         message: &Message,
         is_behind_held: bool,
@@ -339,7 +339,7 @@ impl StorageManager {
 
     /// True if a learner should not request promotion, because as a voter it would reject writes or block those of
     /// the whole cluster.
-    pub(super) fn is_ineligible_to_vote(&self, core: &NodeState) -> bool {
+    pub(super) fn is_ineligible_to_vote(&self, core: &SharedNodeState) -> bool {
         !QuotaGate::has_space(core, 0) || self.memory.shortage().is_some()
     }
 
@@ -367,20 +367,20 @@ impl StorageManager {
     }
 
     /// True if the memory should be measured now.
-    pub(super) fn wants_memory_measured(&self, core: &NodeState, now: Monotonic) -> bool {
-        self.memory.is_due(core, self.written(core), now)
+    pub(super) fn wants_memory_measured(&self, core: &SharedNodeState, now: Monotonic) -> bool {
+        self.memory.is_due(core, self.memory_write_counter(core), now)
     }
 
     /// A counter that changes by at least the memory that writes consume.
-    fn written(&self, core: &NodeState) -> u64 {
+    fn memory_write_counter(&self, core: &SharedNodeState) -> u64 {
         self.log.writer.end().0 + core.applier.store().grown_bytes() + self.admission.waiting_bytes
     }
 
     /// Updates the memory policy from a new measurement, and starts evicting the oldest segment if the policy
     /// requires it.
-    pub(super) fn memory_measured(&mut self, core: &mut NodeState, memory: MemoryUse) {
+    pub(super) fn memory_measured(&mut self, core: &mut SharedNodeState, memory: MemoryUse) {
         let around = StorageConditions {
-            written: self.written(core),
+            written: self.memory_write_counter(core),
             log: &self.log,
             checkpoints: &mut self.checkpoints,
             is_cleaning: self.cleaner.is_at_work(),
@@ -394,7 +394,7 @@ impl StorageManager {
 
     /// Requests the segments that the WAL will need. A new one must leave disk space for the snapshot being
     /// installed, or else for the next checkpoint.
-    pub(super) fn request_segments(&mut self, core: &mut NodeState) {
+    pub(super) fn request_segments(&mut self, core: &mut SharedNodeState) {
         self.log.request_segments(core, |core, log| match core.is_installing() {
             true => self.memory.snapshot_bytes(),
             false => self.checkpoints.owed_bytes(core, log),
@@ -418,7 +418,7 @@ impl StorageManager {
 
     /// Proposes a client's request if it may be written. Otherwise it is queued until it may fit, or rejected.
     #[inline]
-    pub(super) fn propose(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal) {
+    pub(super) fn propose(&mut self, core: &mut SharedNodeState, ticket: Ticket, proposal: Proposal) {
         // A waiting request uses memory too. Deletes and compactions are exempt: they are small, and they end a
         // shortage.
         let decision = match self.may_write(core, &proposal, self.admission.has_waiting()) {
@@ -434,7 +434,7 @@ impl StorageManager {
 
     /// Proposes, queues or rejects a request, as `decision` says.
     #[inline]
-    fn carry_out(&mut self, core: &mut NodeState, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
+    fn carry_out(&mut self, core: &mut SharedNodeState, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
         match decision {
             MayWrite::Yes(reserved) => {
                 let Proposal { id, payload, until_clean, .. } = proposal;
@@ -451,7 +451,7 @@ impl StorageManager {
                 self.cleaner.demand_space();
             }
             MayWrite::AfterOthers => self.admission.hold(AdmissionRequest::Own(ticket, proposal), core.now),
-            MayWrite::OverQuota => self.quota.reject(core, ticket),
+            MayWrite::OverQuota => self.quota.reject_after_alarm(core, ticket),
             MayWrite::TooLarge { needed, left } => {
                 core.report(NodeReport::RequestTooLarge { needed, left });
                 core.reject(ticket, RequestRejection::NoMemory);
@@ -470,7 +470,7 @@ impl StorageManager {
     /// Retries admission for the requests that wait for memory, and drops those that have timed out. It stops at
     /// the first request that still has to wait.
     #[inline]
-    pub(super) fn release_held(&mut self, core: &mut NodeState, transfer: &mut LeaderTransfer) {
+    pub(super) fn release_held(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
         self.admission.recall_unproposed(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
@@ -506,13 +506,13 @@ impl StorageManager {
 
     /// True if the requests that wait for memory must be checked again at once.
     #[inline]
-    pub(super) fn has_updates_for_held(&self, core: &NodeState) -> bool {
+    pub(super) fn has_updates_for_held(&self, core: &SharedNodeState) -> bool {
         self.admission.has_updates(core)
     }
 
     /// Continues the checkpoint. This is done before the replies of a turn are sent, because some of them
     /// wait for it.
-    pub(super) fn turn_checkpoints(&mut self, core: &mut NodeState) {
+    pub(super) fn turn_checkpoints(&mut self, core: &mut SharedNodeState) {
         let is_disk_full = self.is_disk_full();
         let delays_writes =
             self.memory.rules().entry == WritePolicy::Delayed || !self.quota.waiting.is_empty();
@@ -520,10 +520,10 @@ impl StorageManager {
     }
 
     /// Runs the work that is due at the end of a turn.
-    pub(super) fn end_turn(&mut self, core: &mut NodeState) {
+    pub(super) fn end_turn(&mut self, core: &mut SharedNodeState) {
         let lacks_space = self.lacks_space();
         self.reserve.turn(core, lacks_space);
-        self.report_space(core);
+        self.report_disk_state_change(core);
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == CleaningPolicy::Thorough;
@@ -531,7 +531,7 @@ impl StorageManager {
         self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 
-    pub(super) fn next_timeout(&self, core: &NodeState) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         // This names every part, so that the compiler reports a new one that is missing.
         let StorageManager {
             log,
@@ -561,7 +561,7 @@ impl StorageManager {
 
     /// Reports once when the disk becomes full or has space again, not at each failed write. Also marks the view
     /// as outdated if that or `is_left_behind` has changed.
-    fn report_space(&mut self, core: &mut NodeState) {
+    fn report_disk_state_change(&mut self, core: &mut SharedNodeState) {
         if self.is_disk_full() != self.reported_full.is_some() {
             let disk = if self.log.writer.lacks_space() { FullDisk::Log } else { FullDisk::Data };
             self.reported_full = self.reported_full.is_none().then_some(disk);
@@ -578,7 +578,7 @@ impl StorageManager {
     }
 
     /// Handles the result of a file job. Errors other than a full disk end the process.
-    pub(super) fn file_done(&mut self, core: &mut NodeState, token: JobToken, result: Result<(), NoSpace>) {
+    pub(super) fn file_done(&mut self, core: &mut SharedNodeState, token: JobToken, result: Result<(), NoSpace>) {
         let now = core.now;
         // Only a WAL segment or a checkpoint that hits a full disk releases the reserve.
         let has_space = match token {
@@ -634,7 +634,7 @@ impl StorageManager {
 
     /// Handles a corrupt file. If its content is still in memory, the file is kept as evidence and then replaced.
     /// Otherwise the corruption is fatal.
-    pub(super) fn file_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: String) {
+    pub(super) fn file_corrupt(&mut self, core: &mut SharedNodeState, file: StoredFile, reason: String) {
         match file {
             StoredFile::Checkpoint(name @ FileName::Records(number))
                 if self.eviction.depends_on(core, number) && !core.is_installing() =>
@@ -649,7 +649,7 @@ impl StorageManager {
     }
 
     /// Reports and replaces a file that was removed externally. Its content is still in memory or mapped.
-    pub(super) fn file_missing(&mut self, core: &mut NodeState, file: StoredFile) {
+    pub(super) fn file_missing(&mut self, core: &mut SharedNodeState, file: StoredFile) {
         if self.report_corrupt(core, file, "it was removed") {
             self.replace_file(core, file);
         }
@@ -657,7 +657,7 @@ impl StorageManager {
 
     /// Records, counts and reports a corrupt file. Returns false, and does nothing, if the file is known to be
     /// corrupt or no longer needed.
-    fn report_corrupt(&mut self, core: &mut NodeState, file: StoredFile, reason: &str) -> bool {
+    fn report_corrupt(&mut self, core: &mut SharedNodeState, file: StoredFile, reason: &str) -> bool {
         let is_needed = !core.is_installing() && scrubber::is_needed(file, &self.checkpoints, &self.log);
         let is_new = is_needed && self.scrubber.begin_replacing(file);
         if is_new {
@@ -668,7 +668,7 @@ impl StorageManager {
     }
 
     /// Starts replacing a file. This ends with a checkpoint that no longer needs it.
-    fn replace_file(&mut self, core: &mut NodeState, file: StoredFile) {
+    fn replace_file(&mut self, core: &mut SharedNodeState, file: StoredFile) {
         match file {
             StoredFile::Wal(number) if scrubber::is_needed(file, &self.checkpoints, &self.log) => {
                 self.log.writer.abandon_segment(number);
@@ -684,21 +684,21 @@ impl StorageManager {
     }
 
     /// Holds the reply to a physical compaction until the space is freed.
-    pub(super) fn wait_for_cleaning(&mut self, core: &NodeState, ticket: Ticket, outcome: ApplyOutcome) {
+    pub(super) fn wait_for_cleaning(&mut self, core: &SharedNodeState, ticket: Ticket, outcome: ApplyOutcome) {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
     /// True if a compaction has left garbage that `oldest_pinned` does not protect.
-    pub(super) fn wants_cleaning(&self, core: &NodeState, oldest_pinned: Option<Revision>) -> bool {
+    pub(super) fn wants_cleaning(&self, core: &SharedNodeState, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
-            && self.cleaner.wants(core.applier.store().compact_revision(), oldest_pinned)
+            && self.cleaner.wants_slice(core.applier.store().compact_revision(), oldest_pinned)
     }
 
     /// Runs one slice of cleaning. Then proposes or rejects the requests that waited for quota, and replies to
     /// those that waited for the pass. `hashes` are those of the newest compactions.
     pub(super) fn clean(
         &mut self,
-        core: &mut NodeState,
+        core: &mut SharedNodeState,
         oldest_pinned: Option<Revision>,
         hashes: &[HistoryHash],
         work: &mut WorkBudget,
@@ -718,7 +718,7 @@ impl StorageManager {
             }
         }
         if has_freed_all {
-            self.quota.check_cleaning(core);
+            self.quota.raise_alarm_if_still_full(core);
         }
         for (ticket, reply) in done {
             core.is_view_outdated = true;
@@ -731,7 +731,7 @@ impl StorageManager {
         core.is_view_outdated |= work.used() > 0;
     }
 
-    fn report_cleaned(&self, core: &mut NodeState, hashes: &[HistoryHash]) {
+    fn report_cleaned(&self, core: &mut SharedNodeState, hashes: &[HistoryHash]) {
         let revision = self.cleaner.cleaned_to();
         let hash = hashes.iter().find(|hash| hash.revision == revision).copied();
         let bytes = core.applier.store().bytes();

@@ -7,7 +7,7 @@
 //! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
 
 use super::cleaner::CleanerDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::messages::{Proposal, RequestRejection, Ticket};
 use crate::node::reports::NodeReport;
 use crate::node::requests::RequestWaiter;
@@ -34,19 +34,19 @@ pub(crate) struct QuotaGate {
 
 impl QuotaGate {
     /// True if this many bytes may be added to the data.
-    pub(super) fn has_space(core: &NodeState, bytes: u64) -> bool {
+    pub(super) fn has_space(core: &SharedNodeState, bytes: u64) -> bool {
         let total = core.applier.store().bytes().total;
         core.config.settings.quota_bytes.is_none_or(|quota| total + bytes < quota)
     }
 
     /// True if the cleaner may find dead bytes. Those of a compaction may not be counted yet.
-    pub(super) fn has_dead_bytes(core: &NodeState, cleaner: &CleanerDriver) -> bool {
+    pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
-        bytes.retained < bytes.total || cleaner.wants(core.applier.store().compact_revision(), None)
+        bytes.retained < bytes.total || cleaner.wants_slice(core.applier.store().compact_revision(), None)
     }
 
     /// Raises the alarm, and rejects the request once that is done.
-    pub(super) fn reject(&mut self, core: &mut NodeState, ticket: Ticket) {
+    pub(super) fn reject_after_alarm(&mut self, core: &mut SharedNodeState, ticket: Ticket) {
         self.rejected.push(ticket);
         if !self.is_raising {
             self.raise_alarm(core);
@@ -56,7 +56,7 @@ impl QuotaGate {
     /// Checks whether the data has become larger than the quota. Other members may have a higher quota than
     /// this one, and accept writes that do not fit here. As in etcd, this member then raises the alarm. This
     /// is only checked after a write, so that an operator can clear the alarm and free space.
-    pub(super) fn turn(&mut self, core: &mut NodeState, cleaner: &mut CleanerDriver) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, cleaner: &mut CleanerDriver) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
         if puts == core.counters.puts || core.is_alone || is_known {
@@ -92,13 +92,13 @@ impl QuotaGate {
     }
 
     /// True if requests wait, and all of them fit now.
-    pub(super) fn has_space_for_waiting(&self, core: &NodeState) -> bool {
+    pub(super) fn has_space_for_waiting(&self, core: &SharedNodeState) -> bool {
         !self.waiting.is_empty()
             && QuotaGate::has_space(core, self.waiting.iter().map(|(_, proposal)| proposal.cost).sum())
     }
 
     /// Returns the waiting requests that fit now, and queues the others for rejection.
-    pub(super) fn take_fitting(&mut self, core: &NodeState) -> Vec<(Ticket, Proposal)> {
+    pub(super) fn take_fitting(&mut self, core: &SharedNodeState) -> Vec<(Ticket, Proposal)> {
         let (mut added, mut fitting) = (0, Vec::new());
         for (ticket, proposal) in std::mem::take(&mut self.waiting) {
             if QuotaGate::has_space(core, added + proposal.cost) {
@@ -112,14 +112,14 @@ impl QuotaGate {
     }
 
     /// Raises the alarm if the cleaner has not freed enough.
-    pub(super) fn check_cleaning(&mut self, core: &mut NodeState) {
+    pub(super) fn raise_alarm_if_still_full(&mut self, core: &mut SharedNodeState) {
         let is_exceeded = std::mem::take(&mut self.is_exceeded) && !QuotaGate::has_space(core, 0);
         if is_exceeded || !self.rejected.is_empty() {
             self.raise_alarm(core);
         }
     }
 
-    fn raise_alarm(&mut self, core: &mut NodeState) {
+    fn raise_alarm(&mut self, core: &mut SharedNodeState) {
         self.is_raising = true;
         let member_id = core.config.member_id;
         let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::NO_SPACE };
@@ -127,7 +127,7 @@ impl QuotaGate {
     }
 
     /// Rejects the requests that wait for the alarm. Called when it was raised, or its proposal timed out.
-    pub(crate) fn alarm_raised(&mut self, core: &mut NodeState) {
+    pub(crate) fn alarm_raised(&mut self, core: &mut SharedNodeState) {
         self.is_raising = false;
         self.rejected.drain(..).for_each(|ticket| core.reject(ticket, RequestRejection::NoSpace));
     }

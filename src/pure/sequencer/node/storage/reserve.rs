@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::checkpoints::CheckpointScheduler;
 use super::log::WalDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 
@@ -53,7 +53,7 @@ impl DiskReserve {
     }
 
     /// Creates the reserve if it is missing and due.
-    pub(super) fn turn(&mut self, core: &mut NodeState, lacks_space: bool) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, lacks_space: bool) {
         let was_spent = match *self {
             DiskReserve::Wanted if core.is_ready() => false,
             DiskReserve::Spent(at) if at <= core.now && !lacks_space => true,
@@ -72,7 +72,7 @@ impl DiskReserve {
 
     /// Releases the reserve because the disk is full. This also applies in `Wanted`: an earlier process may have
     /// left a reserve that occupies the space this startup needs.
-    pub(crate) fn spend(&mut self, core: &mut NodeState) {
+    pub(crate) fn spend(&mut self, core: &mut SharedNodeState) {
         if matches!(self, DiskReserve::Held | DiskReserve::Wanted) {
             *self = DiskReserve::Freeing;
             core.start_job(JobToken::Reserve, FileJob::FreeReserve);

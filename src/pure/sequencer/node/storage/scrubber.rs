@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::checkpoints::CheckpointScheduler;
 use super::log::WalDriver;
-use crate::node::core::NodeState;
+use crate::node::core::SharedNodeState;
 use crate::node::reports::NodeReport;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken, StoredFile};
@@ -69,9 +69,9 @@ impl Scrubber {
 
     /// Starts the next job if it is due.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         if !self.replacing.is_empty() {
-            self.note_replaced(core, checkpoints, log);
+            self.report_replaced_files(core, checkpoints, log);
         }
         if !self.is_busy && core.is_ready() && self.next_timeout().is_none_or(|at| at <= core.now) {
             self.start_job(core, checkpoints, log);
@@ -80,7 +80,7 @@ impl Scrubber {
 
     /// Reports and forgets the corrupt files that a restart no longer needs.
     #[cold]
-    fn note_replaced(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    fn report_replaced_files(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         for file in self.replacing.extract_if(.., |file| !is_needed(*file, checkpoints, log)) {
             core.counters.repairs_from_memory += 1;
             core.report(NodeReport::FileReplaced(file));
@@ -90,7 +90,7 @@ impl Scrubber {
     /// Starts the search for missing files if it is due, or else the check of the next file if that is due.
     /// Begins a new pass if the last one has ended.
     #[cold]
-    fn start_job(&mut self, core: &mut NodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    fn start_job(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
         let now = core.now;
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
             (self.find_at, self.is_busy) = (Some(now + FIND_PAUSE), true);
@@ -117,7 +117,7 @@ impl Scrubber {
     }
 
     /// Handles the completion of a job. After a file check, schedules the next one or ends the pass.
-    pub(super) fn job_done(&mut self, core: &mut NodeState, token: JobToken) {
+    pub(super) fn job_done(&mut self, core: &mut SharedNodeState, token: JobToken) {
         self.is_busy = false;
         // A requested pass has superseded the one that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
@@ -128,7 +128,7 @@ impl Scrubber {
         }
     }
 
-    fn end_pass_if_done(&mut self, core: &mut NodeState) {
+    fn end_pass_if_done(&mut self, core: &mut SharedNodeState) {
         if self.queue.is_empty() {
             self.check_at = Some(core.now);
             core.report(NodeReport::Scrubbed { was_requested: self.pause.is_none() });
@@ -145,7 +145,7 @@ impl Scrubber {
 
 /// The size of a revision file, which could be truncated between two records, or the durable bytes of a WAL
 /// segment.
-fn expected_bytes(file: StoredFile, core: &NodeState, log: &WalDriver) -> Option<u64> {
+fn expected_bytes(file: StoredFile, core: &SharedNodeState, log: &WalDriver) -> Option<u64> {
     match file {
         StoredFile::Checkpoint(FileName::Records(number)) => {
             core.applier.store().segments().find(|(of, _)| *of == number).map(|(_, image)| image.len() as u64)

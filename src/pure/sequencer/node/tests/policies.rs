@@ -261,7 +261,7 @@ fn the_cluster_version_rises_only_as_the_policy_allows() {
         let core = &mut fixture.node.core;
         (core.policy.version_policy, core.has_etcd_voter) = (policy, has_etcd_voter);
         let expected = expected.map(|version| LogOperation::ClusterVersionSet(version.to_owned()));
-        assert_eq!(versions::decide(core, others), expected, "{policy:?} from {current}");
+        assert_eq!(versions::next_version_operation(core, others), expected, "{policy:?} from {current}");
     }
 }
 
@@ -283,8 +283,8 @@ fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     fixture.propose(3, LogOperation::ClusterVersionSet("3.7.0".to_owned()));
     fixture.settle();
     let newer = [(MemberId(8), (3, 8))];
-    assert_eq!(versions::decide(&mut fixture.node.core, &newer), None, "one is still to come down");
-    versions::decide(&mut fixture.node.core, &[])
+    assert_eq!(versions::next_version_operation(&mut fixture.node.core, &newer), None, "one is still to come down");
+    versions::next_version_operation(&mut fixture.node.core, &[])
         .into_iter()
         .for_each(|decision| fixture.propose(4, decision));
     fixture.settle();

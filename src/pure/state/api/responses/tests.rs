@@ -96,7 +96,7 @@ fn ranges() {
     check_body(
         "etcdserverpb.RangeStreamResponse",
         length,
-        |body| range_stream_chunk(&range, body),
+        |body| encode_range_stream_chunk(&range, body),
         &format!("range_response{{kvs{{{a} lease:77}}}}"),
     );
     range = RangeResponse { header: Some(ResponseHeader::default()), records: vec![], ..range };

@@ -141,7 +141,7 @@ impl<R: StoredKv> RangeResponse<R> {
 }
 
 /// Appends a RangeStreamResponse that contains the response to a range.
-pub fn range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut BodyBuilder<R>) {
+pub fn encode_range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut BodyBuilder<R>) {
     pb::put_message_head(body.out(), 1, chunk.encoded_len());
     chunk.encode(body);
 }
@@ -192,7 +192,7 @@ impl<R: StoredKv> TxnResponse<R> {
     pub fn encode(&self, body: &mut BodyBuilder<R>) {
         let mut lengths = Vec::new();
         measure(self, &mut lengths, &mut || 0);
-        write(self, &mut lengths.into_iter(), body);
+        write_txn_response(self, &mut lengths.into_iter(), body);
     }
 }
 
@@ -223,7 +223,7 @@ pub(super) fn measure<R: StoredKv>(
 }
 
 /// Appends a transaction response. `lengths` are those that [`measure`] has recorded.
-fn write<R: StoredKv>(
+fn write_txn_response<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut impl Iterator<Item = usize>,
     body: &mut BodyBuilder<R>,
@@ -236,7 +236,7 @@ fn write<R: StoredKv>(
             ResponseOp::Range(range) => range.encode(body),
             ResponseOp::Put(put) => put.encode(body),
             ResponseOp::DeleteRange(delete) => delete.encode(body),
-            ResponseOp::Txn(txn) => write(txn, lengths, body),
+            ResponseOp::Txn(txn) => write_txn_response(txn, lengths, body),
         }
     }
 }

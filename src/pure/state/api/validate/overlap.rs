@@ -41,7 +41,7 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
         let put_twice = |other: &RequestOp| matches!(other, RequestOp::Put(other) if other.key == put.key);
         let deleted = |other: &RequestOp| {
             matches!(other, RequestOp::DeleteRange(delete) if {
-                let (start, end) = interval(delete);
+                let (start, end) = deleted_interval(delete);
                 start <= &put.key[..] && (&put.key[..], false) < end
             })
         };
@@ -91,7 +91,7 @@ impl<'a> TouchedKeys<'a> {
     fn add_deletes(&mut self, ops: &'a [RequestOp]) {
         for op in ops {
             if let RequestOp::DeleteRange(delete) = op {
-                let (start, end) = interval(delete);
+                let (start, end) = deleted_interval(delete);
                 self.deletes.insert(start, end);
             }
         }
@@ -129,7 +129,7 @@ impl<'a> TouchedKeys<'a> {
 /// sorts before `(k, true)`, and no other key lies between them.
 type IntervalEnd<'a> = (&'a [u8], bool);
 
-fn interval(delete: &DeleteRangeRequest) -> (&[u8], IntervalEnd<'_>) {
+fn deleted_interval(delete: &DeleteRangeRequest) -> (&[u8], IntervalEnd<'_>) {
     let end =
         if delete.range_end.is_empty() { (&delete.key[..], true) } else { (&delete.range_end[..], false) };
     (&delete.key, end)

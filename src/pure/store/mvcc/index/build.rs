@@ -25,7 +25,7 @@ fn fill(
 ) -> SubtreeTotals {
     let rest = &sorted[nth * KEYS..];
     let fences = FenceKeys { low: (nth > 0).then_some(rest[0]), high: rest.get(KEYS).copied() };
-    let (skipped, mut totals) = (fences.shared().unwrap_or(0), SubtreeTotals::default());
+    let (skipped, mut totals) = (fences.shared_prefix_len().unwrap_or(0), SubtreeTotals::default());
     let items = rest.iter().take(KEYS).enumerate().map(|(at, entry)| {
         // The next leaf needs these, up to its upper fence.
         if let Some(later) = rest.get(at + KEYS + 1) {
@@ -35,7 +35,7 @@ fn fill(
         each(*entry, &newest);
         let is_live = newest.is_live();
         let changed = if is_live { newest.create } else { newest.main };
-        totals = totals.and(SubtreeTotals { live: u32::from(is_live), changed });
+        totals = totals.combined_with(SubtreeTotals { live: u32::from(is_live), changed });
         LeafItem { start: half_start(entry.entry().key(), skipped), entry: *entry, is_live }
     });
     leaf.fill(skipped, items);
@@ -67,7 +67,7 @@ impl KeyIndex {
             noted
         });
         while level.len() > 1 {
-            level = index.above(&level);
+            level = index.build_parent_level(&level);
             index.root.height += 1;
         }
         if let Some(root) = level.pop() {
@@ -77,7 +77,7 @@ impl KeyIndex {
     }
 
     /// Builds the parent level. Each node gets about the same number of subtrees.
-    fn above(&mut self, level: &[ChildSubtree]) -> Vec<ChildSubtree> {
+    fn build_parent_level(&mut self, level: &[ChildSubtree]) -> Vec<ChildSubtree> {
         let nodes = level.len().div_ceil(CHILDREN);
         let place = |nth: usize| level.len() * nth / nodes;
         let above = (0..nodes).map(|nth| {

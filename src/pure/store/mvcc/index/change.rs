@@ -24,14 +24,14 @@ pub(super) struct FenceKeys {
 
 impl FenceKeys {
     /// The fences of a subtree, where `self` are those of its node.
-    pub(crate) fn of(self, inner: &InnerNode, at: usize) -> FenceKeys {
+    pub(crate) fn of_child(self, inner: &InnerNode, at: usize) -> FenceKeys {
         let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
         FenceKeys { low: inner.first(at).or(self.low), high }
     }
 
     /// The length of the prefix that all keys between the fences share. `None` if a fence is missing, because any
     /// key can then be there.
-    pub(crate) fn shared(self) -> Option<usize> {
+    pub(crate) fn shared_prefix_len(self) -> Option<usize> {
         Some(shared_length(self.low?.entry().key(), self.high?.entry().key()))
     }
 }
@@ -120,7 +120,7 @@ impl KeyIndex {
             let inner = self.inner(node);
             let at = inner.search(key);
             node = inner.node(at);
-            fences = fences.of(inner, at);
+            fences = fences.of_child(inner, at);
         }
         fences
     }
@@ -146,7 +146,7 @@ impl KeyIndex {
             let is_last = left.search(key) == CHILDREN_MAX - 1;
             let middle = if is_last { CHILDREN_MAX - CHILDREN_MAX / SLACK_DIVISOR } else { CHILDREN_MAX / 2 };
             (
-                share(left, right, &left.children().collect::<Vec<_>>(), middle, fences),
+                distribute_children(left, right, &left.children().collect::<Vec<_>>(), middle, fences),
                 [left.sum(), right.sum()],
             )
         };
@@ -207,7 +207,7 @@ impl KeyIndex {
             let inner = self.inner(node);
             is_separating |= inner.first(at) == Some(entry);
             parent = Some((node, at, fences));
-            fences = fences.of(inner, at);
+            fences = fences.of_child(inner, at);
             node = child;
         }
         let leaf = self.leaf(node);
@@ -258,11 +258,11 @@ impl KeyIndex {
         }
         let left = self.own_child(parent, at, 0);
         let (inner, next) = (self.inner(parent), self.inner(parent).node(at + 1));
-        let fences = FenceKeys { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        let fences = FenceKeys { high: fences.of_child(inner, at + 1).high, ..fences.of_child(inner, at) };
         let joined = self.leaf(left);
-        joined.fill(fences.shared().unwrap_or(0), joined.items().chain(self.leaf(next).items()));
-        joined.restart();
-        inner.set_totals(at, inner.totals(at).and(inner.totals(at + 1)));
+        joined.fill(fences.shared_prefix_len().unwrap_or(0), joined.items().chain(self.leaf(next).items()));
+        joined.recompute_starts();
+        inner.set_totals(at, inner.totals(at).combined_with(inner.totals(at + 1)));
         let first = inner.first(at + 1);
         inner.remove(at + 1);
         self.leaves.remove(next);
@@ -277,10 +277,10 @@ impl KeyIndex {
         let [a, b] = [left, right].map(|id| self.inner(id));
         let mut children: Vec<ChildSubtree> = a.children().chain(b.children()).collect();
         children[a.len()].first = inner.first(at + 1);
-        let fences = FenceKeys { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        let fences = FenceKeys { high: fences.of_child(inner, at + 1).high, ..fences.of_child(inner, at) };
         if children.len() > CHILDREN_MAX {
-            let first = share(a, b, &children, children.len() / 2, fences);
-            inner.separate(at + 1, first);
+            let first = distribute_children(a, b, &children, children.len() / 2, fences);
+            inner.replace_separator(at + 1, first);
             inner.set_totals(at, a.sum());
             inner.set_totals(at + 1, b.sum());
         } else {
@@ -294,7 +294,7 @@ impl KeyIndex {
 
 /// Fills two neighbouring nodes with subtrees. `middle` of them go to the first node. Returns the key that
 /// separates the nodes.
-fn share(
+fn distribute_children(
     left: &InnerNode,
     right: &InnerNode,
     children: &[ChildSubtree],

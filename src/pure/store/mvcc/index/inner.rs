@@ -29,7 +29,7 @@ pub(super) struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
-    pub(crate) fn and(self, other: SubtreeTotals) -> SubtreeTotals {
+    pub(crate) fn combined_with(self, other: SubtreeTotals) -> SubtreeTotals {
         SubtreeTotals { live: self.live + other.live, changed: self.changed.max(other.changed) }
     }
 
@@ -153,9 +153,9 @@ impl InnerNode {
     }
 
     /// Replaces the key that separates a subtree from the one before it.
-    pub(crate) fn separate(&self, at: usize, first: EntryRef) {
+    pub(crate) fn replace_separator(&self, at: usize, first: EntryRef) {
         self.set_first(at, Some(first));
-        self.skip_if_open();
+        self.recompute_skip_if_open();
     }
 
     /// Stores a subtree's separating key, and the sixteen bytes of it that searches compare.
@@ -179,7 +179,7 @@ impl InnerNode {
 
     /// The totals of all subtrees together.
     pub(crate) fn sum(&self) -> SubtreeTotals {
-        (0..self.len()).fold(SubtreeTotals::default(), |sum, at| sum.and(self.totals(at)))
+        (0..self.len()).fold(SubtreeTotals::default(), |sum, at| sum.combined_with(self.totals(at)))
     }
 
     fn set(&self, at: usize, child: ChildSubtree) {
@@ -198,13 +198,13 @@ impl InnerNode {
 
     /// Replaces all subtrees.
     pub(crate) fn fill(&self, fences: FenceKeys, children: &[ChildSubtree]) {
-        self.skipped.set(fences.shared().unwrap_or(0) as u32);
-        self.is_open.set(u32::from(fences.shared().is_none()));
+        self.skipped.set(fences.shared_prefix_len().unwrap_or(0) as u32);
+        self.is_open.set(u32::from(fences.shared_prefix_len().is_none()));
         self.len.set(children.len() as u32);
         for (at, child) in children.iter().enumerate() {
             self.set(at, ChildSubtree { first: if at > 0 { child.first } else { None }, ..*child });
         }
-        self.skip_if_open();
+        self.recompute_skip_if_open();
     }
 
     /// Inserts a subtree at `at`, which must not be 0. The node must not be full.
@@ -220,12 +220,12 @@ impl InnerNode {
         self.len.set(len as u32 + 1);
         // Only the first and the last separating key determine the common prefix.
         if at == 1 || at == len {
-            self.skip_if_open();
+            self.recompute_skip_if_open();
         }
     }
 
     /// Recomputes the skipped prefix from the separating keys, if the node is open.
-    fn skip_if_open(&self) {
+    fn recompute_skip_if_open(&self) {
         let len = self.len();
         if self.is_open.get() == 0 || len < 2 {
             return;

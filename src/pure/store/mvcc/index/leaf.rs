@@ -155,15 +155,15 @@ impl LeafNode {
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
             return;
         }
-        let skipped = fences.shared().unwrap_or(0);
+        let skipped = fences.shared_prefix_len().unwrap_or(0);
         if skipped > self.skipped() {
             self.skipped.set(skipped as u32);
-            self.restart();
+            self.recompute_starts();
         }
     }
 
     /// Recomputes `starts` for the current skipped prefix.
-    pub(crate) fn restart(&self) {
+    pub(crate) fn recompute_starts(&self) {
         let skipped = self.skipped();
         (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
     }

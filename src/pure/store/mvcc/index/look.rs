@@ -22,14 +22,14 @@ pub(in super::super) struct IndexRef<'a> {
 
 /// The lower bound of an interval: exclusive if `is_after`, otherwise inclusive.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct From<'a> {
+pub(in super::super) struct LowerBound<'a> {
     pub key: &'a [u8],
     pub is_after: bool,
 }
 
-impl From<'_> {
+impl LowerBound<'_> {
     /// The index of the leaf's first key that is within the bound, or the leaf's length if there is none.
-    fn place(self, leaf: &LeafNode) -> usize {
+    fn first_index_in(self, leaf: &LeafNode) -> usize {
         match leaf.search(self.key) {
             Ok(at) => at + usize::from(self.is_after),
             Err(at) => at,
@@ -110,7 +110,7 @@ impl<'a> IndexRef<'a> {
     /// in O(log n).
     pub(crate) fn count(
         self,
-        from: From<'_>,
+        from: LowerBound<'_>,
         end: Option<&[u8]>,
         revision: Revision,
         work: &mut WorkBudget,
@@ -129,7 +129,7 @@ impl<'a> IndexRef<'a> {
         node: NodeId,
         height: usize,
         totals: SubtreeTotals,
-        from: Option<From<'_>>,
+        from: Option<LowerBound<'_>>,
         end: Option<&[u8]>,
         count: &mut KeyCount<'_>,
     ) -> Result<(), &'a [u8]> {
@@ -150,7 +150,7 @@ impl<'a> IndexRef<'a> {
             return Ok(());
         }
         let leaf = self.leaf(node);
-        let first = from.map_or(0, |from| from.place(leaf));
+        let first = from.map_or(0, |from| from.first_index_in(leaf));
         let last = end.map_or(leaf.len(), |end| leaf.search(end).unwrap_or_else(|at| at));
         if first >= last {
             return Ok(());
@@ -166,7 +166,7 @@ impl<'a> IndexRef<'a> {
 
     /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not are
     /// skipped, mostly without reading them. At the newest revision, exactly the live keys are returned.
-    pub(crate) fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
+    pub(crate) fn live_from(self, from: LowerBound<'_>, revision: Revision) -> LiveKeysIter<'a> {
         let IndexRoot { mut node, height, mut totals } = self.root;
         let mut path = [(0, 0); HEIGHT_MAX];
         for place in path[..height].iter_mut().rev() {
@@ -176,15 +176,15 @@ impl<'a> IndexRef<'a> {
             node = inner.node(at);
             totals = inner.totals(at);
         }
-        let mut live = Live { look: self, revision, path, leaf: self.leaf(node), left: 0 };
+        let mut live = LiveKeysIter { look: self, revision, path, leaf: self.leaf(node), left: 0 };
         live.enter(node, totals);
-        live.left &= !low_bits(from.place(live.leaf));
+        live.left &= !low_bits(from.first_index_in(live.leaf));
         live
     }
 }
 
 /// An iterator over keys in order; see [`IndexRef::live_from`].
-pub(in super::super) struct Live<'a> {
+pub(in super::super) struct LiveKeysIter<'a> {
     look: IndexRef<'a>,
     revision: Revision,
     /// For each level above the leaves, lowest first: a node, and the index of its next subtree.
@@ -194,7 +194,7 @@ pub(in super::super) struct Live<'a> {
     left: u32,
 }
 
-impl Live<'_> {
+impl LiveKeysIter<'_> {
     /// Moves to a leaf and selects its live keys, or all of its keys if one was created or deleted after the
     /// revision.
     fn enter(&mut self, leaf: NodeId, totals: SubtreeTotals) {
@@ -232,7 +232,7 @@ impl Live<'_> {
     }
 }
 
-impl<'a> Iterator for Live<'a> {
+impl<'a> Iterator for LiveKeysIter<'a> {
     type Item = KeyEntry<'a>;
 
     fn next(&mut self) -> Option<KeyEntry<'a>> {

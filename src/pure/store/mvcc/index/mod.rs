@@ -25,7 +25,7 @@ mod slab;
 #[cfg(all(test, not(etchd_loom)))]
 mod tests;
 
-pub(super) use look::{From, IndexRef};
+pub(super) use look::{LowerBound, IndexRef};
 pub(super) use numbers::{shared_length, start_at};
 
 use inner::{InnerNode, SubtreeTotals};
@@ -113,9 +113,9 @@ impl KeyIndex {
     }
 
     /// Frees nodes that no view can reach any more.
-    pub(crate) fn give_back(&mut self, nodes: &mut OldNodes) {
-        nodes.leaves.drain(..).for_each(|id| self.leaves.give_back(id));
-        nodes.inners.drain(..).for_each(|id| self.inners.give_back(id));
+    pub(crate) fn free_nodes(&mut self, nodes: &mut OldNodes) {
+        nodes.leaves.drain(..).for_each(|id| self.leaves.free_node(id));
+        nodes.inners.drain(..).for_each(|id| self.inners.free_node(id));
     }
 
     /// The current state, for reading between two changes.

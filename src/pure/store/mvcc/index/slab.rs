@@ -80,7 +80,7 @@ impl<N: SlabNode> NodeSlab<N> {
     }
 
     /// Allocates a node without resetting its content.
-    fn take(&mut self) -> NodeId {
+    fn alloc_id(&mut self) -> NodeId {
         let id = match self.free.pop() {
             Some(id) => id,
             None => self.begin_block(),
@@ -91,7 +91,7 @@ impl<N: SlabNode> NodeSlab<N> {
 
     /// Allocates an empty node.
     pub(crate) fn make(&mut self) -> NodeId {
-        let id = self.take();
+        let id = self.alloc_id();
         self.get(id).clear(self.generation);
         id
     }
@@ -105,7 +105,7 @@ impl<N: SlabNode> NodeSlab<N> {
     /// Copies a node into the current generation, and adds the original to `replaced`.
     #[inline(never)]
     fn copy(&mut self, id: NodeId) -> NodeId {
-        let copy = self.take();
+        let copy = self.alloc_id();
         if let Some(next) = self.free.last() {
             prefetch::whole(self.get(*next));
         }
@@ -117,7 +117,7 @@ impl<N: SlabNode> NodeSlab<N> {
     /// Frees a node that has left the index, or adds it to `replaced` if a view may reach it.
     pub(crate) fn remove(&mut self, id: NodeId) {
         if self.get(id).born() == self.generation {
-            self.give_back(id);
+            self.free_node(id);
         } else {
             self.replaced.push(id);
         }
@@ -125,7 +125,7 @@ impl<N: SlabNode> NodeSlab<N> {
 
     /// Frees a node that no view can reach any more. Its block is released if it is now empty and enough nodes
     /// are free.
-    pub(crate) fn give_back(&mut self, id: NodeId) {
+    pub(crate) fn free_node(&mut self, id: NodeId) {
         self.free.push(id);
         let block = (id >> PLACE_BITS) as usize;
         self.used[block] -= 1;

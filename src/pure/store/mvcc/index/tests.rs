@@ -74,7 +74,7 @@ struct World {
 impl Drop for World {
     fn drop(&mut self) {
         let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_separating());
-        self.holds.leave(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
+        self.holds.leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
 }
 
@@ -112,7 +112,7 @@ impl World {
     /// Deletes some successive live keys together.
     fn delete_some(&mut self, from: &[u8]) {
         let revision = self.revision;
-        let found = self.index.look().live_from(From { key: from, is_after: false }, Revision::MAX);
+        let found = self.index.look().live_from(LowerBound { key: from, is_after: false }, Revision::MAX);
         let found: Vec<EntryRef> =
             found.take(self.prng.below(50) as usize).map(|entry| entry.reference()).collect();
         // A key that was created at this revision would have two versions of it.
@@ -143,7 +143,7 @@ impl World {
         self.index.take_old(self.holds.old_nodes());
         let hold = self.holds.hold();
         drop(self.holds.take_unreachable());
-        self.index.give_back(self.holds.unreachable_nodes());
+        self.index.free_nodes(self.holds.unreachable_nodes());
         (self.index.view(), hold)
     }
 
@@ -187,7 +187,7 @@ impl Held {
             let inside = model.iter().filter(|(key, _)| if is_after { **key > from } else { **key >= from });
             let expected = inside.filter(|(_, (_, changes))| is_live(changes, revision));
             let expected: Vec<&[u8]> = expected.map(|(key, _)| &key[..]).collect();
-            let found = look.live_from(From { key: &from, is_after }, revision);
+            let found = look.live_from(LowerBound { key: &from, is_after }, revision);
             let found = found.filter(|entry| entry.at(revision).is_some_and(|version| version.is_live()));
             assert!(found.map(|entry| entry.key()).eq(expected.iter().copied()));
             let expected =
@@ -195,7 +195,7 @@ impl Held {
             let (mut counted, mut last, slice) = (0, None::<Vec<u8>>, 1 + prng.below(60) as u32);
             loop {
                 let from =
-                    From { key: last.as_deref().unwrap_or(&from), is_after: is_after || last.is_some() };
+                    LowerBound { key: last.as_deref().unwrap_or(&from), is_after: is_after || last.is_some() };
                 let (keys, next) = look.count(from, to.as_deref(), revision, &mut WorkBudget::new(slice));
                 counted += keys;
                 let Some(next) = next else { break };
@@ -226,7 +226,7 @@ impl KeyIndex {
         assert!(inner.len() >= if height == self.root.height { 2 } else { 3 });
         let below = (0..inner.len()).map(|at| {
             assert!((at == 0) == inner.first(at).is_none());
-            self.check(inner.node(at), height - 1, inner.totals(at), fences.of(inner, at))
+            self.check(inner.node(at), height - 1, inner.totals(at), fences.of_child(inner, at))
         });
         below.sum()
     }

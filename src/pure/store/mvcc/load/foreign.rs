@@ -30,7 +30,7 @@ pub struct ForeignRecord<'a> {
 }
 
 impl ForeignRecord<'_> {
-    fn change(&self) -> RecordParts<'_> {
+    fn record_parts(&self) -> RecordParts<'_> {
         let ForeignRecord { main, sub, create, version, lease, key, value, .. } = *self;
         RecordParts {
             sub,
@@ -60,12 +60,12 @@ impl ForeignLog {
     /// it.
     pub fn after(last: &CheckedImage, record_bytes: u64, pages: PageSource) -> ForeignLog {
         let ForeignLog { log } = ForeignLog::new(pages);
-        ForeignLog { log: log.behind(last.last_record().position(), last.file + 1, record_bytes) }
+        ForeignLog { log: log.continuing_after(last.last_record().position(), last.file + 1, record_bytes) }
     }
 
     /// True if the record does not fit into the active segment. The caller must then seal that segment.
     pub fn is_full(&self, record: &ForeignRecord<'_>) -> bool {
-        self.log.is_full(&record.change())
+        self.log.is_full(&record.record_parts())
     }
 
     /// Adds the next record.
@@ -77,14 +77,14 @@ impl ForeignLog {
         if position <= self.log.end || i32::try_from(record.sub).is_err() {
             return Err(InvalidRecord);
         }
-        let addr = self.log.append(record.change());
+        let addr = self.log.append(record.record_parts());
         // Hashes of the history are computed from the messages, so these have to be the same bytes.
         if self.log.record(addr).stored_value() == record.message { Ok(()) } else { Err(InvalidRecord) }
     }
 
     /// Seals the active segment, if there is one, and moves it to the caller.
     pub fn end_segment(&mut self) -> Option<SealedSegment> {
-        let mut segments = self.log.transfer();
+        let mut segments = self.log.take_segments();
         assert!(segments.len() <= 1, "a full segment is ended before another begins");
         segments.pop()
     }

@@ -33,9 +33,9 @@ pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images:
     workers.map(tables.enumerate(), |(number, mut table)| {
         let batch = pool.batch();
         table.reserve(segments.0.iter().map(|notes| notes.made(number)).sum());
-        for notes in segments.0.iter().flat_map(|notes| notes.of(number).chunks(TOGETHER)) {
+        for notes in segments.0.iter().flat_map(|notes| notes.notes_of_table(number).chunks(TOGETHER)) {
             prefetch_records(notes, images);
-            notes.iter().for_each(|note| add(&mut table, *note, images, &batch));
+            notes.iter().for_each(|note| add_note(&mut table, *note, images, &batch));
         }
     });
 }
@@ -56,7 +56,7 @@ fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
 
 /// Appends a record's version to its key's entry, or inserts an entry if the key has none. An entry that the scan
 /// allocated for a known key is freed.
-fn add(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
+fn add_note(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
     let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
         // The entry is not in the CPU cache, so it is read only if the table already has its hash.

@@ -61,13 +61,13 @@ pub fn salvage_segment(
     let (mut lost, mut repaired, mut offset) = (Vec::new(), 0, HEADER_BYTES);
     while offset < expected {
         let is_dead = dead.is_some_and(|dead| dead.is_marked(offset));
-        if let Some(length) = salvage.fits(offset) {
+        if let Some(length) = salvage.intact_length_at(offset) {
             salvage.keep(&content[offset..offset + length], is_dead);
             offset += length;
             continue;
         }
         // If the length is right, the record ends there. Otherwise it ends where the next one begins.
-        let length = salvage.length_at(offset);
+        let length = salvage.claimed_length_at(offset);
         let record = length.and_then(|length| repair(&content[offset..offset + length]));
         let (end, record) = match (record, length) {
             (Some(record), Some(length)) => (offset + length, Some(record)),
@@ -87,7 +87,7 @@ pub fn salvage_segment(
                 offset,
                 bytes: end - offset,
                 after: salvage.end.main,
-                before: salvage.fits(end).map(|_| records::peek(&content[end..]).0.main),
+                before: salvage.intact_length_at(end).map(|_| records::peek(&content[end..]).0.main),
                 change: content.get(offset..end).and_then(|record| salvage.change_in(record)),
             }),
         }
@@ -113,7 +113,7 @@ struct SegmentSalvage<'a> {
 
 impl SegmentSalvage<'_> {
     /// Returns the length of the record at an offset if it is intact and can follow the last one that was kept.
-    fn fits(&self, offset: usize) -> Option<usize> {
+    fn intact_length_at(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
         // Checked first, because the checksum costs more.
         let (position, _) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
@@ -122,7 +122,7 @@ impl SegmentSalvage<'_> {
     }
 
     /// The length that the record at an offset claims to have, if that fits in the file.
-    fn length_at(&self, offset: usize) -> Option<usize> {
+    fn claimed_length_at(&self, offset: usize) -> Option<usize> {
         let bytes = self.content.get(offset..)?;
         let (_, length) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
         (records::HEADER_BYTES < length && length <= bytes.len()).then_some(length)
@@ -132,8 +132,8 @@ impl SegmentSalvage<'_> {
     /// byte-wise search finds may really be part of a lost record's value, and that cannot be detected.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
-        let claimed = claimed.filter(|end| *end == self.content.len() || self.fits(*end).is_some());
-        claimed.or_else(|| (offset + 1..self.content.len()).find(|at| self.fits(*at).is_some()))
+        let claimed = claimed.filter(|end| *end == self.content.len() || self.intact_length_at(*end).is_some());
+        claimed.or_else(|| (offset + 1..self.content.len()).find(|at| self.intact_length_at(*at).is_some()))
     }
 
     /// True if the record comes after the last one that was kept, and is not newer than the state.
@@ -189,7 +189,7 @@ mod tests {
             store.put(format!("k{count}").as_bytes(), &[b'v'; 40], 0);
             store.end_txn();
         }
-        let image = Arc::clone(&store.cut().segments[0].image);
+        let image = Arc::clone(&store.seal_for_checkpoint().segments[0].image);
         let mut offsets = Vec::new();
         assert_eq!(SegmentChecker::new(1).advance(image.bytes(), |offset, _| offsets.push(offset)), None);
         (image, offsets)

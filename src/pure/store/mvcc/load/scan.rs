@@ -74,7 +74,7 @@ impl NotesByTable {
         NotesByTable { notes, ends, made }
     }
 
-    pub(crate) fn of(&self, table: usize) -> &[RecordNote] {
+    pub(crate) fn notes_of_table(&self, table: usize) -> &[RecordNote] {
         let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.notes.0[begin as usize..self.ends[table] as usize]
     }

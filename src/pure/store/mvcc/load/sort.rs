@@ -80,7 +80,7 @@ impl<'a> SortPivot<'a> {
         (rank as u64) << (8 * CODE_BYTES) | start_at(key, self.round.skipped + shared) >> 8
     }
 
-    fn encode(self, all: &mut [CodedEntry]) {
+    fn assign_codes(self, all: &mut [CodedEntry]) {
         all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_for_pass(false));
         for at in 0..all.len() {
             if let Some(later) = all.get(at + AHEAD) {
@@ -117,12 +117,12 @@ fn sort(all: &mut [CodedEntry], round: SortRound, workers: Workers) {
     let middle = all[all.len() / 2].entry;
     let pivot = SortPivot::new(middle.entry().key(), round);
     if workers.threads() == 1 || all.len() < SPREAD_MIN {
-        pivot.encode(all);
+        pivot.assign_codes(all);
         all.sort_unstable_by_key(|coded| coded.code);
         return pivot.break_ties(all);
     }
     let part = all.len().div_ceil(workers.threads() * PARTS_PER_THREAD);
-    workers.map(all.chunks_mut(part), |part| pivot.encode(part));
+    workers.map(all.chunks_mut(part), |part| pivot.assign_codes(part));
     sort_by_code(all, workers);
     // Parts end where the code changes. A tie that is larger than a part needs all threads itself.
     let (mut parts, mut rest) = (Vec::new(), all);

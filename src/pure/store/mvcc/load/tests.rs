@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::mvcc::index::From;
+use crate::mvcc::index::LowerBound;
 use crate::mvcc::keys::KeyMap;
 use crate::mvcc::versions::{EntryRef, UnlinkedMemory};
 use crate::mvcc::{KeyVersion, RecordAddress};
@@ -33,7 +33,7 @@ fn key(prng: &mut Prng) -> Vec<u8> {
 fn assert_sorts(keys: &BTreeSet<Vec<u8>>, prng: &mut Prng) {
     let maker = KeyMap::new(1, PageSource::HEAP);
     let version = KeyVersion { main: 2, create: 2, version: 1, lease: 0, addr: RecordAddress(0) };
-    let mut entries: Vec<EntryRef> = keys.iter().map(|key| maker.make(key, version)).collect();
+    let mut entries: Vec<EntryRef> = keys.iter().map(|key| maker.alloc_entry(key, version)).collect();
     for workers in [Workers::ALONE, Workers::spawned(2), Workers::spawned(3)] {
         entries.sort_by_cached_key(|_| prng.next_u64());
         let sorted = sort::by_key(entries.iter().copied(), entries.len(), workers);
@@ -79,7 +79,7 @@ fn load(
 /// The live keys at a revision in the order of the index, each with its version and its record.
 fn listed(store: &mut Store, revision: Revision) -> Vec<(Vec<u8>, KeyVersion, String)> {
     let view = store.view();
-    let live = view.index.look().live_from(From { key: b"", is_after: false }, revision);
+    let live = view.index.look().live_from(LowerBound { key: b"", is_after: false }, revision);
     let describe = |key: &[u8]| {
         let version = view.get(key, revision).expect("the index finds its keys");
         (
@@ -120,7 +120,7 @@ fn a_store_is_loaded_as_it_was() {
         let mut store = Store::with_segments(seed, 4_000, PageSource::HEAP);
         for threads in 1..=4 {
             churn(&mut store, &keys, &mut prng);
-            let mut cut = store.cut();
+            let mut cut = store.seal_for_checkpoint();
             // The loader uses this to guess which records are the oldest of their keys. It must not rely on the
             // guess.
             cut.marks.cleaned_revision =
@@ -161,7 +161,7 @@ fn a_start_needs_no_more_than_was_counted_however_far_cleaning_had_come() {
     let mut is_done = false;
     while !is_done {
         is_done = store.clean(up_to, false, &mut WorkBudget::new(200)) == SliceStep::Done(());
-        let (loaded, _) = load(&store.cut(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
+        let (loaded, _) = load(&store.seal_for_checkpoint(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
         assert!(loaded.key_bytes() <= store.key_bytes() + store.bytes_freed_in_pass());
         assert!(!is_done || loaded.known_keys() == 10);
     }
@@ -173,7 +173,7 @@ fn no_entry_is_left_when_a_load_fails_or_its_store_goes() {
     let keys: Vec<Vec<u8>> = (0..100).map(|_| key(&mut prng)).collect();
     let mut store = Store::with_segments(1, 4_000, PageSource::HEAP);
     churn(&mut store, &keys, &mut prng);
-    let cut = store.cut();
+    let cut = store.seal_for_checkpoint();
     let (loaded, _) = load(&cut, counted::PAGES, Workers::ALONE, &mut prng);
     assert!(counted::mapped() > 0);
     drop(loaded);
@@ -205,7 +205,7 @@ fn a_segment_is_short_lived_if_most_of_its_records_are_updates() {
             store.put(&[*key], b"v", 0);
             store.end_txn();
         }
-        store.cut().segments[0].is_short_lived
+        store.seal_for_checkpoint().segments[0].is_short_lived
     };
     assert_eq!(
         [is_short_lived(b"abca"), is_short_lived(b"aaab"), is_short_lived(b"ababa")],

@@ -8,7 +8,7 @@ use etchd_stdx::fetch::cold::Cache;
 
 /// Moves all segments to files, with a cold page cache.
 fn move_to_files(store: &mut Store, cache: &Arc<Cache>) {
-    let segments = store.cut().segments;
+    let segments = store.seal_for_checkpoint().segments;
     segments
         .iter()
         .filter(|segment| !segment.image.is_in_file())
@@ -103,7 +103,7 @@ fn keys_counts_orders_by_numbers_and_deletes_read_no_record() {
 fn a_flipped_bit_anywhere_in_a_record_is_found_when_it_is_read() {
     let mut store = Store::new(1);
     put(&mut store, "key", "value");
-    let whole = store.cut().segments[0].image.bytes().to_vec();
+    let whole = store.seal_for_checkpoint().segments[0].image.bytes().to_vec();
     let (offset, cache) = (crate::revfile::HEADER_BYTES, Arc::<Cache>::default());
     for at in offset..whole.len() {
         let mut appender = BufAppender::new(whole.len(), PageSource::HEAP);
@@ -149,7 +149,7 @@ fn a_whole_record_of_another_file_is_not_served() {
     let mut store = Store::new(1);
     let images = ["a", "b"].map(|key| {
         put(&mut store, key, "value");
-        store.cut().segments.pop().expect("it has a record").image
+        store.seal_for_checkpoint().segments.pop().expect("it has a record").image
     });
     let (offset, cache) = (crate::revfile::HEADER_BYTES, Arc::<Cache>::default());
     for (content, place) in [(0, 0), (0, 1), (1, 0), (1, 1)] {

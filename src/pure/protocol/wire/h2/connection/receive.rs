@@ -200,14 +200,14 @@ impl<T: Default> H2Connection<T> {
             let (payload, rest) = input.split_at(length);
             *input = rest;
             self.reading = ReadPosition::Head;
-            return self.frame(now, head, payload, sink);
+            return self.handle_frame(now, head, payload, sink);
         }
         if !self.gather(now, length, input) {
             return Ok(ReadStep::Starved);
         }
         self.reading = ReadPosition::Head;
         let payload = std::mem::take(&mut self.partial);
-        let step = self.frame(now, head, &payload, sink);
+        let step = self.handle_frame(now, head, &payload, sink);
         // Keep the buffer only if it is of ordinary size.
         if payload.capacity() <= 2_048 {
             self.partial = payload;
@@ -217,7 +217,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Handles a complete frame that is not DATA.
-    fn frame(
+    fn handle_frame(
         &mut self,
         now: Monotonic,
         head: FrameHead,
@@ -225,13 +225,13 @@ impl<T: Default> H2Connection<T> {
         sink: &mut impl FieldSink,
     ) -> Result<ReadStep<'static, T>, H2Error> {
         match head.kind {
-            kind::HEADERS => return self.headers(now, head, payload, sink),
-            kind::CONTINUATION => return self.continuation(now, head, payload, sink),
-            kind::RST_STREAM => return self.reset_received(now, head, payload),
-            kind::WINDOW_UPDATE => self.window_update(now, head, payload)?,
-            kind::SETTINGS => self.settings(now, head, payload)?,
-            kind::PING => self.ping(now, head, payload)?,
-            kind::PRIORITY => self.priority(now, head, payload)?,
+            kind::HEADERS => return self.handle_headers(now, head, payload, sink),
+            kind::CONTINUATION => return self.handle_continuation(now, head, payload, sink),
+            kind::RST_STREAM => return self.handle_reset(now, head, payload),
+            kind::WINDOW_UPDATE => self.handle_window_update(now, head, payload)?,
+            kind::SETTINGS => self.handle_settings(now, head, payload)?,
+            kind::PING => self.handle_ping(now, head, payload)?,
+            kind::PRIORITY => self.handle_priority(now, head, payload)?,
             kind::GOAWAY => {
                 if head.stream != 0 {
                     return Err(H2Error::protocol("GOAWAY on a stream"));
@@ -285,7 +285,7 @@ impl<T: Default> H2Connection<T> {
     /// skipped.
     fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<SlabKey>, H2Error> {
         let Some(key) = self.streams.find(head.stream) else {
-            self.absent(now, head.stream, "DATA")?;
+            self.handle_absent_stream(now, head.stream, "DATA")?;
             return match self.streams.finish_of(head.stream) {
                 Some(FinishKind::Early) => Ok(None),
                 _ if self.is_beyond_drain(head.stream) => Ok(None),
@@ -345,13 +345,13 @@ impl<T: Default> H2Connection<T> {
         let complete = part.left == 0;
         self.reading = if complete { ReadPosition::Head } else { ReadPosition::Data(part) };
         match part.key {
-            Some(key) if !bytes.is_empty() || complete => self.data(key, bytes, complete && part.end),
+            Some(key) if !bytes.is_empty() || complete => self.emit_data(key, bytes, complete && part.end),
             Some(_) | None => Ok(ReadStep::Done),
         }
     }
 
     /// Reports a part of a request's body, after checking it against `content-length`.
-    fn data<'a>(&mut self, key: SlabKey, bytes: &'a [u8], end: bool) -> Result<ReadStep<'a, T>, H2Error> {
+    fn emit_data<'a>(&mut self, key: SlabKey, bytes: &'a [u8], end: bool) -> Result<ReadStep<'a, T>, H2Error> {
         let Some(stream) = self.streams.get_mut(key) else {
             // Our response finished the stream while this frame was being read.
             self.credit(bytes.len() as i64);
@@ -375,7 +375,7 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Give(H2Event::Data { key, bytes, end }))
     }
 
-    fn headers(
+    fn handle_headers(
         &mut self,
         now: Monotonic,
         head: FrameHead,
@@ -389,7 +389,7 @@ impl<T: Default> H2Connection<T> {
         let fragment = frame::without_padding(head, payload)?;
         let end = head.has(flag::END_STREAM);
         if head.has(flag::END_HEADERS) {
-            return self.block_complete(now, head.stream, end, fragment, sink);
+            return self.handle_header_block(now, head.stream, end, fragment, sink);
         }
         let bytes = fragment.to_vec();
         self.keep_block(HeaderBlock { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
@@ -407,7 +407,7 @@ impl<T: Default> H2Connection<T> {
         Some(block)
     }
 
-    fn continuation(
+    fn handle_continuation(
         &mut self,
         now: Monotonic,
         head: FrameHead,
@@ -422,7 +422,7 @@ impl<T: Default> H2Connection<T> {
         }
         block.bytes.extend_from_slice(payload);
         if head.has(flag::END_HEADERS) {
-            return self.block_complete(now, block.stream, block.end, &block.bytes, sink);
+            return self.handle_header_block(now, block.stream, block.end, &block.bytes, sink);
         }
         // A block can't be skipped, because later ones depend on it. So if there is no memory for a long one,
         // close the connection.
@@ -437,7 +437,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Decodes a header block, which begins or ends a request.
-    fn block_complete<S: FieldSink>(
+    fn handle_header_block<S: FieldSink>(
         &mut self,
         now: Monotonic,
         id: u32,
@@ -457,7 +457,7 @@ impl<T: Default> H2Connection<T> {
             && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
         {
             self.decoder.pass_over(outlined, &HeaderValidator::new(sink, BlockKind::Ignored));
-            return self.open(id, end, Ok(None));
+            return self.open_stream(id, end, Ok(None));
         }
         // The blocks of rejected streams are decoded, too, to keep the HPACK table in sync.
         let mut validator = HeaderValidator::new(sink, part);
@@ -475,15 +475,15 @@ impl<T: Default> H2Connection<T> {
             sink.remember(self.decoder.last_outline());
         }
         match (part, live) {
-            (BlockKind::Head, _) => self.open(id, end, verdict),
-            (_, Some(key)) => self.trailers(id, key, end, verdict),
-            (_, None) => self.late_headers(now, id),
+            (BlockKind::Head, _) => self.open_stream(id, end, verdict),
+            (_, Some(key)) => self.handle_trailers(id, key, end, verdict),
+            (_, None) => self.handle_late_headers(now, id),
         }
     }
 
     /// Opens the stream of a request, or resets it if there are too many streams or the shard is out of memory.
     /// `verdict` is the result of validating the headers, with their content-length.
-    fn open(
+    fn open_stream(
         &mut self,
         id: u32,
         end: bool,
@@ -516,7 +516,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Handles a second header block on a stream: the trailers, which end the request (section 8.1).
-    fn trailers(
+    fn handle_trailers(
         &mut self,
         id: u32,
         key: SlabKey,
@@ -536,7 +536,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Handles HEADERS on a stream that is closed, or that a GOAWAY has excluded.
-    fn late_headers(&mut self, now: Monotonic, id: u32) -> Result<ReadStep<'static, T>, H2Error> {
+    fn handle_late_headers(&mut self, now: Monotonic, id: u32) -> Result<ReadStep<'static, T>, H2Error> {
         if self.is_beyond_drain(id) {
             self.stream_last = self.stream_last.max(id);
             self.charge_cheap(now)?;
@@ -557,7 +557,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Removes the stream that an RST_STREAM names. This counts against the reset limit, unless the stream is old
     /// or the client has read its share of the response.
-    fn reset_received(
+    fn handle_reset(
         &mut self,
         now: Monotonic,
         head: FrameHead,
@@ -567,7 +567,7 @@ impl<T: Default> H2Connection<T> {
             return Err(H2Error::Connection(H2ErrorCode::FrameSize, "RST_STREAM of a wrong length"));
         }
         let Some(key) = self.streams.find(head.stream) else {
-            self.absent(now, head.stream, "RST_STREAM")?;
+            self.handle_absent_stream(now, head.stream, "RST_STREAM")?;
             return Ok(ReadStep::Done);
         };
         self.counters.resets_received += 1;
@@ -582,7 +582,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Handles a frame for a stream that is not live. It is an error if the stream was never opened. Otherwise it
     /// counts as a frame without effect, unless it may have been in flight when we ended the stream.
-    fn absent(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
+    fn handle_absent_stream(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
         self.check_not_idle(id, what)?;
         self.charge_late(now)
     }
@@ -596,7 +596,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Grows a send window. An update that neither unblocks data nor returns sent bytes is a frame without effect.
-    fn window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
+    fn handle_window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         let bytes: [u8; 4] = payload
             .try_into()
             .map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "WINDOW_UPDATE of a wrong length"))?;
@@ -631,7 +631,7 @@ impl<T: Default> H2Connection<T> {
         if idle && !self.returns.admit() { self.charge_cheap(now) } else { Ok(()) }
     }
 
-    fn settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
+    fn handle_settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
             return Err(H2Error::protocol("SETTINGS on a stream"));
         }
@@ -670,7 +670,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Acknowledges a PING and enforces the PING policy. The acknowledgement of `DRAIN_PING` starts draining.
-    fn ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
+    fn handle_ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
             return Err(H2Error::protocol("PING on a stream"));
         }
@@ -696,7 +696,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Handles a PRIORITY frame. It is ignored (section 5.3.2), but has to be well-formed (section 6.3).
-    fn priority(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
+    fn handle_priority(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream == 0 {
             return Err(H2Error::protocol("PRIORITY on stream 0"));
         }
@@ -730,7 +730,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Responds to a peer's error with RST_STREAM or GOAWAY. Returns `Gone` if that reset a live stream.
-    pub(super) fn punish(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
+    pub(super) fn handle_peer_error(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
         let (id, code) = match fault {
             H2Error::Connection(code, text) => {
                 self.bounds.note(if code == H2ErrorCode::Compression {
