@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd_bench::in_process::{BatchMemory, key, put_request, value, empty_wal_writer};
+use etchd_bench::in_process::{BatchMemory, empty_wal_writer, key, put_request, value};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::PutView;

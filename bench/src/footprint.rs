@@ -42,7 +42,8 @@ fn is_of_a_scenario(key: &[u8]) -> bool {
 /// # Errors
 /// Fails if a foreign key exists, naming it and the remedy, or if the server can't be queried.
 pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
-    let risky: Vec<&str> = written_prefixes(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
+    let risky: Vec<&str> =
+        written_prefixes(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
     let (Some(first), Some(endpoint)) = (risky.first(), target.endpoints.first()) else { return Ok(()) };
     let mut control = ControlConnection::open(endpoint, &target.access)?;
     // The user may be allowed to read only the scenario's keys.
@@ -140,7 +141,11 @@ mod tests {
         assert!(check(&scenario("/registry/pods/", GETS), &target).is_err(), "filling writes, too");
         assert_eq!(check(&scenario("/registry/pods/", &format!("fill = false\n{GETS}")), &target), Ok(()));
         assert_eq!(check(&scenario("/elsewhere/", PUTS), &target), Ok(()));
-        assert_eq!(removal_instructions(&pods), None, "nobody is told to delete under a prefix that others may use");
+        assert_eq!(
+            removal_instructions(&pods),
+            None,
+            "nobody is told to delete under a prefix that others may use"
+        );
     }
 
     #[test]
@@ -154,7 +159,10 @@ mod tests {
                 "{}",
                 scenario.name
             );
-            assert!(removal_instructions(&scenario).is_some_and(|text| text.ends_with("del --prefix /etchd-bench/")));
+            assert!(
+                removal_instructions(&scenario)
+                    .is_some_and(|text| text.ends_with("del --prefix /etchd-bench/"))
+            );
         }
     }
 }

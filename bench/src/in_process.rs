@@ -196,7 +196,8 @@ impl InProcessServer {
             ..node::NodeConfig::standard(1)
         };
         let restored = RestoredState::empty(1, PageSource::HEAP, &[]);
-        let mut node = SequencerNode::new(node_config, raft, empty_wal_writer(), RequestIds::new(1, 0), restored);
+        let mut node =
+            SequencerNode::new(node_config, raft, empty_wal_writer(), RequestIds::new(1, 0), restored);
         let ids = RequestIds::new(2, 0);
         let front = ClientFrontend::new(front::FrontConfig::standard(2, 1, ids, &mut Prng::new(1)));
         let view = node.view();

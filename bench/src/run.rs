@@ -174,7 +174,11 @@ fn run_until(
         seconds,
         interrupted: due_until < end || ran.len() < scenario.fault.len(),
         interval_seconds: interval.as_secs_f64(),
-        requests: plans.iter().zip(&loads).map(|(load, record)| request_report(load, record, seconds)).collect(),
+        requests: plans
+            .iter()
+            .zip(&loads)
+            .map(|(load, record)| request_report(load, record, seconds))
+            .collect(),
         watches: Vec::new(),
         verdict,
         cost: story.used.and_then(|used| cost_of(used, responded)),

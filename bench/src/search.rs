@@ -118,7 +118,10 @@ fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Resu
 
 /// The highest rate that meets the target, to within about 5 %; `None` if even very low rates miss it. From
 /// `begin`, it doubles or quarters the rate until it has both bounds, and then bisects.
-fn highest_passing_rate(begin: f64, mut keeps: impl FnMut(f64) -> Result<bool, String>) -> Result<Option<f64>, String> {
+fn highest_passing_rate(
+    begin: f64,
+    mut keeps: impl FnMut(f64) -> Result<bool, String>,
+) -> Result<Option<f64>, String> {
     let (mut kept, mut broken, mut rate) = (None, None, begin);
     for _ in 0..STEPS_MAX {
         if keeps(rate)? {

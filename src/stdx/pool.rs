@@ -212,7 +212,9 @@ pub unsafe trait Allocate {
 unsafe impl Allocate for MemoryPool {
     #[inline]
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, SlotOffset) {
-        self.alloc_with(layout, |pages, size| self.take_slot(&mut lock_size_class(&self.0, size), pages, size))
+        self.alloc_with(layout, |pages, size| {
+            self.take_slot(&mut lock_size_class(&self.0, size), pages, size)
+        })
     }
 }
 

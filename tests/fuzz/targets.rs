@@ -645,7 +645,8 @@ pub(crate) fn backups(input: &[u8]) {
         objects.push(object);
         rest = &rest[end + 1..];
     }
-    if let Some(Ok(changes)) = objects.last().map(|last| ChangeBatch::decode_object(last, Bytes::copy_from_slice(rest)))
+    if let Some(Ok(changes)) =
+        objects.last().map(|last| ChangeBatch::decode_object(last, Bytes::copy_from_slice(rest)))
     {
         changes.commits.iter().flat_map(|commit| &commit.events).for_each(|event| drop(event.key_value()));
     }

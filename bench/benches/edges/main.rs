@@ -44,7 +44,9 @@ fn thread_cpu() -> u64 {
 /// The CPU time of all running threads, in nanoseconds.
 fn process_cpu() -> u64 {
     let tasks = fs::read_dir("/proc/self/task").expect("this process is there");
-    tasks.map(|task| schedstat_cpu_nanos(&format!("{}/schedstat", task.expect("a thread").path().display()))).sum()
+    tasks
+        .map(|task| schedstat_cpu_nanos(&format!("{}/schedstat", task.expect("a thread").path().display())))
+        .sum()
 }
 
 fn schedstat_cpu_nanos(path: &str) -> u64 {

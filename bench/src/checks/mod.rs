@@ -202,7 +202,8 @@ impl ObservationLog {
         for pair in self.holds.windows(2) {
             if pair[0].lock == pair[1].lock && pair[1].from < pair[0].to {
                 verdict.shared_locks += 1;
-                verdict.add_example(|| format!("two clients held the lock {}{:08}", self.prefix, pair[0].lock));
+                verdict
+                    .add_example(|| format!("two clients held the lock {}{:08}", self.prefix, pair[0].lock));
             }
         }
     }

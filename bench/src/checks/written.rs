@@ -71,7 +71,9 @@ impl ObservationLog {
             values.write(written.stamp, self.value_bytes, &mut expected);
             if expected != found.value {
                 verdict.altered += 1;
-                verdict.add_example(|| format!("{} has a different value from the one that was written", name()));
+                verdict.add_example(|| {
+                    format!("{} has a different value from the one that was written", name())
+                });
             }
         }
     }

@@ -142,8 +142,10 @@ mod tests {
     fn an_interval_without_responses_has_no_percentile() {
         let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
         latencies[1].record(250).expect("it grows");
-        let line = begun()
-            .handle_event(RunEvent::Tick(IntervalStats { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
+        let line = begun().handle_event(
+            RunEvent::Tick(IntervalStats { interval: 0, latencies, in_flight: 7 }),
+            Duration::ZERO,
+        );
         assert_eq!(line.as_deref(), Some("   1  put 0 p99 -   get 1 p99 0.25 us   waiting 7"));
     }
 

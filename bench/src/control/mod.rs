@@ -417,7 +417,12 @@ impl ControlConnection {
     ///
     /// # Errors
     /// Fails if no attempt succeeds within `LONG_TIMEOUT`, or the connection is lost.
-    pub fn retry_until_success(mut self, path: &'static str, message: &[u8], every: Duration) -> Result<(), String> {
+    pub fn retry_until_success(
+        mut self,
+        path: &'static str,
+        message: &[u8],
+        every: Duration,
+    ) -> Result<(), String> {
         self.set_timeout(every)?;
         let (began, mut due, mut response) = (Instant::now(), Instant::now(), ResponseCollector::default());
         while !matches!(response.end, Some(Ok(()))) {

@@ -108,7 +108,8 @@ fn with_users(
                 session.call_untimed("UserAdd", &message! { 1: name, 2: "root" })?;
                 session.call_untimed("UserGrantRole", &message! { 1: name, 2: name })?;
             }
-            session.call_untimed("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
+            session
+                .call_untimed("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
         }
         turn(session)
     })

@@ -85,7 +85,8 @@ fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool)
 /// Watches the history of the small values, and kills the command after the last event.
 fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
     let mut command = client_command(session, &format!("watch --prefix {PODS} --rev 1"))?;
-    let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| describe_spawn_error(&command, &error))?;
+    let mut child =
+        command.stdout(Stdio::piped()).spawn().map_err(|error| describe_spawn_error(&command, &error))?;
     let lines = BufReader::new(child.stdout.take().expect("it is piped")).split(b'\n').map_while(Result::ok);
     let expected = 2 * session.keys as usize;
     let found = lines.filter(|line| line.starts_with(PODS.as_bytes())).take(expected).count();

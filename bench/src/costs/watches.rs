@@ -21,7 +21,11 @@ fn receive_events(control: &mut ControlConnection, count: u64) -> Result<(), Str
 }
 
 /// Opens a stream with `watchers` identical watchers.
-fn open_watchers(session: &mut CostSession, create: &[u8], watchers: usize) -> Result<ControlConnection, String> {
+fn open_watchers(
+    session: &mut CostSession,
+    create: &[u8],
+    watchers: usize,
+) -> Result<ControlConnection, String> {
     let mut control = session.connect()?;
     session.note_timed_rpc("Watch");
     session.note_untimed_work();
@@ -45,8 +49,10 @@ fn history(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64)
     TimedOperation::new(name, "Watch", move |session| {
         session.time(2, |session, _| {
             let mut control = session.connect()?;
-            control
-                .begin(session.note_timed_rpc("Watch"), &message! { 1: [create.clone(), message! { 3: 1 }].concat() });
+            control.begin(
+                session.note_timed_rpc("Watch"),
+                &message! { 1: [create.clone(), message! { 3: 1 }].concat() },
+            );
             receive_events(&mut control, events(session))
         })
     })
@@ -88,8 +94,9 @@ pub fn operations() -> Vec<TimedOperation> {
         .only_in(CostSetup::GRPC),
         TimedOperation::new("watch-progress", "Watch", |session| {
             let mut control = open_watchers(session, &message! { 1: WATCHED }, 1)?;
-            session
-                .time(500, |_, _| control.send_more(&[message! { 3: "" }]).and_then(|()| control.receive_message()))
+            session.time(500, |_, _| {
+                control.send_more(&[message! { 3: "" }]).and_then(|()| control.receive_message())
+            })
         })
         .only_in(CostSetup::GRPC),
         live("watch-event", 100, 1, SMALL_BYTES, Vec::new()),

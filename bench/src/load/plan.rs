@@ -132,8 +132,9 @@ pub fn loads(scenario: &Scenario) -> Vec<PlannedLoad<'_>> {
     }
     for lock in &scenario.lock {
         let (keys, ttl) = (scenario.keys[&lock.keys].clone(), lock.ttl.0.as_secs());
-        let make: GeneratorFactory<'static> =
-            Box::new(move |share, picker, log| Box::new(LockLoad::new(put_load(&keys, picker, share, log), ttl)));
+        let make: GeneratorFactory<'static> = Box::new(move |share, picker, log| {
+            Box::new(LockLoad::new(put_load(&keys, picker, share, log), ttl))
+        });
         add("lock", &lock.common(), make);
     }
     for connect in &scenario.connect {
@@ -252,8 +253,10 @@ pub fn filler(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, Conn
         for _ in 0..first {
             picker.pick();
         }
-        let fill =
-            FillLoad { put: self::put_load(keys, picker, share, ObservationLog::new(keys)), puts: puts as usize };
+        let fill = FillLoad {
+            put: self::put_load(keys, picker, share, ObservationLog::new(keys)),
+            puts: puts as usize,
+        };
         let concurrency = FILL_CONCURRENCY;
         let pace = RequestSchedule::closed(concurrency).at_most(transactions);
         RequestSource { kind: Box::new(fill), pace, is_fresh: false }

@@ -106,7 +106,8 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
     let report = &measured[0].reports[0];
     let charts = report_sections(report).into_iter().enumerate().map(|(at, part)| {
         let of_all_rounds = |runs: &ServerReports| {
-            let rounds = runs.reports.iter().map(|report| report_sections(report)[at].times.histogram().clone());
+            let rounds =
+                runs.reports.iter().map(|report| report_sections(report)[at].times.histogram().clone());
             LatencyDistribution::sum(&rounds.collect::<Vec<_>>())
         };
         let times: Vec<LatencyDistribution> = measured.iter().map(of_all_rounds).collect();
@@ -122,7 +123,8 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
          all rounds, and exclude failed requests.</p></section>",
         charts.collect::<String>()
     ));
-    let setup = |runs: &ServerReports| setup_section(&format!("{}, first round", runs.name), &runs.reports[0]);
+    let setup =
+        |runs: &ServerReports| setup_section(&format!("{}, first round", runs.name), &runs.reports[0]);
     sections.extend(measured.iter().map(setup));
     let (rounds, seconds) = (measured[0].reports.len(), number(report.seconds));
     let about = format!("{rounds} rounds of {seconds} s per server, on {}", date(report.environment.began));
@@ -364,7 +366,10 @@ fn faults(report: &ScenarioReport) -> String {
 fn generator_overhead(report: &ScenarioReport) -> String {
     let rows = report.requests.iter().flat_map(|load| {
         let row = |what: &str, of: &LatencyDistribution| {
-            [format!("{} <small>{what}</small>", escape(&load.name))].into_iter().chain(quantile_cells(of)).collect()
+            [format!("{} <small>{what}</small>", escape(&load.name))]
+                .into_iter()
+                .chain(quantile_cells(of))
+                .collect()
         };
         [
             row("made late by", &load.own_delay),

@@ -19,7 +19,11 @@ pub fn table(report: &ScenarioReport) -> String {
             LoadPacing::Open(rate) => format!("open loop, {} /s", number(rate)),
             LoadPacing::Closed(concurrency) => format!("closed loop, {concurrency} at once"),
         };
-        lines.push(row(&format!("{} ({how})", load.name), &number(load.per_second), quantile_cells(&load.latency)));
+        lines.push(row(
+            &format!("{} ({how})", load.name),
+            &number(load.per_second),
+            quantile_cells(&load.latency),
+        ));
         lines.push(row("  made late by", "", quantile_cells(&load.own_delay)));
         lines.push(row("  left late by", "", quantile_cells(&load.departure)));
         lines.push(row("  answers lay unread for", "", quantile_cells(&load.unread)));

@@ -43,7 +43,9 @@ fn parse_with_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
 /// Parses one duration, or a sum such as `1m30s`, into seconds.
 fn read_seconds(text: &str) -> Option<f64> {
     let unit = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
-    let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else { return parse_with_unit(text, &TIMES) };
+    let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else {
+        return parse_with_unit(text, &TIMES);
+    };
     let (first, rest) = text.split_at(unit + next);
     // The trailing number in `1m30` is ambiguous.
     let rest = Some(rest).filter(|rest| rest.ends_with(|c: char| c.is_ascii_alphabetic()))?;

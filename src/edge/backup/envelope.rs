@@ -263,8 +263,10 @@ mod tests {
         let public = parse_recipient(&key.to_public().to_string()).unwrap();
         let identities = AgeIdentities(vec![Box::new(key)]);
         for recipients in [AgeRecipients(Vec::new()), AgeRecipients(vec![public])] {
-            let object =
-                BackupObject { is_encrypted: recipients.is_encrypting(), ..BackupObject::parse(NAME).unwrap() };
+            let object = BackupObject {
+                is_encrypted: recipients.is_encrypting(),
+                ..BackupObject::parse(NAME).unwrap()
+            };
             let mut sealer = recipients.seal(&object, Vec::new()).unwrap();
             sealer.write(b"contents").unwrap();
             let sealed = sealer.finish().unwrap();

@@ -200,7 +200,9 @@ impl HistoryPrinter<'_> {
         changes: Result<ChangeBatch, ReadError>,
     ) -> Result<bool, CommandFailure> {
         let is_unsure = chain.bases.first() == Some(object);
-        match changes.and_then(|it| self.format_events(chain, &it, is_unsure).map_err(ReadError::corrupt(object))) {
+        match changes
+            .and_then(|it| self.format_events(chain, &it, is_unsure).map_err(ReadError::corrupt(object)))
+        {
             Ok(lines) => self.show(&lines).map(|()| true),
             Err(ReadError::Other(why)) => Err(CommandFailure::Work(why)),
             Err(problem @ ReadError::Object(_, _, is_of_chain)) => {
@@ -243,7 +245,11 @@ impl HistoryPrinter<'_> {
 
     /// Shows the hole between two objects of a chain and sets `has_failed`, if there is one in the requested
     /// period.
-    fn show_lost_changes(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
+    fn show_lost_changes(
+        &mut self,
+        last: BackupPosition,
+        next: BackupPosition,
+    ) -> Result<(), CommandFailure> {
         if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
             return Ok(());
         }
@@ -252,7 +258,11 @@ impl HistoryPrinter<'_> {
     }
 
     /// Reports that the changes after `last`, up to `next`, are missing.
-    fn show_missing_revisions(&mut self, last: BackupPosition, next: BackupPosition) -> Result<(), CommandFailure> {
+    fn show_missing_revisions(
+        &mut self,
+        last: BackupPosition,
+        next: BackupPosition,
+    ) -> Result<(), CommandFailure> {
         self.show_hole(
             &format!("the revisions {} to {} are missing", last.revision + 1, next.revision),
             last,

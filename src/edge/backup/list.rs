@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, defects, chain_name};
+use crate::reading::{OpenBackup, chain_name, defects};
 use crate::times::{exact, rfc_3339};
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupPosition, CoverageGap, RestorableSpan};
 use etchd_backup_core::lineage::{ComparisonDepth, DivergenceEvidence, Lineage};

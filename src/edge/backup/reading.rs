@@ -9,7 +9,7 @@ use crate::times::{exact, time_of};
 use etchd_backup_core::catalogue::{
     BackupCatalogue, BackupChain, BackupPosition, RestorableSpan, RestorePoint,
 };
-use etchd_backup_core::choice::{LineageProblem, RestorePointError, RestoreWarning, RestorePointSearch};
+use etchd_backup_core::choice::{LineageProblem, RestorePointError, RestorePointSearch, RestoreWarning};
 use etchd_backup_core::names::{BackupObject, BackupTime, ChainId};
 use etchd_backup_core::replay::ReplayedState;
 use etchd_platform::os::clock::Clock;
@@ -109,7 +109,9 @@ impl OpenBackup {
         let found = choice.state_at(point);
         choice.warnings.iter().for_each(|it| complain(&format!("warning: {}", warning_text(it))));
         found.map_err(|rejection| match rejection {
-            RestorePointError::Absent(point, cause) => self.explain_absence(point, cause.map(|cause| cause.text())),
+            RestorePointError::Absent(point, cause) => {
+                self.explain_absence(point, cause.map(|cause| cause.text()))
+            }
             RestorePointError::Ambiguous(doubt, spans) => explain_ambiguity(&doubt, &spans),
             RestorePointError::ClockSet(chain, revisions) => {
                 let line = |revision| format!("\n  --chain {} --revision {revision}", chain_name(chain));

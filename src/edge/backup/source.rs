@@ -93,8 +93,9 @@ impl ObjectSource for ObjectReader {
     }
 
     fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
-        self.contents(objects)
-            .map(|(object, contents)| ChangeBatch::decode_object(object, contents?).map_err(ReadError::corrupt(object)))
+        self.contents(objects).map(|(object, contents)| {
+            ChangeBatch::decode_object(object, contents?).map_err(ReadError::corrupt(object))
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io::sink;
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, defects, chain_name, nearest_text};
+use crate::reading::{OpenBackup, chain_name, defects, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{BackupChain, RestorableSpan, RestorePoint};
 use etchd_backup_core::changes::ChangeBatch;
@@ -32,7 +32,10 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
                 {
                     return Err(failure);
                 }
-                print_row("note", "objects were removed during verification, for example by --keep; starting over");
+                print_row(
+                    "note",
+                    "objects were removed during verification, for example by --keep; starting over",
+                );
             }
             done => return done,
         }

@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use crate::import::{self, StartFlags};
-use crate::recovery::{self, RecoveryDirectory, RecoverError, raft_error, recover_error};
+use crate::recovery::{self, RecoverError, RecoveryDirectory, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::disk::{
@@ -139,7 +139,11 @@ fn inspect(
         return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;
-    push_line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
+    push_line(
+        report,
+        "member",
+        &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id),
+    );
     let entries = log.last.1.0.saturating_sub(applied.0);
     if let Some(warning) = log.verdict.warning() {
         push_line(report, "warning", &warning);
@@ -202,7 +206,11 @@ fn describe_state(restored: &RestoredState, report: &mut String) {
 fn describe_checkpoint(manifest: &Manifest, newest: FileName, names: &[FileName], report: &mut String) {
     let (term, index) = manifest.applied;
     let bytes: u64 = manifest.segments.iter().map(|segment| segment.bytes).sum();
-    push_line(report, "checkpoint", &format!("{newest}: everything up to entry {} of term {}", index.0, term.0));
+    push_line(
+        report,
+        "checkpoint",
+        &format!("{newest}: everything up to entry {} of term {}", index.0, term.0),
+    );
     push_line(report, "records", &format!("{} files, {} MiB", manifest.segments.len(), bytes >> 20));
     let is_named = |name: &&FileName| match name {
         FileName::Records(file) => manifest.segments.iter().any(|segment| segment.file == *file),

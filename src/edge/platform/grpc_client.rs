@@ -114,7 +114,9 @@ impl TransportStream {
     /// Explains an error that occurred before the server's first bytes arrived.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
-            TransportStream::Plain(_) => ((!is_timeout(error)).then_some(TlsMismatch::ServerIsEncrypted), None),
+            TransportStream::Plain(_) => {
+                ((!is_timeout(error)).then_some(TlsMismatch::ServerIsEncrypted), None)
+            }
             TransportStream::Tls(stream) => TlsMismatch::find(stream, error),
         };
         let text = text.unwrap_or_else(|| match error.kind() {

@@ -86,7 +86,10 @@ impl CommandLine {
     pub fn limit_words(&self, count: usize) -> Result<(), String> {
         match self.words().get(count) {
             None => Ok(()),
-            Some(word) if self.value("user").or(self.value("password")).is_some() || looks_like_private_key(word) => {
+            Some(word)
+                if self.value("user").or(self.value("password")).is_some()
+                    || looks_like_private_key(word) =>
+            {
                 Err("unexpected argument, which is not shown because it may be a secret".to_owned())
             }
             Some(word) => Err(format!("unexpected argument {word:?}")),

@@ -434,7 +434,11 @@ mod tests {
         let rows = &[HelpRow::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
         let command = Command { name: "", arguments: "", summary: "", examples: &[], rows };
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
-        read_connection_settings(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
+        read_connection_settings(
+            &CommandLine::parse(&command, &words)?.unwrap(),
+            Duration::from_secs(9),
+            &variable,
+        )
     }
 
     #[test]

@@ -97,7 +97,10 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// Restores the end of the latest span, or of the same cluster's span with the highest revision if that
     /// overlaps or continues it. Fails on concurrent clusters, times in the future, missing objects or a rewind.
     /// `spans` are sorted by their ends, latest first.
-    fn newest_state(&mut self, spans: &[RestorableSpan]) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
+    fn newest_state(
+        &mut self,
+        spans: &[RestorableSpan],
+    ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let latest = *spans.first().ok_or(RestorePointError::Absent(RestorePoint::Newest, None))?;
         require_one_cluster(spans.iter().filter(|it| it.overlaps(&latest)))?;
         let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
@@ -153,8 +156,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         spans: &[RestorableSpan],
         revision: Revision,
     ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
-        let having =
-            require_one_cluster(spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)))?;
+        let having = require_one_cluster(
+            spans.iter().filter(|it| (it.oldest..it.first.revision).contains(&revision)),
+        )?;
         let point = RestorePoint::Revision(revision);
         let span = *having.iter().min_by_key(|it| it.first).ok_or(RestorePointError::Absent(point, None))?;
         let state = self.read(span.chain, point)?;
@@ -184,7 +188,10 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         }))?;
         let mut found = Vec::new();
         for span in &having {
-            found.push((*span, self.read_time(span, time).map_err(|why| ambiguous_if_unreadable(why, &having))?));
+            found.push((
+                *span,
+                self.read_time(span, time).map_err(|why| ambiguous_if_unreadable(why, &having))?,
+            ));
         }
         found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
         let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
@@ -201,7 +208,12 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             latest = BackupTime::MAX;
         }
         for (other, _) in found {
-            self.require_same_keys_at(state.table.reached().revision.max(other.oldest), &span, Some(&state), &other)?;
+            self.require_same_keys_at(
+                state.table.reached().revision.max(other.oldest),
+                &span,
+                Some(&state),
+                &other,
+            )?;
         }
         state.next.take_if(|(earliest, _)| *earliest > latest);
         Ok((span, state))
@@ -303,7 +315,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
                 // Twin clusters may receive the same writes for a while. Comparing all keys costs a restore, so
                 // when the events match it is done only once.
                 Lineage::Same if !is_beside || is_compared => {}
-                _ if is_beside => is_compared = self.require_same_keys(span, Some(state), other).map(|()| true)?,
+                _ if is_beside => {
+                    is_compared = self.require_same_keys(span, Some(state), other).map(|()| true)?
+                }
                 Lineage::Unknown if lineage(ComparisonDepth::Keys(self.source)) == Lineage::Same => {}
                 _ => self.warn_of_other(other),
             }
@@ -398,7 +412,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             return Ok(());
         }
         let mut read = |it: &RestorableSpan| {
-            self.read(it.chain, RestorePoint::Revision(revision)).map_err(|why| ambiguous_if_unreadable(why, &both))
+            self.read(it.chain, RestorePoint::Revision(revision))
+                .map_err(|why| ambiguous_if_unreadable(why, &both))
         };
         let own = match known.filter(|known| known.table.reached().revision == revision) {
             Some(known) => known,
@@ -451,7 +466,7 @@ fn ambiguous_if_unreadable(rejection: RestorePointError, spans: &[RestorableSpan
 #[cfg(test)]
 mod tests {
     use super::RestorePoint::{Newest, Revision, Time};
-    use super::{RestorePointError, RestorePoint, RestoreWarning, RestorePointSearch};
+    use super::{RestorePoint, RestorePointError, RestorePointSearch, RestoreWarning};
     use crate::catalogue::tests::catalogue;
     use crate::replay::tests::Storage;
 

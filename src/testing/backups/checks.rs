@@ -17,7 +17,7 @@ use super::{BEGIN, BackupWorld, KEEP, SLOW, STEP};
 use crate::history::Violation;
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupChain, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
-use etchd_backup_core::choice::{RestoreWarning, RestorePointSearch};
+use etchd_backup_core::choice::{RestorePointSearch, RestoreWarning};
 use etchd_backup_core::names::{BackupObject, BackupTime, ChainId, ObjectKind};
 use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_stdx::types::Revision;
@@ -61,7 +61,10 @@ impl BackupWorld {
 
     /// When the cluster of a chain first had a state.
     fn first_committed_at(&self, chain: ChainId, (revision, keys): &ExpectedKeys) -> Option<BackupTime> {
-        self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.committed_at(*revision, keys))
+        self.clusters[self.chains[&chain].cluster]
+            .histories
+            .iter()
+            .find_map(|it| it.committed_at(*revision, keys))
     }
 
     /// Replays a chain up to `point`. `None` if the chain does not cover the point, or the replay fails.
@@ -75,7 +78,10 @@ impl BackupWorld {
         for span in catalogue.spans() {
             for revision in span.oldest..=span.last.revision {
                 let found = self.restore(catalogue.chain(span.chain), RestorePoint::Revision(revision));
-                if found.as_ref().is_none_or(|it| it.0 != revision || self.first_committed_at(span.chain, it).is_none()) {
+                if found
+                    .as_ref()
+                    .is_none_or(|it| it.0 != revision || self.first_committed_at(span.chain, it).is_none())
+                {
                     return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
                 }
             }
@@ -160,9 +166,12 @@ impl BackupWorld {
         point: RestorePoint,
         is_warned: bool,
     ) -> Option<String> {
-        let (found, truth, chain) = (revision_and_keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
+        let (found, truth, chain) =
+            (revision_and_keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
         let wrong = |why: &str| Some(format!("revision {} of {} {why}", found.0, state.chain));
-        let Some(made) = self.first_committed_at(state.chain, &found) else { return wrong("never had these keys") };
+        let Some(made) = self.first_committed_at(state.chain, &found) else {
+            return wrong("never had these keys");
+        };
         let cluster = &self.clusters[truth.cluster];
         let has_rival = catalogue.spans().iter().any(|other| {
             let revisions = other.first.revision..=other.last.revision;
@@ -285,9 +294,9 @@ impl BackupWorld {
         let is_continued =
             left.chains().filter_map(|it| self.restore(it, RestorePoint::Newest)).any(|later| {
                 later.0 >= last.0
-                    && histories
-                        .iter()
-                        .any(|it| it.committed_at(last.0, &last.1).and(it.committed_at(later.0, &later.1)).is_some())
+                    && histories.iter().any(|it| {
+                        it.committed_at(last.0, &last.1).and(it.committed_at(later.0, &later.1)).is_some()
+                    })
             });
         let stored = || self.chains.iter().filter(|(id, it)| id.cluster == chain.cluster && it.reached > 0);
         let next = stored().map(|(_, it)| it.began).filter(|it| it.1 > truth.reached).min_by_key(|it| it.1);
@@ -341,8 +350,9 @@ impl BackupWorld {
             let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
             let newest =
                 process.chain.and_then(|chain| self.restore(catalogue.chain(chain), RestorePoint::Newest));
-            let is_there = newest
-                .is_some_and(|(_, keys)| cluster.at(self.now).0.committed_at(cluster.revision(), &keys).is_some());
+            let is_there = newest.is_some_and(|(_, keys)| {
+                cluster.at(self.now).0.committed_at(cluster.revision(), &keys).is_some()
+            });
             let status = process.run.status();
             if !is_there || status.revision != cluster.revision() || process.current_at + 10_000 < self.now {
                 wrong.push(format!(

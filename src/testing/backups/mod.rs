@@ -322,7 +322,8 @@ impl BackupWorld {
             cluster.compacted = cluster.compacted.max(cluster.revision() - self.prng.below(20).cast_signed());
         }
         if self.draws_fault(500) {
-            let until = if nth > 0 && self.prng.chance(1, 4) { BackupTime::MAX } else { self.draw_fault_end() };
+            let until =
+                if nth > 0 && self.prng.chance(1, 4) { BackupTime::MAX } else { self.draw_fault_end() };
             self.clusters[nth].away_until = until.max(self.clusters[nth].away_until);
         }
         if self.plan.restores && self.draws_fault(700) {
@@ -494,14 +495,16 @@ impl BackupWorld {
             }
             PendingWork::Requested(RunEffect::TakeBase(_, chain, requested)) => {
                 process.users = Some(cluster.current_users());
-                return self.schedule_work(nth, PendingWork::Snapshot(chain, requested, history, revision, false));
+                return self
+                    .schedule_work(nth, PendingWork::Snapshot(chain, requested, history, revision, false));
             }
             PendingWork::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
                 EffectOutcome::BaseTaken(Err("cut".to_owned()))
             }
             PendingWork::Snapshot(chain, requested, _, after, false) => {
                 process.snapshot = cluster.snapshot();
-                return self.schedule_work(nth, PendingWork::Snapshot(chain, requested, history, after, true));
+                return self
+                    .schedule_work(nth, PendingWork::Snapshot(chain, requested, history, after, true));
             }
             PendingWork::Snapshot(chain, requested, _, after, true) => {
                 let time = requested.at(monotonic);

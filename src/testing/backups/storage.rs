@@ -49,8 +49,8 @@ impl ObjectSource for SimBackupStorage {
     }
 
     fn changes(&self, objects: &[BackupObject]) -> impl Iterator<Item = Result<ChangeBatch, ReadError>> {
-        objects
-            .iter()
-            .map(|object| ChangeBatch::decode_object(object, self.get(object)?).map_err(ReadError::corrupt(object)))
+        objects.iter().map(|object| {
+            ChangeBatch::decode_object(object, self.get(object)?).map_err(ReadError::corrupt(object))
+        })
     }
 }

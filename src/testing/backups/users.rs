@@ -100,7 +100,9 @@ impl BackupWorld {
     pub(super) fn check_final_users(&mut self) {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
-            let Some(state) = machine.process.chain.and_then(|chain| self.replay_newest(chain)) else { continue };
+            let Some(state) = machine.process.chain.and_then(|chain| self.replay_newest(chain)) else {
+                continue;
+            };
             let is_current = state.table.users() == self.clusters[machine.cluster].current_users();
             let is_rejected = state.stale_users(&self.storage, &catalogue, RestorePoint::Newest).is_some();
             let may_wait = self.config.base_interval.as_secs() > 60;

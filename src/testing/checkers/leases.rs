@@ -57,7 +57,9 @@ fn clock_error_allowance(time: SimTime, truth: &GroundTruth) -> SimTime {
 /// the log has no record of the remaining time.
 fn remaining_at_election(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: &GroundTruth) -> SimTime {
     let noted = truth.lease_times.iter().rev().find(|(at, id, _)| *id == life.id && *at <= ready);
-    noted.filter(|(_, _, left)| *left > 0).map_or(ttl, |(_, _, left)| longest_true_time(*left, truth).min(ttl))
+    noted
+        .filter(|(_, _, left)| *left > 0)
+        .map_or(ttl, |(_, _, left)| longest_true_time(*left, truth).min(ttl))
 }
 
 /// True if a client had sent a request to revoke the lease by then.
@@ -117,7 +119,10 @@ fn late_expiry(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Opti
     };
     let renewed = renewals.map(latest_effect).max().unwrap_or(0).min(truth.ended);
     let lives = truth.lives.iter().filter(|l| l.ready >= life.from && l.ready <= end);
-    let restarted = lives.map(|l| l.ready + remaining_at_election(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
+    let restarted = lives
+        .map(|l| l.ready + remaining_at_election(life, l.ready, ttl, truth) + ELECTION)
+        .max()
+        .unwrap_or(0);
     let due = (renewed.max(life.from) + ttl).max(restarted).max(truth.disturbed_until);
     // Without a leader the lease can't expire, and the next leader restarts its timer.
     let was_down =

@@ -23,8 +23,10 @@ pub const DEPARTURE_MAX: SimTime = 5 * SECOND;
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let departures = truth.departures.iter().filter_map(|departure| late_departure(departure, truth));
     let late_leads = truth.late_leads.iter().filter_map(|late| late_leadership_transfer(late, truth));
-    let calls =
-        stuck_cluster(history, truth).into_iter().chain(late_response(history, truth)).chain(starved_client(history, truth));
+    let calls = stuck_cluster(history, truth)
+        .into_iter()
+        .chain(late_response(history, truth))
+        .chain(starved_client(history, truth));
     calls.chain(departures).chain(late_leads).collect()
 }
 

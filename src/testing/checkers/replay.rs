@@ -138,7 +138,10 @@ fn response_matches(call: &RecordedCall, right: &ResponseBody) -> bool {
 }
 
 fn unexplained(revision: Revision, published: &PublishedRevision) -> Violation {
-    Violation::new("C8", format!("nobody can have made revision {revision}: {:?}", describe_changes(published)))
+    Violation::new(
+        "C8",
+        format!("nobody can have made revision {revision}: {:?}", describe_changes(published)),
+    )
 }
 
 /// True if a call, applied as the next revision, produces exactly these changes.
@@ -188,7 +191,9 @@ fn reported_maker(
 fn unheard_makers(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
-        call.outcome == CallOutcome::Unknown && call.invoked <= published.at && produces_changes(call, model, published)
+        call.outcome == CallOutcome::Unknown
+            && call.invoked <= published.at
+            && produces_changes(call, model, published)
     };
     (0..history.calls.len()).filter(unheard).collect()
 }
@@ -495,7 +500,8 @@ pub fn check_serializable_reads(history: &History, truth: &GroundTruth, model: &
             highest_shown = end.1.max(highest_shown);
             end.1 = highest_shown;
         }
-        for call in calls.iter().filter(|call| as_range(&call.request).is_some_and(|range| range.serializable))
+        for call in
+            calls.iter().filter(|call| as_range(&call.request).is_some_and(|range| range.serializable))
         {
             let before = ends.partition_point(|(time, _)| *time < call.invoked);
             let highest_shown = before.checked_sub(1).map_or(0, |at| ends[at].1);

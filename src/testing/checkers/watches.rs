@@ -77,7 +77,8 @@ impl WatchChecker<'_> {
         let mut ended = false;
         for response in &self.watch.responses {
             if ended {
-                violations.push(self.watch_violation("C3", format!("after its end it told {:?}", response.what)));
+                violations
+                    .push(self.watch_violation("C3", format!("after its end it told {:?}", response.what)));
                 return;
             }
             match &response.what {
@@ -85,7 +86,8 @@ impl WatchChecker<'_> {
                 ResponseKind::Progress => {}
                 ResponseKind::Events { events, fragment } => {
                     if *fragment && !self.watch.request.fragment {
-                        violations.push(self.watch_violation("C3", "a fragment that nobody asked for".to_owned()));
+                        violations
+                            .push(self.watch_violation("C3", "a fragment that nobody asked for".to_owned()));
                     }
                     for (at, event) in events.iter().enumerate() {
                         let main = event.kv.mod_revision;
@@ -119,8 +121,9 @@ impl WatchChecker<'_> {
                 published.changes.iter().position(|change| change.kv.key == event.kv.key)
             };
             if !group.iter().map(place).is_sorted_by(|a, b| a < b) {
-                violations
-                    .push(self.watch_violation("C3", format!("events of revision {main} twice, or out of order")));
+                violations.push(
+                    self.watch_violation("C3", format!("events of revision {main} twice, or out of order")),
+                );
             }
         }
     }
@@ -296,8 +299,9 @@ impl WatchChecker<'_> {
                         self.wanted(response.revision).last().filter(|change| change.kv.mod_revision > last);
                     if let Some(change) = missing {
                         let (at, main) = (response.revision, change.kv.mod_revision);
-                        violations
-                            .push(self.watch_violation("C5", format!("a bookmark of {at} before revision {main}")));
+                        violations.push(
+                            self.watch_violation("C5", format!("a bookmark of {at} before revision {main}")),
+                        );
                         return;
                     }
                     if response.revision < mark || response.revision < start - 1 {

@@ -371,7 +371,11 @@ impl World {
         let Some(stream) = client.watch_stream else { return };
         let watch = client.watches[&watch_id];
         self.history.watches[watch].cancel_requested = true;
-        client.wire().send_message(stream, &encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id })), false);
+        client.wire().send_message(
+            stream,
+            &encode(&WatchRequest::Cancel(WatchCancelRequest { watch_id })),
+            false,
+        );
     }
 
     pub(super) fn request_progress(&mut self, id: usize) {
@@ -476,8 +480,12 @@ impl World {
                 ServerEvent::Rejected { stream } if self.clients[id].calls.contains_key(&stream) => {
                     self.handle_unprocessed_calls(id, |of| of == stream);
                 }
-                ServerEvent::Rejected { stream } => self.handle_stream_end(id, stream, CallOutcome::Unknown, u32::MAX),
-                ServerEvent::Message { stream, message } => self.handle_response_message(id, stream, &message),
+                ServerEvent::Rejected { stream } => {
+                    self.handle_stream_end(id, stream, CallOutcome::Unknown, u32::MAX)
+                }
+                ServerEvent::Message { stream, message } => {
+                    self.handle_response_message(id, stream, &message)
+                }
                 ServerEvent::Ended { stream, code, text } => {
                     let is_of_client = !self.clients[id].errands.contains_key(&stream);
                     if is_of_learner(&text)

@@ -14,8 +14,8 @@ use crate::history::{SimTime, WrittenCheckpoint};
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::wal;
 use etchd_platform::io::{
-    AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, WalIo, SendPieces, SocketIo,
-    WakeBackend, Waker,
+    AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, SendPieces, SocketIo,
+    WakeBackend, Waker, WalIo,
 };
 use etchd_state::checkpoint::Manifest;
 use etchd_state::credentials::CredentialJob;

@@ -400,7 +400,8 @@ impl SimMember {
             found.entry(revision).or_default().push(change);
         });
         let (revision, compacted) = (view.kv.revision(), view.kv.compact_revision());
-        let violations = checkers::durable::check_recovery(&world.truth, self.least, &found, revision, compacted);
+        let violations =
+            checkers::durable::check_recovery(&world.truth, self.least, &found, revision, compacted);
         world.violations.extend(violations);
         for (_, changes) in found.split_off(&(world.truth.revision() + 1)) {
             world.truth.revisions.push(PublishedRevision { at: world.now, changes });

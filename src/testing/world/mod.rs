@@ -764,7 +764,8 @@ impl World {
             plan::FaultKind::Kill => self.begin_process_death(member, ProcessDeath::Kill),
             plan::FaultKind::PowerCut if self.plan.has_others() && self.prng.chance(1, 3) => {
                 self.counts.blackouts += 1;
-                (0..self.machines.len()).for_each(|member| self.begin_process_death(member, ProcessDeath::PowerCut));
+                (0..self.machines.len())
+                    .for_each(|member| self.begin_process_death(member, ProcessDeath::PowerCut));
             }
             plan::FaultKind::PowerCut => self.begin_process_death(member, ProcessDeath::PowerCut),
             plan::FaultKind::Stop => self.begin_process_death(member, ProcessDeath::Stop),

@@ -16,7 +16,7 @@ use crate::injected_bug::InjectedBug;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, CheckpointFiles, ImportStore, StepError};
-use etchd_member::recovery::{RecoveryDirectory, RecoverError};
+use etchd_member::recovery::{RecoverError, RecoveryDirectory};
 use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::{self, InstallMark, StateReplacer};
 use etchd_sequencer::etcd::source::EtcdSource;
@@ -36,7 +36,11 @@ pub(super) const CONVERTED: &str = "received-snapshot/etchd/";
 impl World {
     /// Carries out one step of storing the snapshot that another member sends. A step that fails discards the
     /// snapshot.
-    pub(super) fn store_received_snapshot(&mut self, member: usize, job: ReceiveJob) -> Result<(), DiskError> {
+    pub(super) fn store_received_snapshot(
+        &mut self,
+        member: usize,
+        job: ReceiveJob,
+    ) -> Result<(), DiskError> {
         if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 10) {
             self.fail_coming_sync(member, &job);
         }
@@ -91,8 +95,8 @@ impl World {
         let mark = InstallMark::parse(mark).expect("it was just written");
         let skips_syncs = self.injected_bug == Some(InjectedBug::M67);
         let files = ConvertedSnapshot { machine: RefCell::new(machine), skips_syncs };
-        let converted =
-            begin_import(&database, mark, self.injected_bug).and_then(|it| write_imported_segments(it, &files, usize::MAX));
+        let converted = begin_import(&database, mark, self.injected_bug)
+            .and_then(|it| write_imported_segments(it, &files, usize::MAX));
         let (imported, images) = converted.map_err(|error| match error {
             NotStarted::Disk => DiskError::Io,
             NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),

@@ -223,7 +223,12 @@ impl World {
     /// Runs checker C29 after a member's turn, and takes a split brain to its next stage by healing or cutting the
     /// network. Returns true if the member has a history of its own, which no client and no other checker must
     /// see.
-    pub(super) fn see_return(&mut self, number: usize, status: &SharedNodeState, is_superseded: bool) -> bool {
+    pub(super) fn see_return(
+        &mut self,
+        number: usize,
+        status: &SharedNodeState,
+        is_superseded: bool,
+    ) -> bool {
         if is_superseded && !self.return_of(number).is_some_and(|returning| returning.is_split) {
             self.violation("C29", format!("member {number} rejects clients without a split brain"));
         }

@@ -26,7 +26,7 @@ use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, WalBugs, WalIdentity};
-use etchd_member::recovery::{self, DataDirContent, RecoveryDirectory, RecoverError, RecoveredData};
+use etchd_member::recovery::{self, DataDirContent, RecoverError, RecoveredData, RecoveryDirectory};
 use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;

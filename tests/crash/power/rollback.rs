@@ -47,10 +47,15 @@ fn a_rollback_keeps_all_data_at_any_moment() {
             let moment = if number == 0 { finished_at } else { record.moment(&mut random) };
             let (disk, mut files) = mount(space, record.cut(moment, &mut random).0);
             assert!(data.join("member/snap/db").exists(), "cut at {moment}: etcd would start empty");
-            assert!(moment < finished_at || !has_placeholder(&data), "cut at {moment}: the result was not durable");
+            assert!(
+                moment < finished_at || !has_placeholder(&data),
+                "cut at {moment}: the result was not durable"
+            );
             match start() {
                 Ok(server) => assert!(read(server) == expected, "cut at {moment}"),
-                Err(log) => assert!(has_placeholder(&data) && log.contains("`etchd rollback` again"), "{log}"),
+                Err(log) => {
+                    assert!(has_placeholder(&data) && log.contains("`etchd rollback` again"), "{log}")
+                }
             }
             roll_back();
             assert!(read(start().expect("takes over")) == expected, "cut at {moment}");

@@ -187,7 +187,8 @@ fn perfdash_dir(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
     }
     let directory = std::env::var_os("ARTIFACTS").filter(|directory| !directory.is_empty());
     let directory = PathBuf::from(directory.unwrap_or_else(|| "_artifacts".into()));
-    let made = std::fs::create_dir_all(&directory).and_then(|()| files::check_writable(&directory.join("EtcdAPI")));
+    let made =
+        std::fs::create_dir_all(&directory).and_then(|()| files::check_writable(&directory.join("EtcdAPI")));
     made.map_err(|error| format!("--report-perfdash: {}: {error}", directory.display()))?;
     Ok(Some(directory))
 }

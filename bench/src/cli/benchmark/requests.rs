@@ -46,7 +46,8 @@ fn size_flags() -> [Arg; 3] {
 }
 
 fn consistency_flag() -> Arg {
-    text_flag("consistency", "l", "`l` for linearizable reads, `s` for serializable ones").value_parser(["l", "s"])
+    text_flag("consistency", "l", "`l` for linearizable reads, `s` for serializable ones")
+        .value_parser(["l", "s"])
 }
 
 /// Prints the first line of output, and returns whether reads are serializable.
@@ -204,7 +205,11 @@ pub fn txn_put_command() -> Command {
         .about("Benchmark write transactions")
         .after_help("Example:\n  etchd-bench txn-put --txn-ops 10 --key-space-size 1000")
         .args(size_flags())
-        .args([count_flag("txn-ops", "1", "Puts per transaction"), rate_flag(), total_flag("Number of transactions")])
+        .args([
+            count_flag("txn-ops", "1", "Puts per transaction"),
+            rate_flag(),
+            total_flag("Number of transactions"),
+        ])
 }
 
 pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {

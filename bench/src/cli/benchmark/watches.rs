@@ -106,7 +106,8 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     }
     let load = load_shape(arguments, Some("put-rate"), puts)?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
-    let (mut random, bytes) = (Prng::new(driver.clock_zero_unix_nanos()), number(arguments, "key-size") as usize);
+    let (mut random, bytes) =
+        (Prng::new(driver.clock_zero_unix_nanos()), number(arguments, "key-size") as usize);
     let keys = (0..watched as u64).map(|place| {
         let number = if is_on(arguments, "sequential-keys") { place % space } else { random.below(space) };
         key(number, bytes)

@@ -88,8 +88,11 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 /// The rate and CPU cost of gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
-        let spent =
-            subject.send(&gets(subject.random_key_order()), READERS, LoadEnd::Time(3 * subject.settings.time))?;
+        let spent = subject.send(
+            &gets(subject.random_key_order()),
+            READERS,
+            LoadEnd::Time(3 * subject.settings.time),
+        )?;
         subject.cold_reads += spent.requests as u64;
         Ok(vec![spent.rate(), spent.cpu_us()])
     })
@@ -142,7 +145,8 @@ pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
         // Compact once beforehand, because the first compaction scans all earlier writes.
         subject.fill(0..1)?;
         subject.compact()?;
-        let requests = RequestSeries { may_time_out: true, ..puts(subject.random_key_order(), COLD_VALUE_BYTES) };
+        let requests =
+            RequestSeries { may_time_out: true, ..puts(subject.random_key_order(), COLD_VALUE_BYTES) };
         let spent = subject.send(&requests, MANY, LoadEnd::Count(PUTS.min(subject.keys)))?;
         let written = spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 / spent.requests);
         let began = Instant::now();

@@ -105,8 +105,10 @@ pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
         let before = drive::sample_when_idle(&pids);
         audience.put()?;
         audience.check()?;
-        cpu_seconds +=
-            drive::sample_when_idle(&pids).since(&before).ok_or("the server is no longer running")?.cpu_seconds;
+        cpu_seconds += drive::sample_when_idle(&pids)
+            .since(&before)
+            .ok_or("the server is no longer running")?
+            .cpu_seconds;
         let (event, get) = audience.put_beside(&mut reader)?;
         audience.check()?;
         last.push(event);

@@ -60,7 +60,8 @@ fn p99s_during(
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
     // The recursion nests the clients, so that all of them run during `work`.
     let others = || p99s_during(subject, rest, time, work);
-    let (mut p99s, took) = calls_during(&mut warm_client(subject, first)?, first, Some(MODEST_EVERY), others)?;
+    let (mut p99s, took) =
+        calls_during(&mut warm_client(subject, first)?, first, Some(MODEST_EVERY), others)?;
     // A client that has fallen behind has made fewer requests.
     let due_at = |time: Duration| time.div_duration_f64(MODEST_EVERY) as usize;
     let end = due_at(time).min(took.len());
@@ -142,7 +143,8 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
         Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
     ];
     let mut rates = Vec::new();
-    let loud = p99s_during(subject, &kinds, time, Box::new(|| run_in_parallel(greedy).map(|all| rates = all)))?;
+    let loud =
+        p99s_during(subject, &kinds, time, Box::new(|| run_in_parallel(greedy).map(|all| rates = all)))?;
     subject.compact()?;
     wait_for_disk(&subject.cluster.pids());
     Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).chain(rates.into_iter().flatten()).collect())

@@ -83,7 +83,11 @@ pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
 pub fn written(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let spent = subject.send(&puts(subject.random_key_order(), VALUE_BYTES), MANY, LoadEnd::Count(subject.keys / 2))?;
+    let spent = subject.send(
+        &puts(subject.random_key_order(), VALUE_BYTES),
+        MANY,
+        LoadEnd::Count(subject.keys / 2),
+    )?;
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
 }
 
@@ -113,7 +117,8 @@ pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// CPU of a key in a list of all keys.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
-    let spent = subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.time_limit())?;
+    let spent =
+        subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.time_limit())?;
     Ok(vec![spent.cpu_us() / subject.keys as f64])
 }
 

@@ -226,6 +226,7 @@ pub(super) fn take_base(
         .and_then(|file| Ok(file.into_inner()?))
         .map_err(scratch_failed)?;
     // The base snapshot is useful even if its oldest revision stays unknown.
-    let oldest = second.with_connection(endpoint, |connection| oldest_revision(connection, last)).unwrap_or(last);
+    let oldest =
+        second.with_connection(endpoint, |connection| oldest_revision(connection, last)).unwrap_or(last);
     Ok((BaseSnapshot { object, bytes, users: before.users, oldest }, file))
 }

@@ -225,12 +225,12 @@ fn spawn_worker<'a>(
     let (storage, mut sealed, mut retention) =
         (&shared.reader.storage, None, shared.keep.map(Retention::new));
     let work = move |effect| match effect {
-        RunEffect::Probe(endpoint, with_users) => {
-            EffectOutcome::Probed(caller.with_connection(endpoint, |connection| cluster::probe(connection, with_users)))
-        }
-        RunEffect::RequestTtls(endpoint, ids) => {
-            EffectOutcome::Ttls(caller.with_connection(endpoint, |connection| cluster::lease_ttls(connection, &ids)))
-        }
+        RunEffect::Probe(endpoint, with_users) => EffectOutcome::Probed(
+            caller.with_connection(endpoint, |connection| cluster::probe(connection, with_users)),
+        ),
+        RunEffect::RequestTtls(endpoint, ids) => EffectOutcome::Ttls(
+            caller.with_connection(endpoint, |connection| cluster::lease_ttls(connection, &ids)),
+        ),
         RunEffect::TakeBase(endpoint, chain, requested) => {
             snapshot = None;
             let taken = cluster::take_base(&shared.servers, endpoint, chain, requested, &shared.recipients);
@@ -291,7 +291,11 @@ impl SharedRunState {
             tracing::info!(objects = expired.objects.len(), "removed objects that have expired under --keep");
         }
         for note in expired.notes {
-            self.store(&BackupObject { is_encrypted: self.recipients.is_encrypting(), ..note }, &[], &mut None)?;
+            self.store(
+                &BackupObject { is_encrypted: self.recipients.is_encrypting(), ..note },
+                &[],
+                &mut None,
+            )?;
             tracing::warn!(
                 folder = %note.chain,
                 what_to_do = "delete this directory from the backup storage when you no longer need it",

@@ -103,10 +103,13 @@ impl DirectoryStorage {
         self.check_presence()?;
         let chain = self.root.join(object.chain.to_string());
         // A backup holds all of its cluster's secrets, so only the owner may enter its directory.
-        ensure_directory(&self.root.join(format!("{:016x}", object.chain.cluster)), DirBuilder::new().mode(0o700))
-            .and_then(|()| ensure_directory(&chain, &DirBuilder::new()))
-            .and_then(|()| write(&self.root.join(object.to_string()), contents))
-            .map_err(error_at(&chain))
+        ensure_directory(
+            &self.root.join(format!("{:016x}", object.chain.cluster)),
+            DirBuilder::new().mode(0o700),
+        )
+        .and_then(|()| ensure_directory(&chain, &DirBuilder::new()))
+        .and_then(|()| write(&self.root.join(object.to_string()), contents))
+        .map_err(error_at(&chain))
     }
 
     /// Durably removes objects in order, and any directories that this empties. A missing object counts as removed.

@@ -77,7 +77,8 @@ impl BackupStorage {
                 .into());
             }
             None => {
-                let path = directory::check_directory_argument(given.as_ref()).map_err(|why| format!("--{flag}: {why}"))?;
+                let path = directory::check_directory_argument(given.as_ref())
+                    .map_err(|why| format!("--{flag}: {why}"))?;
                 let opened = if flag == "to" {
                     DirectoryStorage::open_for_run(path)
                 } else {

@@ -30,7 +30,8 @@ pub(super) async fn clean(mut response: HttpResponse, is_listing: bool) -> Resul
     let (head, body) = response.into_parts();
     let bytes = body.bytes().await?;
     let text = String::from_utf8_lossy(&bytes);
-    let cleaned = if status.is_success() { clean_listing(&text).map_err(reject)? } else { clean_error_body(&text) };
+    let cleaned =
+        if status.is_success() { clean_listing(&text).map_err(reject)? } else { clean_error_body(&text) };
     Ok(HttpResponse::from_parts(head, cleaned.into()))
 }
 
@@ -93,7 +94,10 @@ mod tests {
         for round in 0..10_000 {
             let [before, after]: [String; 2] =
                 [(); 2].map(|()| (0..round % 9).map(|_| pieces[prng.below(11) as usize]).collect());
-            assert!(clean_listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN), "{before} {after}");
+            assert!(
+                clean_listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN),
+                "{before} {after}"
+            );
             assert!(clean_error_body(&before).len() <= before.len(), "{before}");
         }
     }

@@ -83,12 +83,20 @@ impl HttpService for TransportService {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let (link, sort) = (Arc::clone(&self.0), RequestClass::of(&request));
         let (turn, client) = link.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut exchange =
-            HttpExchange { timeout: link.timeout.for_class(&sort), link, sort, turn, silence: Duration::ZERO };
+        let mut exchange = HttpExchange {
+            timeout: link.timeout.for_class(&sort),
+            link,
+            sort,
+            turn,
+            silence: Duration::ZERO,
+        };
         let (head, body) = http::Response::from(exchange.send(&client, request).await?).into_parts();
         let frames = stream::try_unfold((exchange, body), |(mut exchange, mut body)| async move {
-            let frame =
-                exchange.wait(body.frame()).await?.transpose().map_err(|error| exchange.fail_over_with(error))?;
+            let frame = exchange
+                .wait(body.frame())
+                .await?
+                .transpose()
+                .map_err(|error| exchange.fail_over_with(error))?;
             Ok(frame.map(|frame| (frame, (exchange, body))))
         });
         let body = HttpResponseBody::new(StreamBody::new(frames));
@@ -118,7 +126,8 @@ impl HttpExchange {
             let pieces = parts.map_ok(|part| stream::iter(split_into_pieces(part))).try_flatten();
             Body::wrap_stream(pieces.inspect_ok(move |_| moved.notify_one()))
         });
-        let request = http::Request::from_parts(head, body).try_into().map_err(|error| self.fail_over_with(error))?;
+        let request =
+            http::Request::from_parts(head, body).try_into().map_err(|error| self.fail_over_with(error))?;
         let mut response = pin!(client.execute(request));
         loop {
             if let Either::Left((response, _)) =

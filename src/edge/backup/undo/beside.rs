@@ -28,10 +28,13 @@ pub(super) fn lines(
     // Keys with a lease are kube-apiserver's records about itself.
     let (pairs, ties): (Vec<&KeyValue>, Vec<&str>) = objects()
         .filter(|(pair, object)| object.namespace.is_none() && !object.is_namespace() && pair.lease == 0)
-        .filter_map(|(pair, object)| Some((pair, relation_to_namespaces(&object, &pair.value, &selection.namespaces, &kinds)?)))
+        .filter_map(|(pair, object)| {
+            Some((pair, relation_to_namespaces(&object, &pair.value, &selection.namespaces, &kinds)?))
+        })
         .unzip();
     let mut text = String::new();
-    for ((pair, tie), outcome) in pairs.iter().zip(ties).zip(live.compare_keys(&pairs, NOW).map_err(unreadable)?)
+    for ((pair, tie), outcome) in
+        pairs.iter().zip(ties).zip(live.compare_keys(&pairs, NOW).map_err(unreadable)?)
     {
         let outcome = match outcome {
             // Skip these, because every object of a cluster may be encrypted.

@@ -14,7 +14,7 @@ use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, parse_bool_flag};
 use etchd_tool::output::complain;
 use etchd_tool::remote::{
-    CallError, ConnectAttempt, RemoteServers, call, unsupported_variable_error, setting, variable_of,
+    CallError, ConnectAttempt, RemoteServers, call, setting, unsupported_variable_error, variable_of,
 };
 
 /// The number of attempts while every server reports "connection refused", because the previous command may have

@@ -76,8 +76,11 @@ impl MigrationAdvice {
     /// obstacle removes both.
     pub(crate) fn new(facts: &ClusterSurvey, options: &MigrateOptions) -> MigrationAdvice {
         let steps = StepBuilder::new(facts, &options.etcdctl_flags);
-        let (mut advice, awaited) =
-            if options.goes_back { advise_rollback(facts, options, &steps) } else { advise_migration(facts, options, &steps) };
+        let (mut advice, awaited) = if options.goes_back {
+            advise_rollback(facts, options, &steps)
+        } else {
+            advise_migration(facts, options, &steps)
+        };
         advice.obstacles.extend(obstacles(facts, awaited, advice.stage, options.goes_back));
         advice.warnings.extend(warnings(facts, advice.stage, options.goes_back));
         // Once etcd and etchd voters are mixed, finishing the migration ends the risk soonest. A lone voter is
@@ -229,7 +232,10 @@ fn advise_rollback<'a>(
             return (MigrationAdvice::at(stage, None, Some(steps.promote(new))), Some(new));
         }
         (_, _, Some(new)) if is_short => {
-            return (MigrationAdvice::at(stage, learner_wait_reason(new), Some(steps.start_etcd(new))), Some(new));
+            return (
+                MigrationAdvice::at(stage, learner_wait_reason(new), Some(steps.start_etcd(new))),
+                Some(new),
+            );
         }
         _ if is_short => {
             let missing = format!(

@@ -76,7 +76,10 @@ pub(super) fn earliest_compatible(facts: &ClusterSurvey) -> String {
 
 /// Describes any requests that an etcd member would apply but etchd rejects.
 pub(super) fn other_rules(facts: &ClusterSurvey) -> Option<String> {
-    releases::divergence_warning(&facts.members.iter().filter_map(version_of).collect::<Vec<_>>(), facts.has_users)
+    releases::divergence_warning(
+        &facts.members.iter().filter_map(version_of).collect::<Vec<_>>(),
+        facts.has_users,
+    )
 }
 
 /// A warning for each known bug that affects an etcd member.

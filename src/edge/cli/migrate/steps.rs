@@ -170,7 +170,8 @@ impl<'a> StepBuilder<'a> {
 
     pub(crate) fn start_etcd(&self, learner: &SurveyedMember) -> MigrationStep {
         let command =
-            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))].concat();
+            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))]
+                .concat();
         MigrationStep {
             text: format!(
                 "If you have not done so, start {} with an empty data directory. NAME is the member's \
@@ -218,7 +219,10 @@ impl<'a> StepBuilder<'a> {
             "etcdutl snapshot restore {file} --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted"
         ));
         restore.push(format!("--name={name}"));
-        restore.push(format!("--initial-cluster={}", initial_cluster_entries(&name, &urls).collect::<Vec<_>>().join(",")));
+        restore.push(format!(
+            "--initial-cluster={}",
+            initial_cluster_entries(&name, &urls).collect::<Vec<_>>().join(",")
+        ));
         restore.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
         // Move the old data only after a successful restore, or etcd would start empty.
         restore
@@ -266,7 +270,9 @@ impl<'a> StepBuilder<'a> {
             .iter()
             .filter(|member| former.is_none_or(|it| it.listed.id != member.listed.id));
         let mut all: Vec<String> = Vec::new();
-        others.for_each(|member| all.extend(initial_cluster_entries(&quoted(&member.listed.name), &quoted_peer_urls(member))));
+        others.for_each(|member| {
+            all.extend(initial_cluster_entries(&quoted(&member.listed.name), &quoted_peer_urls(member)))
+        });
         all.extend(initial_cluster_entries(name, urls));
         vec!["--initial-cluster-state=existing".to_owned(), format!("--initial-cluster={}", all.join(","))]
     }

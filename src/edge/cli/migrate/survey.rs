@@ -80,7 +80,10 @@ pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<Strin
         connection.set_response_bytes_max(RESPONSE_BYTES_MAX);
         facts.leases = compare(|| {
             let theirs: LeaseLeasesResponse = call(&mut connection, Rpc::LeaseLeases, &[])?;
-            Ok((digest_of(theirs.leases.iter().map(|lease| lease.id)), query_shadow_report(&mut shadow)?.leases_digest))
+            Ok((
+                digest_of(theirs.leases.iter().map(|lease| lease.id)),
+                query_shadow_report(&mut shadow)?.leases_digest,
+            ))
         });
         facts.users = compare(|| {
             let theirs: AuthStatusResponse = call(&mut connection, Rpc::AuthStatus, &[])?;

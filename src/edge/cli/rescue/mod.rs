@@ -23,8 +23,8 @@ use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
-    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, is_rolling_back, own_directory, share_lock,
-    has_two_states,
+    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, has_two_states, is_rolling_back,
+    own_directory, share_lock,
 };
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;

@@ -343,8 +343,9 @@ mod tests {
 
     #[test]
     fn a_log_belongs_to_the_directory_before_it() {
-        let parsed =
-            |line: &str| parse_locations(&etchd_member::config::commands::line_of(&format!("recover {line}"))?);
+        let parsed = |line: &str| {
+            parse_locations(&etchd_member::config::commands::line_of(&format!("recover {line}"))?)
+        };
         let place = |directory: &str, log: Option<&str>| (directory.into(), log.map(PathBuf::from));
         let expected = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
         assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(expected));

@@ -95,7 +95,8 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
             );
         }
         vec![("resumed", "an interrupted rollback".to_owned())]
-    } else if has_data_of_etcd(data_dir) && !has_placeholder(data_dir) && is_missing(&own_directory(data_dir)) {
+    } else if has_data_of_etcd(data_dir) && !has_placeholder(data_dir) && is_missing(&own_directory(data_dir))
+    {
         verify(layout, target)?;
         directory.clean_up().map_err(disk_problem)?;
         return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
@@ -249,7 +250,9 @@ fn check_rules(
     let has_others = view.members.iter().any(|member| member.id != identity.member_id);
     let matters =
         has_others && (has_users || view.alarms.has(kind::NO_SPACE)) && !successor.allows_older_etcd;
-    let Some(rules) = releases::divergence_warning(&[release], has_users).filter(|_| matters) else { return Ok(()) };
+    let Some(rules) = releases::divergence_warning(&[release], has_users).filter(|_| matters) else {
+        return Ok(());
+    };
     Err(if release.split('.').count() < 3 {
         format!(
             "cannot roll back: with authentication or a NOSPACE alarm, etcd releases before {} can diverge from the other \

@@ -18,8 +18,8 @@ use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
 use etchd_state::checkpoint::{
-    CheckpointReader, FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, SegmentEntry, select_segments,
-    rebuild, repair,
+    CheckpointReader, FormatError, LEASE_TTL_UNKNOWN, Manifest, ReplicatedState, SegmentEntry, rebuild,
+    repair, select_segments,
 };
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::{LogIndex, Revision, Term};
@@ -201,7 +201,11 @@ impl SalvageFindings {
     }
 
     /// Returns `None`, and records the loss, if the file is missing or beyond repair.
-    fn salvage_state_file(&mut self, data: &DataDirectory, number: u64) -> Result<Option<ReplicatedState>, String> {
+    fn salvage_state_file(
+        &mut self,
+        data: &DataDirectory,
+        number: u64,
+    ) -> Result<Option<ReplicatedState>, String> {
         let name = FileName::State(number);
         let state = self.decode(data, name, ReplicatedState::decode)?.map(|(_, state)| state);
         if state.is_none() {
@@ -313,7 +317,9 @@ fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
     }
     let mut segments = Vec::new();
     for (number, _) in log.segments().map_err(|error| error.to_string())? {
-        segments.extend(read_readable_blocks(&log.segment_path(number))?.map(|bytes| SegmentBlock { number, bytes }));
+        segments.extend(
+            read_readable_blocks(&log.segment_path(number))?.map(|bytes| SegmentBlock { number, bytes }),
+        );
     }
     Ok(segments)
 }

@@ -29,7 +29,11 @@ impl TargetMember {
 
     /// A placeholder sample for when it has not responded.
     pub(super) fn placeholder(&self, failure: StatsFailure) -> MemberSample {
-        self.with_listed_identity(MemberSample::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
+        self.with_listed_identity(MemberSample::new(
+            self.endpoints.first().map_or("", String::as_str),
+            Err(failure),
+            None,
+        ))
     }
 
     /// Replaces the sample's ID and name with those from the member list, if the target came from it.

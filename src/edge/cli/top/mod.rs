@@ -50,12 +50,21 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         }
     };
     let is_live = !is_once && !is_json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    Ok(if is_live { live::run(servers, targets, choice) } else { print_once(&servers, &targets, choice, is_json) })
+    Ok(if is_live {
+        live::run(servers, targets, choice)
+    } else {
+        print_once(&servers, &targets, choice, is_json)
+    })
 }
 
 /// Polls all members in parallel, and prints one summary. Returns 1 if a member that should have statistics
 /// returned none.
-fn print_once(servers: &RemoteServers, targets: &[TargetMember], choice: DisplayOptions, is_json: bool) -> i32 {
+fn print_once(
+    servers: &RemoteServers,
+    targets: &[TargetMember],
+    choice: DisplayOptions,
+    is_json: bool,
+) -> i32 {
     let responses: Vec<_> = std::thread::scope(|scope| {
         let request = |target| scope.spawn(move || MemberPoller::new(servers, target).sample(choice.window));
         let threads: Vec<_> = targets.iter().map(request).collect();

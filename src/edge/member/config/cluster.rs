@@ -174,7 +174,10 @@ impl BootstrapConfig {
         let mut all: Vec<&str> = members.values().flatten().map(Url::as_str).collect();
         all.sort_unstable();
         if all.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(ConfigError(format!("initial cluster {} has duplicate url", format_initial_cluster(&members))));
+            return Err(ConfigError(format!(
+                "initial cluster {} has duplicate url",
+                format_initial_cluster(&members)
+            )));
         }
         let own = member_id(&texts(local), &self.token);
         let members: Vec<Member> = members

@@ -650,7 +650,8 @@ pub fn overview() -> String {
 pub fn usage() -> String {
     let mut page = "Usage:\n".to_owned();
     for (arguments, summary) in calls() {
-        write!(page, "\n  etchd {arguments}\n{}", wrap_indented(summary, 4)).expect("a String takes everything");
+        write!(page, "\n  etchd {arguments}\n{}", wrap_indented(summary, 4))
+            .expect("a String takes everything");
     }
     page.push('\n');
     page.push_str(&wrap_indented(

@@ -109,7 +109,9 @@ impl DiscoveryService {
             token,
             endpoints,
             access: ClientOptions {
-                dial_timeout: options.positive_duration("discovery-dial-timeout").unwrap_or(Duration::from_secs(2)),
+                dial_timeout: options
+                    .positive_duration("discovery-dial-timeout")
+                    .unwrap_or(Duration::from_secs(2)),
                 request_timeout: options
                     .positive_duration("discovery-request-timeout")
                     .unwrap_or(Duration::from_secs(5)),

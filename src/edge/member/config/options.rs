@@ -717,7 +717,11 @@ pub(crate) fn is_password(flag: &str, value: &str) -> bool {
 /// startup fails only if the file is needed.
 fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
-    if names_key && looks_like_private_key(text.as_ref()) { "(key contents instead of a file name)" } else { text }
+    if names_key && looks_like_private_key(text.as_ref()) {
+        "(key contents instead of a file name)"
+    } else {
+        text
+    }
 }
 
 fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {

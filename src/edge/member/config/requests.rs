@@ -111,7 +111,9 @@ impl RequestConfig {
                 .filter(|role| !role.is_empty())
                 .map(Arc::from),
             // As in etcd, zero stands for the default here.
-            slow_request: options.positive_duration("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
+            slow_request: options
+                .positive_duration("warning-unary-request-duration")
+                .unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
             has_priorities: options.gate("PriorityRequest"),
             cancels_denied_watches: options.bool("cancel-denied-watches"),
@@ -179,7 +181,9 @@ impl RequestConfig {
 
 /// Reads the keepalive flags. Unless both the interval and the timeout are positive, both get gRPC's defaults.
 fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
-    let pings = options.positive_duration("grpc-keepalive-interval").zip(options.positive_duration("grpc-keepalive-timeout"));
+    let pings = options
+        .positive_duration("grpc-keepalive-interval")
+        .zip(options.positive_duration("grpc-keepalive-timeout"));
     let (ping_after, ping_timeout) = pings.unwrap_or((GRPC_PING_AFTER, GRPC_PING_TIMEOUT));
     KeepaliveConfig {
         client_ping_interval_min: options

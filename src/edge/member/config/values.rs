@@ -74,13 +74,15 @@ pub fn parse_int(text: &str) -> Result<i64, ValueError> {
 
 /// Parses an unsigned 32-bit number. etcd's error messages differ for this type.
 pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
-    parse_go_unsigned(text).and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range)).map_err(|error| {
-        let reason = match error {
-            NumberError::Syntax => "invalid syntax",
-            NumberError::Range => "value out of range",
-        };
-        ValueError(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
-    })
+    parse_go_unsigned(text).and_then(|number| u32::try_from(number).map_err(|_| NumberError::Range)).map_err(
+        |error| {
+            let reason = match error {
+                NumberError::Syntax => "invalid syntax",
+                NumberError::Range => "value out of range",
+            };
+            ValueError(format!("strconv.ParseUint: parsing {text:?}: {reason}"))
+        },
+    )
 }
 
 /// Parses a size in bytes: a number as for [`parse_uint`], or a decimal one with a unit. As in GNU tools, `8G`,

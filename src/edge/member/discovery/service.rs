@@ -152,8 +152,8 @@ impl DiscoveryClient<'_> {
         }
         let mut reasons = Vec::new();
         for endpoint in &self.service.endpoints {
-            let opened =
-                AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint).map_err(classify_open_error);
+            let opened = AuthenticatedConnection::open(&self.service.access, &self.tls, endpoint)
+                .map_err(classify_open_error);
             let response = opened.and_then(|mut connection| {
                 let response = connection.call(path, request).map_err(RequestError::Transient)?;
                 self.connection = Some(connection);

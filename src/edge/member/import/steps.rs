@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::recovery::{self, RecoveryDirectory, RecoverError};
+use crate::recovery::{self, RecoverError, RecoveryDirectory};
 use etchd_consensus::wal::{self, NoLog, WalIdentity, WalWriter};
 use etchd_sequencer::etcd::import::{self, EtcdImport, ImportedState};
 use etchd_sequencer::etcd::received::InstallMark;

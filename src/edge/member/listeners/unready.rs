@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::ClientListeners;
 use crate::config::ServerConfig;
 use crate::start::{CLIENT_ADDRESS, StartError};
-use crate::status::http::{self, HttpStep, route, fields};
+use crate::status::http::{self, HttpStep, fields, route};
 use crate::status::metrics::ProcessStats;
 use etchd_clients::front::{self, HttpAccessPolicy, ListenerRole, RemotePeer};
 use etchd_clients::gateway;

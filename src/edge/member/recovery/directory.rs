@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use super::{
-    DataDirContent, RecoveryDirectory, RecoverError, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore,
-    create, recover_or_repair,
+    DataDirContent, RecoverError, RecoveredData, RecoveryDirectory, RepairDecision, RepairDiagnosis,
+    RepairStore, create, recover_or_repair,
 };
 use crate::config::ServerConfig;
 use crate::start::{CORRUPTION_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
@@ -230,8 +230,8 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
     if used <= memory.hard_limit {
         return Ok(());
     }
-    let what =
-        MemoryUse { used, ..memory }.shortage_message(&format!("the data in {}", data.files().path().display()));
+    let what = MemoryUse { used, ..memory }
+        .shortage_message(&format!("the data in {}", data.files().path().display()));
     Err(StartError::Other { what, advice: crate::shortage::advice().to_owned() })
 }
 

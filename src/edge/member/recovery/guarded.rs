@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 
 use super::directory::KEY_BYTES_MIN;
 use super::repair::diagnose;
-use super::{RecoveryDirectory, OnProgress, RecoverError, read, read_within_memory};
+use super::{OnProgress, RecoverError, RecoveryDirectory, read, read_within_memory};
 use etchd_consensus::wal::{self, RecoveryOutcome};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::os::memory;

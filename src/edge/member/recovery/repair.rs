@@ -8,7 +8,9 @@
 //! repair resumes after a crash at any step. The server and the simulator use the same steps.
 
 use super::payloads::PayloadPolicy;
-use super::{DataDirContent, RecoveryDirectory, OnProgress, RecoverError, create, read_log, read_with, resume};
+use super::{
+    DataDirContent, OnProgress, RecoverError, RecoveryDirectory, create, read_log, read_with, resume,
+};
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::VoteFloor;
 use etchd_consensus::repair::{RepairMarker, RepairStage};

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-use super::{RecoveryDirectory, RecoveredData, make_segment};
+use super::{RecoveredData, RecoveryDirectory, make_segment};
 use etchd_consensus::raft::PersistTicket;
 use etchd_consensus::wal::WalWriter;
 use etchd_platform::disk::{DataDirectory, DiskError, JobThrottle};

@@ -330,7 +330,8 @@ fn start_raft(
         log.check_own_membership()?;
     }
     let is_forced = leaves_others(config, log);
-    let doubts_members = log.may_have_wrong_members() && !is_forced && !unlocked_data_dir(config).has_checked_members();
+    let doubts_members =
+        log.may_have_wrong_members() && !is_forced && !unlocked_data_dir(config).has_checked_members();
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
@@ -565,10 +566,13 @@ fn become_ready<I: HostIo>(
         } else if applied < committed {
             progress.show_waiting("waiting for a peer to send the data that this member is missing");
         } else if status.repair().is_some_and(|repair| repair.floor().is_none()) {
-            progress.show_waiting("waiting for all other voters to report their terms, which this member has lost");
+            progress.show_waiting(
+                "waiting for all other voters to report their terms, which this member has lost",
+            );
         } else if status.repair().is_some() && !status.has_leader() {
-            progress
-                .show_waiting("waiting for a leader that has every entry which this member had before its repair");
+            progress.show_waiting(
+                "waiting for a leader that has every entry which this member had before its repair",
+            );
         } else if status.doubts_members() {
             progress.show_waiting(
                 "waiting for half of the voters and all learners but one to confirm the member list, because an \

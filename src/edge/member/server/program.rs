@@ -205,7 +205,10 @@ pub(crate) fn announce_to_init() {
 }
 
 /// Logs each configuration error, and returns exit code 1.
-fn reject_flags(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> ProcessExit {
+fn reject_flags(
+    texts: impl Iterator<Item = impl std::fmt::Display>,
+    what_to_do: Option<&str>,
+) -> ProcessExit {
     for error in texts {
         if log::is_for_people() {
             tracing::error!(what_to_do, "{error}");

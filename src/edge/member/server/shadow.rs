@@ -31,7 +31,9 @@ pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, Shado
 
 /// Reads the stored verdict. A missing file gives an empty verdict.
 fn read_verdict(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
-    let Some(text) = file.read().map_err(to_start_error("read", file))? else { return Ok(ShadowVerdict::default()) };
+    let Some(text) = file.read().map_err(to_start_error("read", file))? else {
+        return Ok(ShadowVerdict::default());
+    };
     ShadowVerdict::parse(&text).ok_or_else(|| StartError::Other {
         what: format!(
             "the shadow's verdict file {:?} is corrupt or was written by a later release",

@@ -147,7 +147,8 @@ impl CounterCollector {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);
         let mut sum = own;
-        let requested = lines.iter_mut().map(|line| line.final_counts_or_request().map(|last| sum.add(last)).is_none());
+        let requested =
+            lines.iter_mut().map(|line| line.final_counts_or_request().map(|last| sum.add(last)).is_none());
         let requested: Vec<bool> = requested.collect();
         self.missing = requested.iter().filter(|requested| **requested).count();
         self.sum = Some(sum);

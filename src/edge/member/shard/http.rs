@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::reports;
 use super::scrape::{PendingScrape, ScrapeFormat, accepts_gzip};
 use crate::status::debug;
-use crate::status::http::{self, EndpointResponse, HealthCounters, HttpStep, WaitingRequest, route, fields};
+use crate::status::http::{self, EndpointResponse, HealthCounters, HttpStep, WaitingRequest, fields, route};
 use crate::status::metrics::{MetricSources, ShardCounts};
 use etchd_clients::front::{AllowedOrigin, ClientFrontend, HttpOrigin, ListenerRole, NotServed};
 use etchd_platform::io::Waker;
@@ -79,7 +79,12 @@ impl HttpRequests {
                     match ProfileRecording::begin(time, move || waker.iter().for_each(Waker::wake)) {
                         Ok(recording) => self.profiles.push((requester, recording)),
                         Err(error) => {
-                            self.send(front, &requester, now, &debug::profile_response(Err(error.to_string())));
+                            self.send(
+                                front,
+                                &requester,
+                                now,
+                                &debug::profile_response(Err(error.to_string())),
+                            );
                         }
                     }
                 }

@@ -232,7 +232,13 @@ impl PeerLinks {
     }
 
     /// Closes a socket that has reached EOF or, with `is_broken`, has failed.
-    pub(super) fn handle_socket_closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
+    pub(super) fn handle_socket_closed(
+        &mut self,
+        io: &mut impl Io,
+        conn: ConnId,
+        is_broken: bool,
+        now: Monotonic,
+    ) {
         // `peers` knows an incoming TLS connection only after its handshake.
         if !self.accepted.has(conn.0)
             || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)

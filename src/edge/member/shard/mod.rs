@@ -254,8 +254,11 @@ impl<I: Io> EventLoop<I> {
         }
         let now = self.io.now();
         let is_due = due.is_some_and(|due| due <= now) || self.load.is_due(now) || self.stop_by.is_some();
-        let mut agenda =
-            if is_due { TurnAgenda::ALL } else { TurnAgenda::of(&completions, |conn| self.is_peer_connection(conn)) };
+        let mut agenda = if is_due {
+            TurnAgenda::ALL
+        } else {
+            TurnAgenda::of(&completions, |conn| self.is_peer_connection(conn))
+        };
         if agenda.shard {
             self.read_machine(now);
         }

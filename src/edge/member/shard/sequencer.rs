@@ -271,7 +271,9 @@ impl SequencerDriver {
                         self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     match &report {
-                        NodeReport::RestoredClusterGrew => self.notify_housekeeping(MemberEvent::RestoredClusterGrew),
+                        NodeReport::RestoredClusterGrew => {
+                            self.notify_housekeeping(MemberEvent::RestoredClusterGrew)
+                        }
                         NodeReport::Scrubbed { .. } => self.disk.last_scrub_time = io.unix_time().as_secs(),
                         NodeReport::Repaired { .. } | NodeReport::FileReplaced(_) => {
                             self.notify_housekeeping(MemberEvent::Repaired)
@@ -382,7 +384,9 @@ impl SequencerDriver {
     ) -> Result<(), LoopExit> {
         if token == JobToken::Received {
             let links = self.links.as_mut().expect("they have asked for it");
-            return links.handle_snapshot_stored(&mut self.node, result, now).map_err(LoopExit::InstallFailed);
+            return links
+                .handle_snapshot_stored(&mut self.node, result, now)
+                .map_err(LoopExit::InstallFailed);
         }
         let result = match result {
             Ok(()) => Ok(()),

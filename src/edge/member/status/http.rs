@@ -300,8 +300,11 @@ fn health_response(bad: Option<String>) -> EndpointResponse {
     let good = bad.is_none();
     let reason = serde_json::Value::from(bad.unwrap_or_default());
     let text = format!("{{\"health\":\"{good}\",\"reason\":{reason}}}");
-    let mut response =
-        if good { EndpointResponse::new(200, vec![TEXT], text.into_bytes()) } else { error_response(503, &text) };
+    let mut response = if good {
+        EndpointResponse::new(200, vec![TEXT], text.into_bytes())
+    } else {
+        error_response(503, &text)
+    };
     response.health = Some(good);
     response
 }
@@ -366,7 +369,10 @@ fn checks_response(
 
 /// All values of a key in the query that are not empty, decoded.
 fn parameter_values(query: &str, key: &str) -> Vec<String> {
-    query_pairs(query).filter(|(name, value)| name == key && !value.is_empty()).map(|(_, value)| value).collect()
+    query_pairs(query)
+        .filter(|(name, value)| name == key && !value.is_empty())
+        .map(|(_, value)| value)
+        .collect()
 }
 
 fn has_parameter(query: &str, key: &str) -> bool {

@@ -252,7 +252,8 @@ mod tests {
         let mut attempt = |sent: ExportOutcome| {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());
-            let pause = exporter.settle(&queue, exporter.encode_batch().len(), &sent, now).unwrap_or_default();
+            let pause =
+                exporter.settle(&queue, exporter.encode_batch().len(), &sent, now).unwrap_or_default();
             now = now + pause;
             (pause.as_secs(), queue.dropped.load(Ordering::Relaxed))
         };

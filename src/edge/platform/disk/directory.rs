@@ -21,8 +21,8 @@ use super::relocate::remove_leftovers;
 use super::rollback::{discard_staged, is_rolling_back};
 use super::segments::LogFiles;
 use super::{
-    CorruptionEvidence, DataFiles, NoteFile, NoteKind, ReceivedFiles, WalMirror, has_data_of_etcd, has_placeholder,
-    imported_log,
+    CorruptionEvidence, DataFiles, NoteFile, NoteKind, ReceivedFiles, WalMirror, has_data_of_etcd,
+    has_placeholder, imported_log,
 };
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
@@ -306,7 +306,9 @@ impl DataDirectory {
         if let Some(path) = read_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))? {
             imported.path = path;
         }
-        if imported_log::are_distinct_wals(&imported, &self.log) && !imported_log::needs_move(&imported, &self.log) {
+        if imported_log::are_distinct_wals(&imported, &self.log)
+            && !imported_log::needs_move(&imported, &self.log)
+        {
             return Err(DiskError::OutdatedLog(self.log.path.clone()));
         }
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{ignore_failed_cleanup, classify_file_error, sync_directory};
+use super::directory::{classify_file_error, ignore_failed_cleanup, sync_directory};
 use super::throttle::JobThrottle;
 use super::{DiskError, SyncPolicy, load_workers};
 use crate::io::FileError;

@@ -35,7 +35,8 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
     // The names are read first, because a running server may raise the number meanwhile.
     let (newest, proof) = numbered_files(&own).into_iter().max()?;
     // A copy from a release without generations is recognizable only by its marker.
-    (has_earlier_marker(data_dir) || read_generation(&own).is_some_and(|number| number < newest)).then_some(proof)
+    (has_earlier_marker(data_dir) || read_generation(&own).is_some_and(|number| number < newest))
+        .then_some(proof)
 }
 
 /// Returns the file that proves that the separate WAL directory is older than the rest of the data.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{ignore_failed_cleanup, classify_file_error, sync_directory, sync_parent};
+use super::directory::{classify_file_error, ignore_failed_cleanup, sync_directory, sync_parent};
 use super::{CorruptionEvidence, DataDirectory};
 use super::{JobThrottle, ReceivedFiles, SyncPolicy};
 use crate::io::FileError;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::directory::{is_unreadable, classify_file_error};
+use super::directory::{classify_file_error, is_unreadable};
 use super::throttle::{JobThrottle, WalPacer};
 use super::verify::verify;
 use super::{DataDirectory, ReceiveRunner};
@@ -121,7 +121,9 @@ fn run_job(
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::WriteEndMark { mark, is_last } => {
             // A full disk is reported elsewhere.
-            if let Err(FileError::Failed(error)) = log.write_end_mark(&mark, is_last).map_err(classify_file_error) {
+            if let Err(FileError::Failed(error)) =
+                log.write_end_mark(&mark, is_last).map_err(classify_file_error)
+            {
                 tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
             }
             Ok(())

@@ -43,7 +43,7 @@ mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, SyncPolicy};
 pub use directory::{
-    advice_on, may_have_data, is_placeholder_deleted_after_serving, sync_directory, sync_parent, write_file,
+    advice_on, is_placeholder_deleted_after_serving, may_have_data, sync_directory, sync_parent, write_file,
 };
 use discarded::TrashDir;
 pub use evidence::CorruptionEvidence;
@@ -67,7 +67,7 @@ pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
 pub use placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocation, RelocationOutcome, bytes_below, outlives_member, has_two_states};
+pub use relocate::{Relocation, RelocationOutcome, bytes_below, has_two_states, outlives_member};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::ScratchDir;

@@ -131,7 +131,8 @@ impl Relocation {
         if !has_earlier_note(&self.data_dir) {
             return Err(DiskError::TwoStates(self.data_dir.clone()));
         }
-        let aside = rename_to_numbered(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
+        let aside =
+            rename_to_numbered(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
         let aside = aside.map_err(|error| failed("move", &self.to, error))?;
         tracing::warn!(
             data = %self.from.display(),

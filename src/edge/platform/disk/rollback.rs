@@ -27,7 +27,7 @@ use super::layout::{
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;
-use super::paths::{is_there, move_directory, partial_path, remove_if_there, replace, rename_to_numbered};
+use super::paths::{is_there, move_directory, partial_path, remove_if_there, rename_to_numbered, replace};
 use super::placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 use super::segments::segment_number;
 use super::{DiskError, NoteKind};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
-use super::directory::{DiskError, SyncPolicy, ignore_failed_cleanup, classify_file_error};
+use super::directory::{DiskError, SyncPolicy, classify_file_error, ignore_failed_cleanup};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
 use super::throttle::JobThrottle;

@@ -70,8 +70,9 @@ impl UncachedReader {
     }
 
     fn read_chunk(&mut self) -> io::Result<()> {
-        let bytes =
-            self.throttle.scrub_step(|| self.file.read(&mut self.chunk.whole_capacity_mut()[..WRITE_BYTES]))?;
+        let bytes = self
+            .throttle
+            .scrub_step(|| self.file.read(&mut self.chunk.whole_capacity_mut()[..WRITE_BYTES]))?;
         (self.unread, self.is_at_end) = (0..bytes, bytes < WRITE_BYTES);
         Ok(())
     }

@@ -170,7 +170,8 @@ impl LogWrites {
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
-        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment)) {
+        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment))
+        {
             Ok(()) => WriteState::Waiting,
             Err(error) => WriteState::Done(Err(error)),
         };

@@ -233,7 +233,8 @@ mod tests {
         }
         prune_and_compress(&path, LogRotation { days_max: 3, ..KEPT }, now).expect("removes");
         assert_eq!(names(&scratch.0).len(), 3 + 4);
-        prune_and_compress(&path, LogRotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
+        prune_and_compress(&path, LogRotation { old_max: 2, compress: true, ..KEPT }, now)
+            .expect("compresses");
         let expected = [
             "etcd-2026-11-20T12-10-13.699.log.gz",
             "etcd-2026-11-21T12-10-13.699.log.gz",

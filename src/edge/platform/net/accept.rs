@@ -155,8 +155,13 @@ mod tests {
         let mut acceptors = Acceptors::default();
         let index = acceptors.add(Listener::bind(&address).expect("binds"));
         let (error, now) = (io::Error::from_raw_os_error, Monotonic(5));
-        assert!(acceptors.handle_accept_error(index, &error(libc::ECONNABORTED), now) && !acceptors.is_paused(index));
-        assert!(!acceptors.handle_accept_error(index, &error(libc::EMFILE), now) && acceptors.is_paused(index));
+        assert!(
+            acceptors.handle_accept_error(index, &error(libc::ECONNABORTED), now)
+                && !acceptors.is_paused(index)
+        );
+        assert!(
+            !acceptors.handle_accept_error(index, &error(libc::EMFILE), now) && acceptors.is_paused(index)
+        );
         let mut resumed = Vec::new();
         let left = acceptors.resume(now, |index| resumed.push(index)).expect("is paused");
         assert_eq!((left, resumed.len()), (Duration::from_millis(ACCEPT_PAUSE_MILLISECONDS), 0));

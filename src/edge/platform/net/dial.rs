@@ -296,7 +296,9 @@ impl DialAttempt {
 pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     let url = urls::parse(url).map_err(|_| DialFailed::Other)?;
     if url.scheme.is_unix() {
-        return UnixStream::connect(url.socket_path()).map(OwnedFd::from).map_err(|error| classify_dial_error(&error));
+        return UnixStream::connect(url.socket_path())
+            .map(OwnedFd::from)
+            .map_err(|error| classify_dial_error(&error));
     }
     let mut failed = DialFailed::Other;
     for address in url.authority.to_socket_addrs().map_err(|_| DialFailed::Other)? {

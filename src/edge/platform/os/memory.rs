@@ -198,7 +198,8 @@ fn limits_in(root: &Path) -> MemoryLimits {
     }
     // With a swappiness of 0, the kernel OOM-kills a process at a cgroup's limit instead of swapping.
     let shuns_swap = swappiness.or(read_number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
-    let is_locked = kilobytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
+    let is_locked =
+        kilobytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
     let with_swap =
         |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
     MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
@@ -212,7 +213,8 @@ fn used_in(root: &Path) -> u64 {
 
 /// See [`available`].
 fn available_in(root: &Path) -> u64 {
-    let of_machine = kilobytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
+    let of_machine =
+        kilobytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
         let (directory, most, used) = match group {
             Cgroup::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),

@@ -510,7 +510,8 @@ pub fn lock_memory() -> io::Result<()> {
         return Err(io::Error::other(format!("the locked memory limit is only {} bytes", limit.rlim_cur)));
     }
     // SAFETY: the call takes no pointers.
-    errno_if_negative(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)
+    errno_if_negative(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) })
+        .map(drop)
 }
 
 /// The capability that exempts a process from the locked memory limit (`linux/capability.h`).

@@ -48,7 +48,8 @@ const HELD: &str = "etchd-held";
 /// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit
 /// sets it, too.
 pub fn holds_sockets() -> bool {
-    expects_notifications() && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
+    expects_notifications()
+        && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }
 
 /// Passes a socket to systemd for the next start. systemd closes it if no start follows.

@@ -57,8 +57,9 @@ impl ElfFile {
         };
         const MAPPED: u32 = 1;
         let segments = entries(segments)?.into_iter().filter(|entry| le_u32_at(entry, 0) == Some(MAPPED));
-        let segments =
-            segments.filter_map(|entry| Some((le_u64_at(&entry, 8)?, le_u64_at(&entry, 32)?, le_u64_at(&entry, 16)?)));
+        let segments = segments.filter_map(|entry| {
+            Some((le_u64_at(&entry, 8)?, le_u64_at(&entry, 32)?, le_u64_at(&entry, 16)?))
+        });
         let segments = segments.collect();
         let sections: Option<Vec<(u32, ElfSection)>> = entries(sections)?
             .iter()

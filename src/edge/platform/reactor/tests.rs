@@ -20,8 +20,8 @@ use super::host::{FaultInjection, HostIo, HostOptions, IoOperation};
 use super::ring::{RingFeatures, RingReactor};
 use crate::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, ScratchDir, SyncPolicy};
 use crate::io::{
-    CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, WalIo as _,
-    SendPieces, SetupError, SocketIo as _, Waker,
+    CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, SendPieces,
+    SetupError, SocketIo as _, Waker, WalIo as _,
 };
 use crate::net::{ListenAddress, Listener};
 use crate::os::clock::Clock;

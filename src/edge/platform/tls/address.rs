@@ -79,8 +79,13 @@ mod tests {
 
     #[test]
     fn patterns_stand_for_hosts_below() {
-        assert!(name_covers_host("*.a.example", "b.a.example") && name_covers_host("*.a.example", "c.b.a.example"));
+        assert!(
+            name_covers_host("*.a.example", "b.a.example")
+                && name_covers_host("*.a.example", "c.b.a.example")
+        );
         assert!(name_covers_host("a.example", "a.example") && !name_covers_host("a.example", "b.a.example"));
-        assert!(!name_covers_host("*.a.example", "ba.example") && !name_covers_host("*.a.example", "a.example"));
+        assert!(
+            !name_covers_host("*.a.example", "ba.example") && !name_covers_host("*.a.example", "a.example")
+        );
     }
 }

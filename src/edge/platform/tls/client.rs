@@ -66,7 +66,9 @@ impl TlsClient {
         let first = match settings.authorities.as_deref() {
             _ if settings.trusts_all => Vec::new(),
             // As in Go, only both variables together replace the system's CAs.
-            None if non_empty_env_var(CERT_FILE).is_some() && non_empty_env_var(CERT_DIR).is_some() => Vec::new(),
+            None if non_empty_env_var(CERT_FILE).is_some() && non_empty_env_var(CERT_DIR).is_some() => {
+                Vec::new()
+            }
             file => read_ca_file(file)?,
         };
         let identity = if shows_none {

@@ -269,7 +269,11 @@ mod tests {
         // They are renewed when a third of their time is left.
         for (days, left) in [(90, 30 * DAY_SECONDS), (1, 8 * 60 * 60)] {
             assert_eq!(watched(days, left).poll_event(NOW), None, "{days} days");
-            assert_eq!(watched(days, left * 2 / 3).poll_event(NOW), Some(ExpiryEvent::EndsSoon), "{days} days");
+            assert_eq!(
+                watched(days, left * 2 / 3).poll_event(NOW),
+                Some(ExpiryEvent::EndsSoon),
+                "{days} days"
+            );
         }
     }
 }

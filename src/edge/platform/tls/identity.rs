@@ -38,8 +38,9 @@ impl ReloadingIdentity {
         provider: Arc<CryptoProvider>,
     ) -> Result<ReloadingIdentity, String> {
         let paths = [certificate, key];
-        let files =
-            ReloadedFiles::new(paths.to_vec(), move |contents| parse_key_pair(&contents[0], &contents[1], &provider));
+        let files = ReloadedFiles::new(paths.to_vec(), move |contents| {
+            parse_key_pair(&contents[0], &contents[1], &provider)
+        });
         let good = Mutex::new(files.get().0?);
         Ok(ReloadingIdentity { files, paths, good })
     }
@@ -138,7 +139,10 @@ fn no_certificate(contents: &[u8]) -> String {
                     have been switched"
                 .to_owned();
         }
-        _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped_blocks_suffix(&labels),
+        _ => {
+            "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned()
+                + &skipped_blocks_suffix(&labels)
+        }
     };
     format!(
         "tls: {what}: {}",

@@ -98,8 +98,12 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let leaf =
-            roots.verify(end_entity, intermediates, verifier::unix_seconds(now), CertificatePurpose::Server)?;
+        let leaf = roots.verify(
+            end_entity,
+            intermediates,
+            verifier::unix_seconds(now),
+            CertificatePurpose::Server,
+        )?;
         if !leaf.names_host(self.host.as_deref().unwrap_or(&name.to_str())) {
             let (expected, presented) = (name.to_owned(), certificate::host_list(&leaf));
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());

@@ -218,7 +218,11 @@ impl ChainTail {
 
     /// Completes the open revision. A repeated one is compared with its digest, and a new one is timestamped and
     /// appended to the next object. Fails if the revision differs or is out of sequence.
-    fn complete_open_revision(&mut self, now: BackupTime, on_event: &mut impl FnMut(&KeyValue)) -> Result<(), ChainBreak> {
+    fn complete_open_revision(
+        &mut self,
+        now: BackupTime,
+        on_event: &mut impl FnMut(&KeyValue),
+    ) -> Result<(), ChainBreak> {
         let mut commit = std::mem::take(&mut self.open);
         if commit.events.is_empty() {
             return Ok(());

@@ -165,7 +165,8 @@ impl BackupRun {
             *self.stop_requested_at.insert(now)
         });
         let chain = self.chain.as_ref();
-        let has_base = chain.map_or(self.status.revision > 0, |chain| self.bases.last_of_chain(chain.id).is_some());
+        let has_base =
+            chain.map_or(self.status.revision > 0, |chain| self.bases.last_of_chain(chain.id).is_some());
         let lacks_users = self.lacks_users();
         let is_base_ready = matches!(self.bases.step, BaseStep::Ready(_) | BaseStep::Storing(_));
         if !self.is_stopping {

@@ -205,7 +205,10 @@ impl ShardContext {
         self.recorder.meter.note(connection);
         self.memory.record(connection);
         connection.session.drain_limit_counts(&mut self.recorder.counters.bounds_reached);
-        if connection.session.has_calls() || connection.can_resume_deferred() || self.may_start_first_waiting(connection) {
+        if connection.session.has_calls()
+            || connection.can_resume_deferred()
+            || self.may_start_first_waiting(connection)
+        {
             self.scheduler.queue_connection(connection);
         }
         if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {

@@ -236,7 +236,12 @@ fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status
 }
 
 /// Checks whether this member can serve an RPC now.
-fn check_can_serve(rpc: Rpc, meta: &RequestMetadata, view: &View, leaderless: LeaderlessState) -> Result<(), Status> {
+fn check_can_serve(
+    rpc: Rpc,
+    meta: &RequestMetadata,
+    view: &View,
+    leaderless: LeaderlessState,
+) -> Result<(), Status> {
     if meta.client_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
         return Err(status::INVALID_CLIENT_API_VERSION);
     }

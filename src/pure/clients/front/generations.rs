@@ -49,7 +49,10 @@ impl StoreGenerations {
     /// The view in which a read has to continue, if that is not the newest one.
     #[inline]
     pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
-        self.previous.as_ref().filter(|_| reads_previous_store(call)).map(|previous| Arc::clone(&previous.view))
+        self.previous
+            .as_ref()
+            .filter(|_| reads_previous_store(call))
+            .map(|previous| Arc::clone(&previous.view))
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {

@@ -72,7 +72,8 @@ impl HttpAccessPolicy {
         is_encrypted: bool,
         has_gateway: bool,
     ) -> (AllowedOrigin, Result<(), NotServed>) {
-        let moved = check_canonical_path(request, has_gateway && serves != ListenerRole::Metrics).map_err(NotServed::Moved);
+        let moved = check_canonical_path(request, has_gateway && serves != ListenerRole::Metrics)
+            .map_err(NotServed::Moved);
         if serves == ListenerRole::Metrics {
             return (None, moved);
         }

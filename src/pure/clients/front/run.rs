@@ -107,7 +107,8 @@ fn run(request: &mut IncomingRequest<'_>) {
     }
     let (origin, message) = (request.origin(), request.message);
     let ConnectionScope { context, view, .. } = request.scope();
-    let before = context.recorder.runs(&origin, message, view, context.now).then(|| read_cost_counters(request));
+    let before =
+        context.recorder.runs(&origin, message, view, context.now).then(|| read_cost_counters(request));
     call_handler(request);
     if let Some(before) = before {
         let after = read_cost_counters(request);
@@ -266,7 +267,8 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
-            || scope.context.may_start_first_waiting(scope.connection) && scope.context.may_work(scope.connection);
+            || scope.context.may_start_first_waiting(scope.connection)
+                && scope.context.may_work(scope.connection);
         if !may_go_on {
             return;
         }

@@ -69,7 +69,8 @@ pub fn parse_request(request: &HttpRequest, message_bytes_max: usize) -> Result<
     }
     let timeout = fields.timeout()?;
     fields.check_binary()?;
-    let messages = parse_messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
+    let messages =
+        parse_messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
     fields.check_metadata()?;
     if timeout.is_some_and(|timeout| timeout < TIMEOUT_MIN) {
         return Err(rejected(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));

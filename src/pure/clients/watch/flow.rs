@@ -366,7 +366,8 @@ impl WatchFlow {
             match self.phase {
                 FlowPhase::Reading => match self.read(registry, view, last, work) {
                     SliceStep::Done(Some(revision)) => {
-                        if self.place != WatcherState::Synced && !self.admit_waiting(registry, revision, work) {
+                        if self.place != WatcherState::Synced && !self.admit_waiting(registry, revision, work)
+                        {
                             return SliceStep::More;
                         }
                         self.next = revision;
@@ -566,8 +567,11 @@ impl WatchFlow {
         let space = registry.budget();
         let watcher = &mut registry.watchers[number];
         let Some(stream) = registry.streams.get_mut(watcher.stream.0) else { return };
-        let bytes_max =
-            if self.place == WatcherState::Synced { space.head_limit(stream) } else { space.sweep_limit(stream) };
+        let bytes_max = if self.place == WatcherState::Synced {
+            space.head_limit(stream)
+        } else {
+            space.sweep_limit(stream)
+        };
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {
@@ -706,7 +710,12 @@ impl WatchFlow {
 
     /// Adds the waiting watchers that start between the current revision and `last`. False if some are left for
     /// the next slice.
-    fn admit_waiting(&mut self, registry: &mut WatcherRegistry, last: Revision, work: &mut WorkBudget) -> bool {
+    fn admit_waiting(
+        &mut self,
+        registry: &mut WatcherRegistry,
+        last: Revision,
+        work: &mut WorkBudget,
+    ) -> bool {
         while let Some(&(_, number)) = registry.waiting.range((self.next, 0)..=(last, NONE)).next() {
             if work.is_spent() {
                 return false;

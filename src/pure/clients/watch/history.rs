@@ -31,7 +31,12 @@ impl WatchHub {
             .filter(|_| !registry.has_bug(super::WatchBug::Unpinned))
             .map(|pinned| pinned.max(registry.history_start));
         // A sweep finishes the revision that it has started, even if its pin is released meanwhile.
-        sweeps().filter(|sweep| sweep.is_mid_revision()).map(WatchFlow::delivered).chain(behind).chain(head).min()
+        sweeps()
+            .filter(|sweep| sweep.is_mid_revision())
+            .map(WatchFlow::delivered)
+            .chain(behind)
+            .chain(head)
+            .min()
     }
 
     /// Advances `history_start` to the revision that the cleaner may have reached.

@@ -393,7 +393,9 @@ impl WatchIndex {
     fn insert_node(&mut self, interval: KeyInterval<'_>) -> u32 {
         let (kind, start, end) = match interval {
             KeyInterval::Point(key) => (NodeKind::Point, key, &b""[..]),
-            KeyInterval::Between(start, end) if is_prefix(start, end) && self.register_prefix_length(start.len()) => {
+            KeyInterval::Between(start, end)
+                if is_prefix(start, end) && self.register_prefix_length(start.len()) =>
+            {
                 (NodeKind::Prefix, start, &b""[..])
             }
             KeyInterval::Between(start, end) => (NodeKind::Between, start, end),

@@ -43,12 +43,12 @@ impl PeerRoute {
 pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let path = request.path.as_str();
     match path {
-        "/raft" => {
-            require_method("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Message)
-        }
-        "/raft/snapshot" => {
-            require_method("POST", request).and_then(|()| admit_member(core, request)).map(|()| PeerRoute::Snapshot)
-        }
+        "/raft" => require_method("POST", request)
+            .and_then(|()| admit_member(core, request))
+            .map(|()| PeerRoute::Message),
+        "/raft/snapshot" => require_method("POST", request)
+            .and_then(|()| admit_member(core, request))
+            .map(|()| PeerRoute::Snapshot),
         "/raft/probing" => Ok(PeerRoute::Query(PeerQuery::Clock)),
         "/members" => require_method("GET", request).map(|()| PeerRoute::Query(PeerQuery::Members)),
         "/version" => require_method("GET", request).map(|()| PeerRoute::Query(PeerQuery::Versions)),
@@ -87,9 +87,10 @@ fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpR
         return Err(PeerHttpResponse::error(412, "incompatible version").with_cluster_id(&core.config));
     }
     if header_text(request, "x-etcd-cluster-id") != format!("{:x}", core.config.cluster) {
-        if let (Some(member), Some(cluster)) =
-            (parse_member_id(header_text(request, "x-server-from")), cluster_of(request.field("x-etcd-cluster-id")))
-        {
+        if let (Some(member), Some(cluster)) = (
+            parse_member_id(header_text(request, "x-server-from")),
+            cluster_of(request.field("x-etcd-cluster-id")),
+        ) {
             core.members.note_stranger(member, cluster);
         }
         return Err(PeerHttpResponse::error(412, "cluster ID mismatch").with_cluster_id(&core.config));
@@ -110,7 +111,9 @@ fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<P
     require_method("GET", request)?;
     admit_member(core, request).map_err(|response| response.with_version(&core.config))?;
     let PeerState { config, members, effects, .. } = core;
-    let rejected = |status, text| Err(PeerHttpResponse::error(status, text).with_cluster_id(config).with_version(config));
+    let rejected = |status, text| {
+        Err(PeerHttpResponse::error(status, text).with_cluster_id(config).with_version(config))
+    };
     let (channel, id) = match rest.split_once('/') {
         Some(("msgapp", id)) if !id.contains('/') => (StreamKind::Append, id),
         Some(("message", id)) if !id.contains('/') => (StreamKind::Message, id),

@@ -131,7 +131,11 @@ impl PeerTable {
     }
 
     /// Drops the peers that have left according to the log's member lists, and returns them.
-    pub(super) fn remove_departed(&mut self, members: &[MemberContact], removed: &[MemberId]) -> Vec<MemberId> {
+    pub(super) fn remove_departed(
+        &mut self,
+        members: &[MemberContact],
+        removed: &[MemberId],
+    ) -> Vec<MemberId> {
         self.has_changed = true;
         self.removed = removed.iter().copied().collect();
         let has_left = |id: &MemberId, peer: &Peer| {

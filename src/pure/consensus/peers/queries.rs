@@ -86,7 +86,9 @@ impl QueryKind {
     pub(super) fn read(self, body: &[u8]) -> Result<PeerQuery, PeerHttpResponse> {
         let query = match self {
             QueryKind::HashKv => decode_hash_kv(body),
-            QueryKind::RenewLease => decode_lease_request(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok(),
+            QueryKind::RenewLease => {
+                decode_lease_request(body).map(|requested| PeerQuery::RenewLease(requested.id)).ok()
+            }
             QueryKind::LeaseTimeToLive => decode_lease_time_to_live(body).ok(),
         };
         query.ok_or_else(|| PeerHttpResponse::error(400, "error unmarshalling request"))

@@ -70,9 +70,10 @@ impl PeerResponse {
                 PeerHttpResponse::ok("text/plain; charset=utf-8", body.into_bytes())
             }
             PeerResponse::Members(members) => PeerHttpResponse::ok("application/json", members_json(members)),
-            PeerResponse::ClusterVersion(cluster) => {
-                PeerHttpResponse::ok("application/json", version_json(version, cluster.as_deref()).into_bytes())
-            }
+            PeerResponse::ClusterVersion(cluster) => PeerHttpResponse::ok(
+                "application/json",
+                version_json(version, cluster.as_deref()).into_bytes(),
+            ),
             PeerResponse::IsDowngradeEnabled(is_enabled) => {
                 PeerHttpResponse::ok("text/plain", is_enabled.to_string().into_bytes())
             }

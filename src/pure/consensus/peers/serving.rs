@@ -230,7 +230,8 @@ impl ServedConnection {
     ) -> AfterInput {
         let pending = &mut self.pending[(number - self.written) as usize];
         let response = reply.to_response(&core.config.version);
-        pending.response = Some(if pending.is_named { response.with_cluster_id(&core.config) } else { response });
+        pending.response =
+            Some(if pending.is_named { response.with_cluster_id(&core.config) } else { response });
         self.write_responses(core, now);
         self.serve(core, now)
     }
@@ -292,12 +293,16 @@ impl ServedConnection {
 /// connection is closed, as in etcd.
 fn take_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
     let Ok(envelope) = decode_message(body) else {
-        return Ok(PeerHttpResponse::error(400, "error unmarshalling raft message").with_cluster_id(&core.config));
+        return Ok(
+            PeerHttpResponse::error(400, "error unmarshalling raft message").with_cluster_id(&core.config)
+        );
     };
     if let Some(envelope) = envelope {
         core.members.count(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
         if !core.deliver(envelope.message) {
-            return Err(PeerHttpResponse::error(500, "error processing raft message").with_cluster_id(&core.config));
+            return Err(
+                PeerHttpResponse::error(500, "error processing raft message").with_cluster_id(&core.config)
+            );
         }
     }
     Ok(PeerHttpResponse::empty(204).with_cluster_id(&core.config))

@@ -117,7 +117,10 @@ fn check_append(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejec
     check_single_leader(message, own)?;
     // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
     // entry.
-    ensure_possible((message.index == LogIndex(0)) == (message.log_term == Term(0)), "an entry without a term")?;
+    ensure_possible(
+        (message.index == LogIndex(0)) == (message.log_term == Term(0)),
+        "an entry without a term",
+    )?;
     let (mut term, mut index) = (message.log_term, message.index);
     for entry in &message.entries {
         ensure_possible(entry.index.0 == index.0 + 1, "entries with a gap")?;

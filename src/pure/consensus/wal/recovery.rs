@@ -25,7 +25,9 @@ use super::format::{
     SegmentHead, SegmentHeader, WalFrame, WalIdentity, is_corrupt_header, is_corrupt_in_first_sector,
     is_zero, walk_frames,
 };
-use super::fresh::{FreshSegment, FreshSpec, TailBatch, build_fresh_segment, group_into_batches, kept_frames};
+use super::fresh::{
+    FreshSegment, FreshSpec, TailBatch, build_fresh_segment, group_into_batches, kept_frames,
+};
 use super::{EndMark, NEXT_SEGMENT_DIVISOR, ResumePoint, SegmentSpan, WalConfig};
 use crate::raft::{Entry, HardState};
 use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
@@ -535,8 +537,9 @@ impl WalRecovery {
     pub fn finish(mut self, mark: Option<EndMark>) -> Result<RecoveryOutcome, WalError> {
         assert_eq!(self.poll_segment(), None, "all segments were read");
         let highest = self.segments.last().map_or(0, |segment| segment.number);
-        let number =
-            highest.checked_add(1).ok_or_else(|| self.corruption_error(highest, 0, WalCorruption::ForeignSegment))?;
+        let number = highest
+            .checked_add(1)
+            .ok_or_else(|| self.corruption_error(highest, 0, WalCorruption::ForeignSegment))?;
         let stop = self.stop.unwrap_or_else(|| self.stop_at_gap(highest));
         let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| ScanStop {
             segment,

@@ -748,7 +748,13 @@ impl WalWriter {
 
     /// `claims` is the position that the write proves durable. `needs_proof` is true if it holds something to
     /// acknowledge, and `opens` is set if it is a segment's header.
-    fn mark_in_flight(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
+    fn mark_in_flight(
+        &mut self,
+        write: &WriteBatch,
+        claims: Lsn,
+        needs_proof: bool,
+        opens: Option<NeedSegment>,
+    ) {
         assert!(self.flight.is_none(), "at most one write is in flight");
         self.writes += 1;
         self.flight = Some(BatchInFlight {
@@ -772,7 +778,9 @@ impl WalWriter {
                 let stuck = self.has_pending() && self.plan_batch().is_none();
                 let is_due = self.segment.offset >= self.segment.bytes / NEXT_SEGMENT_DIVISOR;
                 if stuck || is_due || self.is_in_corrupt_segment() {
-                    self.next = NextSegment::Wanted(self.new_segment_request(self.segment.number.max(self.highest) + 1));
+                    self.next = NextSegment::Wanted(
+                        self.new_segment_request(self.segment.number.max(self.highest) + 1),
+                    );
                 }
             }
             NextSegment::Ready(next) if !self.holds_next_entry(next) => {

@@ -205,7 +205,11 @@ impl Http1Session {
     }
 
     /// Handles a frame. Returns true if the client has closed the connection.
-    fn handle_socket_frame(&mut self, socket: &mut WebSocket, frame: SocketFrame) -> Result<bool, CloseReason> {
+    fn handle_socket_frame(
+        &mut self,
+        socket: &mut WebSocket,
+        frame: SocketFrame,
+    ) -> Result<bool, CloseReason> {
         let protocol = |text| Err(CloseReason(websocket::PROTOCOL_ERROR, text));
         match (frame.kind, &mut socket.partial) {
             (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),

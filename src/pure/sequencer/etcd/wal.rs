@@ -189,13 +189,14 @@ impl EtcdWal {
             let is_last = number + 1 == segments.len();
             let mut at = 0;
             while let Some(frame) = RecordFrame::at(&segment.bytes, at) {
-                let error = match frame.and_then(|frame| log.read_record(segment, &frame, &mut crc, &mut identity)) {
-                    Ok(end) => {
-                        at = end;
-                        continue;
-                    }
-                    Err(error) => error,
-                };
+                let error =
+                    match frame.and_then(|frame| log.read_record(segment, &frame, &mut crc, &mut identity)) {
+                        Ok(end) => {
+                            at = end;
+                            continue;
+                        }
+                        Err(error) => error,
+                    };
                 if !is_last || !is_torn(&segment.bytes, at, error) {
                     return Err(EtcdWalError::Record { segment: segment.name, offset: at as u64, error });
                 }
@@ -236,7 +237,8 @@ impl EtcdWal {
         }
         match record.kind {
             METADATA => {
-                let [member, cluster, _] = decode_three_varints(&record.data).ok_or(RecordError::Undecodable)?;
+                let [member, cluster, _] =
+                    decode_three_varints(&record.data).ok_or(RecordError::Undecodable)?;
                 if identity.is_some_and(|identity| identity != (member, cluster)) {
                     return Err(RecordError::Identity);
                 }

@@ -48,7 +48,12 @@ impl ForeignLeader {
 
     /// Handles a message that Raft has ignored as the sole voter. It is counted and logged at intervals. One from
     /// a leader makes this member superseded, unless it was restored or forced to continue.
-    pub(super) fn handle_ignored_message(&mut self, core: &mut SharedNodeState, from: MemberId, kind: MessageKind) {
+    pub(super) fn handle_ignored_message(
+        &mut self,
+        core: &mut SharedNodeState,
+        from: MemberId,
+        kind: MessageKind,
+    ) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
         if !core.leads() || core.raft.commits_change_after(core.applied) {
             return;

@@ -182,7 +182,9 @@ impl LeaderTransfer {
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {
                 true => core.reply(call.ticket, SequencerReply::Done),
-                false if is_over || call.until <= until => core.reject(call.ticket, core.timed_out_or_stopped()),
+                false if is_over || call.until <= until => {
+                    core.reject(call.ticket, core.timed_out_or_stopped())
+                }
                 false => return true,
             }
             false
@@ -213,7 +215,11 @@ impl LeaderTransfer {
 }
 
 /// Starts a transfer in Raft, and reports it unless it is to this member or already in progress.
-fn transfer(core: &mut SharedNodeState, to: MemberId, reason: TransferReason) -> Result<(), TransferRejected> {
+fn transfer(
+    core: &mut SharedNodeState,
+    to: MemberId,
+    reason: TransferReason,
+) -> Result<(), TransferRejected> {
     let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
     core.raft.transfer_leader(to)?;
     if is_new {

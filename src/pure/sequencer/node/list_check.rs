@@ -120,7 +120,13 @@ impl ListCheck {
     }
 
     /// Checks whether this member merely lacks the entry that explains the difference, and makes it exit if not.
-    fn dispute(&mut self, core: &mut SharedNodeState, reads: &mut ReadIndex, reporter: MemberId, member: MemberId) {
+    fn dispute(
+        &mut self,
+        core: &mut SharedNodeState,
+        reads: &mut ReadIndex,
+        reporter: MemberId,
+        member: MemberId,
+    ) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
             self.disputed = Some((member, core.now));
             return core.report(NodeReport::OtherList { reporter, member });

@@ -129,7 +129,12 @@ impl MembershipChanges {
 
     /// Promotes this learner as soon as it has applied everything that is committed now. The learner proposes that
     /// itself: the leader would accept such a request only from an authorized user, and a member is not a user.
-    pub(super) fn request_promotion(&mut self, core: &SharedNodeState, reads: &mut ReadIndex, lacks_space: bool) {
+    pub(super) fn request_promotion(
+        &mut self,
+        core: &SharedNodeState,
+        reads: &mut ReadIndex,
+        lacks_space: bool,
+    ) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
         if !core.policy.requests_promotion
             || !is_learner

@@ -368,7 +368,9 @@ impl SequencerNode {
         {
             return Err(MessageRejected::UnknownSender);
         }
-        let Some(message) = self.storage.admit_peer_message(core, &mut self.transfer, message) else { return Ok(()) };
+        let Some(message) = self.storage.admit_peer_message(core, &mut self.transfer, message) else {
+            return Ok(());
+        };
         let Message { from, kind, commit: acknowledged, .. } = message;
         self.membership.adjust_departure(core, &message);
         let taken = match kind {
@@ -440,7 +442,9 @@ impl SequencerNode {
                     text: "etchd: a shadow shows no hash".to_owned(),
                 });
             }
-            PeerQuery::HashKv { .. } if core.is_installing() => return Some(hashes::response_during_install()),
+            PeerQuery::HashKv { .. } if core.is_installing() => {
+                return Some(hashes::response_during_install());
+            }
             PeerQuery::HashKv { revision } => {
                 self.hashes.request_hash(HashRequester::Member(request), *revision)
             }
@@ -834,7 +838,8 @@ impl SequencerNode {
                 shadow.present_hashed(core, found.expect("the present is there"), self.hashes.had_keys);
             }
             None => {
-                let new = self.hashes.compaction_hashes().last().copied().filter(|last| Some(*last) != newest);
+                let new =
+                    self.hashes.compaction_hashes().last().copied().filter(|last| Some(*last) != newest);
                 core.is_view_outdated |= new.is_some();
                 if let Some((shadow, hash)) = self.shadow.as_mut().zip(new) {
                     shadow.compaction_hashed(core, hash, self.hashes.had_keys);
@@ -1216,7 +1221,9 @@ impl SequencerNode {
             RequestWaiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));
             }
-            RequestWaiter::KeepAlive(recipient, lease, _) => leader_queries::respond_to_renewal(core, recipient, lease),
+            RequestWaiter::KeepAlive(recipient, lease, _) => {
+                leader_queries::respond_to_renewal(core, recipient, lease)
+            }
             RequestWaiter::Published => {
                 let StartupSequence::Publishing(left) = core.startup else {
                     unreachable!("own entries are counted")

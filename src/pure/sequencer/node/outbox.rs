@@ -22,7 +22,12 @@ pub(super) struct MessageOutbox {
 
 impl MessageOutbox {
     /// Sends a message as soon as `after` is on disk, unless it is a redundant acknowledgement.
-    pub(super) fn send(&mut self, core: &mut SharedNodeState, message: Message, after: Option<PersistTicket>) {
+    pub(super) fn send(
+        &mut self,
+        core: &mut SharedNodeState,
+        message: Message,
+        after: Option<PersistTicket>,
+    ) {
         if self.acknowledges_only_a_commit(&message, core.raft.committed()) {
             return;
         }

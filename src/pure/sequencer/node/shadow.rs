@@ -282,7 +282,12 @@ impl ShadowVerifier {
     }
 
     /// Handles a voter's member list; `None` if the query failed.
-    pub(super) fn handle_list(&mut self, core: &mut SharedNodeState, member: MemberId, list: Option<Vec<Member>>) {
+    pub(super) fn handle_list(
+        &mut self,
+        core: &mut SharedNodeState,
+        member: MemberId,
+        list: Option<Vec<Member>>,
+    ) {
         let running = self.running.as_mut().expect("a comparison has asked");
         running.lists.extend(list.map(|list| (member, list)));
         running.awaited -= 1;

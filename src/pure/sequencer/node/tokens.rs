@@ -52,7 +52,12 @@ impl MemberTokens {
     /// Updates the tokens after the auth operation in entry `index`. As in etcd, tokens from before a restart are
     /// invalid, but those from logins at other members are valid, even if this member was down or starting then.
     /// For a login, this also completes the token in `response`.
-    pub(super) fn auth_applied(&mut self, core: &SharedNodeState, index: LogIndex, response: &mut AuthOutcome) {
+    pub(super) fn auth_applied(
+        &mut self,
+        core: &SharedNodeState,
+        index: LogIndex,
+        response: &mut AuthOutcome,
+    ) {
         let is_new = core.is_ready() || index > core.reported_to;
         match response {
             AuthOutcome::TokensVoid(user) => self.0.invalidate_user(user),

@@ -76,7 +76,10 @@ impl PeerVersions {
 
 /// The operation to propose, given the other members' versions: the next cluster version, or the end of a
 /// downgrade. The end of a downgrade is also reported.
-pub(super) fn next_version_operation(core: &mut SharedNodeState, others: &[(MemberId, MajorMinor)]) -> Option<LogOperation> {
+pub(super) fn next_version_operation(
+    core: &mut SharedNodeState,
+    others: &[(MemberId, MajorMinor)],
+) -> Option<LogOperation> {
     let own = major_minor(&core.config.cluster_version).expect("it is a version");
     let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
     let decided = core.applier.cluster_version().and_then(|version| major_minor(version));

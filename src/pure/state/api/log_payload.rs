@@ -207,20 +207,28 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
         LogOperation::Alarm(alarm) => encode_typed(header, alarm),
         LogOperation::LeaseCheckpoint(checkpoints) => {
             let request = LeaseCheckpointsRef(checkpoints);
-            encode_with_header(header, field::LEASE_CHECKPOINT, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::LEASE_CHECKPOINT, request.encoded_len(), |out| {
+                request.encode(out)
+            })
         }
         LogOperation::ClusterVersionSet(version) => {
             let request = ClusterVersionSet { ver: version.clone() };
-            encode_with_header(header, field::CLUSTER_VERSION_SET, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::CLUSTER_VERSION_SET, request.encoded_len(), |out| {
+                request.encode(out)
+            })
         }
         LogOperation::ClusterMemberAttrSet(attributes) => {
             let length = attributes.encoded_len();
             encode_with_header(header, field::CLUSTER_MEMBER_ATTR_SET, length, |out| attributes.encode(out))
         }
         LogOperation::DowngradeInfoSet(request) => {
-            encode_with_header(header, field::DOWNGRADE_INFO_SET, request.encoded_len(), |out| request.encode(out))
+            encode_with_header(header, field::DOWNGRADE_INFO_SET, request.encoded_len(), |out| {
+                request.encode(out)
+            })
         }
-        LogOperation::DowngradeVersionTest => encode_with_header(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {}),
+        LogOperation::DowngradeVersionTest => {
+            encode_with_header(header, field::DOWNGRADE_VERSION_TEST, 0, |_| {})
+        }
         LogOperation::Auth(operation) => encode_auth(header, operation),
     }
 }

@@ -286,7 +286,9 @@ impl Applier {
             LogOperation::DeleteRange(request) => {
                 self.start_sliced(RunningOperation::Delete(DeleteRun::new(&request)))
             }
-            LogOperation::Txn(request) => self.start_sliced(RunningOperation::Txn(Box::new(TxnRun::new(request)))),
+            LogOperation::Txn(request) => {
+                self.start_sliced(RunningOperation::Txn(Box::new(TxnRun::new(request))))
+            }
             LogOperation::LeaseRevoke(request) => self.begin_revoke(request.id),
             LogOperation::LeaseGrant(request) => Some(self.grant(request)),
             LogOperation::Compaction(request) => Some(self.compact(request)),

@@ -78,9 +78,9 @@ pub fn auth_bytes(auth: &AuthState) -> u64 {
         let roles = user.roles.iter().map(|role| auth_item_bytes(role.len()));
         auth_item_bytes(user.name.len() + user.password.0.len()) + roles.sum::<u64>()
     });
-    let of_roles = auth
-        .roles()
-        .map(|role| auth_item_bytes(role.name.len()) + role.permissions.iter().map(permission_bytes).sum::<u64>());
+    let of_roles = auth.roles().map(|role| {
+        auth_item_bytes(role.name.len()) + role.permissions.iter().map(permission_bytes).sum::<u64>()
+    });
     of_users.chain(of_roles).sum()
 }
 

@@ -24,7 +24,11 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
             leases_of(&request.operation, &mut leases);
             leases.retain(|id| state.leases().get(*id).is_none());
             for id in leases {
-                apply_to_completion(state, Caller::default(), LogOperation::LeaseGrant(LeaseGrantRequest::new(ttl, id)));
+                apply_to_completion(
+                    state,
+                    Caller::default(),
+                    LogOperation::LeaseGrant(LeaseGrantRequest::new(ttl, id)),
+                );
             }
         }
         let caller = Caller { name: &request.username, revision: request.auth_revision };

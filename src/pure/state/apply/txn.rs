@@ -418,7 +418,10 @@ pub(super) fn compare_result_if_known(compare: &Compare, state: &impl TxnState) 
 }
 
 fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
-    operator_holds(compare.result, compare_target_number(compare, found.version, found.create, found.main, found.lease))
+    operator_holds(
+        compare.result,
+        compare_target_number(compare, found.version, found.create, found.main, found.lease),
+    )
 }
 
 /// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
@@ -443,7 +446,13 @@ fn holds(compare: &Compare, record: &RecordRef) -> bool {
 
 /// Compares the target's number with the operand. An operand that is missing or belongs to another target is
 /// 0. An unknown target counts as equal.
-fn compare_target_number(compare: &Compare, version: i64, create: i64, modified: i64, lease: i64) -> std::cmp::Ordering {
+fn compare_target_number(
+    compare: &Compare,
+    version: i64,
+    create: i64,
+    modified: i64,
+    lease: i64,
+) -> std::cmp::Ordering {
     let operand = |matching: Option<i64>| matching.unwrap_or(0);
     // The targets are VERSION 0, CREATE 1, MOD 2 and LEASE 4.
     match (compare.target, &compare.operand) {

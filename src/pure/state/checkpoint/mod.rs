@@ -31,5 +31,5 @@ pub use format::{FormatError, Manifest, ReplicatedState, SegmentEntry, repair};
 pub use restore::{
     CheckpointReader, CorruptFile, CorruptionKind, RestoredState, SegmentRead, check_file, check_segment,
 };
-pub use salvage::{LEASE_TTL_UNKNOWN, select_segments, rebuild};
+pub use salvage::{LEASE_TTL_UNKNOWN, rebuild, select_segments};
 pub use writer::{CheckpointJobResult, Checkpointer, StateSnapshot};

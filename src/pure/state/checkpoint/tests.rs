@@ -109,7 +109,13 @@ impl Disk {
 
 fn snapshot(store: &mut Store, replicated: ReplicatedState, index: u64) -> StateSnapshot {
     let applied = (Term(2), LogIndex(index));
-    StateSnapshot { identity: IDENTITY, applied, kv: store.seal_for_checkpoint(), replicated, log: RecoveryStart::WHOLE }
+    StateSnapshot {
+        identity: IDENTITY,
+        applied,
+        kv: store.seal_for_checkpoint(),
+        replicated,
+        log: RecoveryStart::WHOLE,
+    }
 }
 
 /// Everything that readers can see from the compact revision on.

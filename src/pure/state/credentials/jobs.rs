@@ -74,10 +74,13 @@ impl CredentialJob {
             CredentialJob::HashPassword { password, cost } => {
                 CredentialResult::Hashed(password::hash(&password, cost, random))
             }
-            CredentialJob::CheckPassword { password, hash } => {
-                CredentialResult::Checked { fits: password::matches_hash(&password, &hash), token: token_prefix(random) }
+            CredentialJob::CheckPassword { password, hash } => CredentialResult::Checked {
+                fits: password::matches_hash(&password, &hash),
+                token: token_prefix(random),
+            },
+            CredentialJob::DrawToken { fits } => {
+                CredentialResult::Checked { fits, token: token_prefix(random) }
             }
-            CredentialJob::DrawToken { fits } => CredentialResult::Checked { fits, token: token_prefix(random) },
             CredentialJob::SignToken { jwt, name, revision, unix_seconds } => {
                 CredentialResult::Signed(jwt.sign(&name, revision, unix_seconds).map(Secret))
             }

@@ -61,7 +61,10 @@ mod tests {
             pauses.add(Duration::from_secs(seconds), is_continued);
         }
         let earned = |ttl| -> Vec<u64> {
-            renewals.iter().map(|since| pauses.extension(*since, Duration::from_secs(ttl)).as_secs()).collect()
+            renewals
+                .iter()
+                .map(|since| pauses.extension(*since, Duration::from_secs(ttl)).as_secs())
+                .collect()
         };
         assert_eq!(earned(20), [15, 13, 8, 5, 1]);
         assert_eq!(earned(7), [0, 0, 7, 5, 1]);

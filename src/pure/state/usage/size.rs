@@ -48,8 +48,9 @@ impl SizeWalk {
     /// Walks for a slice. Returns the response when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<SizeResponse> {
         let mut cursor = std::mem::take(&mut self.cursor);
-        let step = view
-            .visit_records(&mut cursor, self.revision, work, |record, work| self.count_record(view, record, work));
+        let step = view.visit_records(&mut cursor, self.revision, work, |record, work| {
+            self.count_record(view, record, work)
+        });
         self.cursor = cursor;
         step.map(|()| self.response())
     }

@@ -195,7 +195,8 @@ impl Store {
     fn pass_one(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
-        let ahead = if pass.ahead > 0 { pass.ahead } else { self.prefetch_record_keys(&pass.cursor, pass.up_to) };
+        let ahead =
+            if pass.ahead > 0 { pass.ahead } else { self.prefetch_record_keys(&pass.cursor, pass.up_to) };
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
         let up_to = pass.up_to;
@@ -327,7 +328,8 @@ impl Store {
             self.rewrite_end();
             return;
         };
-        if rewrite.offset == segment.buffer.len() || self.log.dead_bytes_of(segment) == segment.record_bytes() {
+        if rewrite.offset == segment.buffer.len() || self.log.dead_bytes_of(segment) == segment.record_bytes()
+        {
             rewrite.input += 1;
             rewrite.offset = HEADER_BYTES;
             rewrite.required = RequiredOffset::default();

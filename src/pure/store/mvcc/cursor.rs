@@ -145,7 +145,11 @@ impl LogCursor {
 
     /// Finds the segment that contains `after`, unless it was read to its end, or else the next one. Points the
     /// hint at it. `hinted` is the segment of the current hint, whose offset is kept if it is the same one.
-    fn find_segment(&mut self, table: &SegmentTable, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
+    fn find_segment(
+        &mut self,
+        table: &SegmentTable,
+        hinted: Option<Arc<AppendBuf>>,
+    ) -> Option<Arc<AppendBuf>> {
         let after = self.after;
         if let Some((_, segment)) = table.last_while(|first| *first <= after) {
             let is_hinted = hinted.is_some_and(|hinted| Arc::ptr_eq(&hinted, &segment.buffer));

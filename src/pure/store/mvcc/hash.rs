@@ -128,7 +128,8 @@ impl HashWalk {
             let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
             work.charge(units_of(record));
             if record.main() > compacted
-                || visibility.visibility_of(view, (addr, record), kept_at, compacted) == VisibleVersion::ThisRecord
+                || visibility.visibility_of(view, (addr, record), kept_at, compacted)
+                    == VisibleVersion::ThisRecord
             {
                 self.crc = append(self.crc, record);
             }
@@ -178,7 +179,9 @@ impl CompactionHashWalk {
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(KeyVersion::is_live);
-                version.is_some_and(|it| is_version_of_record(&it, record.position(), addr, |at| store.record(at)))
+                version.is_some_and(|it| {
+                    is_version_of_record(&it, record.position(), addr, |at| store.record(at))
+                })
             };
             let is_old = record.main() <= compact_revision;
             let is_kept = (is_old || !self.has_keys) && is_newest();

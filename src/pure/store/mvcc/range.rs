@@ -161,7 +161,12 @@ impl RangeWalk {
         found + self.response.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
-    fn read_single_key(&mut self, view: &KvView, key: &[u8], work: &mut WorkBudget) -> SliceStep<RangeResult> {
+    fn read_single_key(
+        &mut self,
+        view: &KvView,
+        key: &[u8],
+        work: &mut WorkBudget,
+    ) -> SliceStep<RangeResult> {
         work.charge(1);
         let Some(version) = view.get(key, self.query.revision) else {
             return SliceStep::Done(RangeResult { records: Vec::new(), count: 0, more: false });
@@ -222,7 +227,8 @@ impl RangeWalk {
             return true;
         }
         if self.required == 0 {
-            let entries = view.index.look().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
+            let entries =
+                view.index.look().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
             let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));
@@ -235,7 +241,13 @@ impl RangeWalk {
     /// The record of a version. If only keys are read and the record is in a file, a stub without the value is
     /// built instead.
     #[inline]
-    fn record_or_stub(&mut self, view: &KvView, key: &[u8], version: KeyVersion, work: &mut WorkBudget) -> RecordRef {
+    fn record_or_stub(
+        &mut self,
+        view: &KvView,
+        key: &[u8],
+        version: KeyVersion,
+        work: &mut WorkBudget,
+    ) -> RecordRef {
         let record = view.record(version.addr);
         if self.query.reads == RecordAccess::Keys && record.is_unread() {
             // Copying a long key counts against the slice's budget, too.

@@ -347,7 +347,12 @@ impl SegmentLog {
     }
 
     /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
-    pub(crate) fn continuing_after(self, end: HistoryPosition, next_file: u64, bytes_total: u64) -> SegmentLog {
+    pub(crate) fn continuing_after(
+        self,
+        end: HistoryPosition,
+        next_file: u64,
+        bytes_total: u64,
+    ) -> SegmentLog {
         SegmentLog { end, next_file, bytes_total, ..self }
     }
 

@@ -18,7 +18,7 @@ use super::clean::Cleaner;
 use super::cursor::LogCursor;
 use super::footprint::MemoryFootprint;
 use super::holds::GarbageGenerations;
-use super::index::{LowerBound, KeyIndex};
+use super::index::{KeyIndex, LowerBound};
 use super::keys::{KeyHash, KeyMap};
 use super::load::{StoreMetadata, StoreSnapshot};
 use super::page_counts::PageCountCache;

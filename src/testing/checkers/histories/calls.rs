@@ -49,7 +49,14 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a wrong version",
         "was answered",
-        |h, _| append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 4, range_response_with_one(kv("b", 4, 4, 1, "3"))),
+        |h, _| {
+            append_call(
+                h,
+                RecordedRequest::Range(single_key_range("b", 0)),
+                4,
+                range_response_with_one(kv("b", 4, 4, 1, "3")),
+            )
+        },
         |h, _| respond(h, 9, 4, range_response_with_one(kv("b", 4, 4, 2, "3"))),
     ),
     pair(
@@ -57,7 +64,12 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a read of nothing",
         "was answered",
         |h, _| {
-            append_call(h, RecordedRequest::Range(single_key_range("c", 0)), 4, ResponseBody::Range(RecordedRange::default()))
+            append_call(
+                h,
+                RecordedRequest::Range(single_key_range("c", 0)),
+                4,
+                ResponseBody::Range(RecordedRange::default()),
+            )
         },
         |h, _| last(h).request = RecordedRequest::Range(single_key_range("b", 0)),
     ),
@@ -104,7 +116,14 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a revision that never was",
         "which never was",
-        |h, _| append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 4, range_response_with_one(kv("b", 4, 4, 1, "3"))),
+        |h, _| {
+            append_call(
+                h,
+                RecordedRequest::Range(single_key_range("b", 0)),
+                4,
+                range_response_with_one(kv("b", 4, 4, 1, "3")),
+            )
+        },
         |h, _| respond(h, 9, 9, range_response_with_one(kv("b", 4, 4, 1, "3"))),
     )
     .also(&["C8"]),
@@ -167,7 +186,13 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C1",
         "a lease that exists although it does not",
         "refused as LeaseExists",
-        |h, _| append_rejected_call(h, RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)), DefiniteError::LeaseExists),
+        |h, _| {
+            append_rejected_call(
+                h,
+                RecordedRequest::Grant(LeaseGrantRequest::new(2, 9)),
+                DefiniteError::LeaseExists,
+            )
+        },
         |h, _| last(h).request = RecordedRequest::Grant(LeaseGrantRequest::new(2, 8)),
     ),
     pair(

@@ -8,7 +8,12 @@ use crate::checkers::durable::check_recovery;
 /// One transaction puts `zx` and `zy` as revision 5.
 fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
-    append_call(history, txn(&[("zx", "4"), ("zy", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
+    append_call(
+        history,
+        txn(&[("zx", "4"), ("zy", "5")]),
+        5,
+        ResponseBody::Txn { succeeded: true, responses },
+    );
     publish(history, truth, vec![put_change(kv("zx", 5, 5, 1, "4")), put_change(kv("zy", 5, 5, 1, "5"))]);
 }
 
@@ -133,9 +138,19 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             }
             publish(h, t, vec![delete_change("zx", 6)]);
             let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
-            append_call(h, txn(&[("zx", "5"), ("zy", "6")]), 7, ResponseBody::Txn { succeeded: true, responses });
+            append_call(
+                h,
+                txn(&[("zx", "5"), ("zy", "6")]),
+                7,
+                ResponseBody::Txn { succeeded: true, responses },
+            );
             publish(h, t, vec![put_change(kv("zx", 7, 7, 1, "5")), put_change(kv("zy", 7, 7, 1, "6"))]);
-            append_call(h, RecordedRequest::Range(single_key_range("b", 0)), 7, range_response_with_one(kv("b", 4, 4, 1, "3")));
+            append_call(
+                h,
+                RecordedRequest::Range(single_key_range("b", 0)),
+                7,
+                range_response_with_one(kv("b", 4, 4, 1, "3")),
+            );
             publish(h, t, vec![delete_change("zx", 8), delete_change("zy", 8)]);
         },
         |h, _| drop(h.calls.remove(11)),
@@ -378,7 +393,13 @@ pub(super) fn check_recovered() -> Vec<PairResult> {
         let found = truth.revisions.iter().zip(2..).map(|(published, at)| (at, published.changes.clone()));
         let restart = RestartState { found: found.collect(), revision: 6, compact_revision: -1 };
         let found = |restart: &RestartState| {
-            check_recovery(&truth, truth.revision(), &restart.found, restart.revision, restart.compact_revision)
+            check_recovery(
+                &truth,
+                truth.revision(),
+                &restart.found,
+                restart.revision,
+                restart.compact_revision,
+            )
         };
         check_pair(["C8", name, says], restart, legal, illegal, found)
     };

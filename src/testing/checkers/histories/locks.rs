@@ -20,9 +20,10 @@ fn lock_call(
 fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
     let revision = truth.revision() + 1;
     let put = put_change(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
-    truth
-        .revisions
-        .push(PublishedRevision { at, changes: vec![if is_delete { delete_change(key, revision) } else { put }] });
+    truth.revisions.push(PublishedRevision {
+        at,
+        changes: vec![if is_delete { delete_change(key, revision) } else { put }],
+    });
     truth.seen.push(SeenRevisions { at, revision, compact_revision: 2 });
     history.watches.clear();
 }

@@ -96,7 +96,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
                 ResponseBody::Range(RecordedRange { count: 1, ..RecordedRange::default() }),
             );
         },
-        |h, _| last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..all_keys_range(4) }),
+        |h, _| {
+            last(h).request = RecordedRequest::Range(RangeRequest { count_only: true, ..all_keys_range(4) })
+        },
     ),
     pair(
         "C2",

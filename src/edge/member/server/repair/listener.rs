@@ -47,7 +47,8 @@ impl PeerListener {
         let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
         let listeners = bind_peers(config)?;
         let socket = |listener: &Listener| {
-            let socket = listener.duplicate().and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
+            let socket =
+                listener.duplicate().and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
             let address = listener.address().to_string();
             socket.map_err(|error| StartError::Address { address, flags: PEER_ADDRESS, error })
         };

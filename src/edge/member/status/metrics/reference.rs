@@ -55,7 +55,10 @@ fn markdown_row(family: &MetricFamily) -> String {
 fn the_metric_reference_is_current() {
     let families = all_families();
     let table = |is_own: bool| -> String {
-        let rows = families.values().filter(|family| family.name().starts_with("etchd_") == is_own).map(markdown_row);
+        let rows = families
+            .values()
+            .filter(|family| family.name().starts_with("etchd_") == is_own)
+            .map(markdown_row);
         format!("| metric | type | labels | description |\n|---|---|---|---|\n{}", rows.collect::<String>())
     };
     let text =

@@ -21,7 +21,7 @@ use std::time::Duration;
 use self::log::LogThread;
 use self::sockets::{EpollSockets, EventSource};
 use crate::io::{
-    Completion, ConnId, CredentialIo, FileIo, Io, WalIo, SendPieces, SetupError, SocketIo, Waker,
+    Completion, ConnId, CredentialIo, FileIo, Io, SendPieces, SetupError, SocketIo, Waker, WalIo,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::AlignedBuffer;

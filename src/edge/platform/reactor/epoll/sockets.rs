@@ -454,7 +454,8 @@ mod tests {
     fn a_failed_registration_of_a_listener_is_retried() {
         let (mut sockets, now) = (EpollSockets::new(1, 4_096), Monotonic(0));
         sockets.listen(crate::reactor::tests::loopback());
-        let [broken, epoll] = [system::new_eventfd(), system::epoll()].map(|made| made.expect("has descriptors"));
+        let [broken, epoll] =
+            [system::new_eventfd(), system::epoll()].map(|made| made.expect("has descriptors"));
         let pause = sockets.resume_accepting(broken.as_fd(), now).expect("schedules a retry");
         assert_eq!(sockets.resume_accepting(epoll.as_fd(), now + pause), None);
         assert!(sockets.unregistered.is_empty());

@@ -38,7 +38,7 @@ use self::receive::ReceivePool;
 use self::sockets::RingSockets;
 use self::token::OperationToken;
 use crate::io::{
-    Completion, ConnId, CredentialIo, FileIo, Io, WalIo, SendPieces, SetupError, SocketIo, Waker,
+    Completion, ConnId, CredentialIo, FileIo, Io, SendPieces, SetupError, SocketIo, Waker, WalIo,
 };
 use crate::net::{self, Acceptors, Dialler, Listener};
 use crate::os::buffer::{AlignedBlock, AlignedBuffer};
@@ -141,8 +141,12 @@ impl RingReactor {
     /// Passes a completion to the sockets or the WAL writer, restarts the eventfd read, or repeats a failed wakeup.
     fn handle(&mut self, reaped: ReapedCompletion, out: &mut Vec<Completion<OwnedFd>>) {
         match reaped.token.operation {
-            IoOperation::Accept => self.sockets.handle_accept_completion(reaped, &mut self.queue, self.now, out),
-            IoOperation::Receive => self.sockets.handle_receive_completion(reaped, &mut self.queue, &mut self.pool, out),
+            IoOperation::Accept => {
+                self.sockets.handle_accept_completion(reaped, &mut self.queue, self.now, out)
+            }
+            IoOperation::Receive => {
+                self.sockets.handle_receive_completion(reaped, &mut self.queue, &mut self.pool, out)
+            }
             IoOperation::Send => self.sockets.handle_send_completion(reaped, &mut self.queue, out),
             IoOperation::LogWrite | IoOperation::LogSync => {
                 let log = self.log.as_mut().expect("a log write comes of a log");

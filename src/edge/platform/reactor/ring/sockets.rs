@@ -112,7 +112,9 @@ impl RingSockets {
         self.listeners.set_busy(index, false);
         if self.listeners.is_stopped(index) {
             self.listeners.close(index);
-        } else if reaped.result >= 0 || self.listeners.handle_accept_error(index, &error_of(reaped.result), now) {
+        } else if reaped.result >= 0
+            || self.listeners.handle_accept_error(index, &error_of(reaped.result), now)
+        {
             self.arm_accept(index, queue);
         }
     }

@@ -65,7 +65,9 @@ impl<'a> CertificateExtensions<'a> {
                 return Err("x509: key identifier or authority info access incorrectly marked critical");
             }
             let is_handled = match oid {
-                [0x55, 0x1d, arc] => extensions.add(*arc, value).ok_or_else(|| malformed_extension_text(*arc))?,
+                [0x55, 0x1d, arc] => {
+                    extensions.add(*arc, value).ok_or_else(|| malformed_extension_text(*arc))?
+                }
                 AUTHORITY_INFO_ACCESS => {
                     validate_info_access(value).map(|()| true).ok_or("x509: invalid authority info access")?
                 }

@@ -118,7 +118,12 @@ impl ConnectionTable {
 
     /// Updates the connection's entries in the set of silent connections and in the queue of handshakes.
     #[cold]
-    fn update_silent_and_handshake(&mut self, connection: &mut ClientConnection, is_silent: bool, is_in_handshake: bool) {
+    fn update_silent_and_handshake(
+        &mut self,
+        connection: &mut ClientConnection,
+        is_silent: bool,
+        is_in_handshake: bool,
+    ) {
         let entry = (connection.received_at, connection.key);
         if let Some(since) = std::mem::replace(&mut connection.silent_since, is_silent.then_some(entry.0)) {
             self.silent.remove(&(since, connection.key));

@@ -81,7 +81,10 @@ pub(crate) fn observe(request: &mut IncomingRequest<'_>) -> HandlerResult {
 }
 
 /// Admits a Leader or Observe request to read the election's keys, and starts its search.
-fn begin_leader_search(request: &mut IncomingRequest<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
+fn begin_leader_search(
+    request: &mut IncomingRequest<'_>,
+    LeaderRequest { name }: LeaderRequest,
+) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
     let observer = ElectionObserver::new(name, request.meta.require_leader, request.subscriber());
     let admitted = request.admit(RequiredAccess::Keys(&first, &end))?;

@@ -136,7 +136,12 @@ impl RecordVisitor<'_> {
     }
 
     /// Records a stream's progress, and visits what its session, its watches and its call hold for it.
-    fn visit_stream(&mut self, context: &mut ShardContext, connection: &mut ClientConnection, stream: StreamId) {
+    fn visit_stream(
+        &mut self,
+        context: &mut ShardContext,
+        connection: &mut ClientConnection,
+        stream: StreamId,
+    ) {
         let of_http1 =
             (connection.is_sending && !connection.session.is_http2()).then_some(connection.sent_bytes);
         if let Some(progress) = connection.session.stream_progress(stream).or(of_http1) {

@@ -81,7 +81,10 @@ impl ClientPacer {
             self.unit_nanoseconds =
                 (used / std::mem::take(&mut self.units)).clamp(UNIT_NANOSECONDS_MIN, UNIT_NANOSECONDS_MAX);
         }
-        if self.crowding.has_greedy_and_modest(now) && self.waits.is_due(now) && self.waits.waits_too_long(waits(), now) {
+        if self.crowding.has_greedy_and_modest(now)
+            && self.waits.is_due(now)
+            && self.waits.waits_too_long(waits(), now)
+        {
             self.crowding.waiting.renew(CROWDED_MILLISECONDS, now);
         }
     }

@@ -200,5 +200,8 @@ pub(crate) fn continue_applied_login(
         revision: login.revision,
         unix_seconds: to.context.authenticator.unix_seconds(),
     };
-    to.start_credential_job(job, CallState::Login(Box::new(LoginCall { phase: LoginPhase::Signing(revision), ..*login })));
+    to.start_credential_job(
+        job,
+        CallState::Login(Box::new(LoginCall { phase: LoginPhase::Signing(revision), ..*login })),
+    );
 }

@@ -82,21 +82,35 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::Snapshot => Call(maintenance::snapshot),
         Rpc::MoveLeader => Call(maintenance::move_leader),
         Rpc::Downgrade => Read(downgrade::downgrade, |_, _| ViewFreshness::Linearizable),
-        Rpc::AuthEnable => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Enable)),
-        Rpc::AuthDisable => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Disable)),
-        Rpc::AuthStatus => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Status)),
+        Rpc::AuthEnable => {
+            Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Enable))
+        }
+        Rpc::AuthDisable => {
+            Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Disable))
+        }
+        Rpc::AuthStatus => {
+            Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::Status))
+        }
         // A login must see every user that any client has observed.
         Rpc::Authenticate => Read(auth::authenticate, |_, _| ViewFreshness::Linearizable),
         Rpc::AuthUserAdd => Call(auth::user_add),
         Rpc::AuthUserGet => Call(|request| auth::propose_operation(request, AuthOperation::UserGet)),
-        Rpc::AuthUserList => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::UserList)),
+        Rpc::AuthUserList => {
+            Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::UserList))
+        }
         Rpc::AuthUserDelete => Call(|request| auth::propose_operation(request, AuthOperation::UserDelete)),
         Rpc::AuthUserChangePassword => Call(auth::change_password),
-        Rpc::AuthUserGrantRole => Call(|request| auth::propose_operation(request, AuthOperation::UserGrantRole)),
-        Rpc::AuthUserRevokeRole => Call(|request| auth::propose_operation(request, AuthOperation::UserRevokeRole)),
+        Rpc::AuthUserGrantRole => {
+            Call(|request| auth::propose_operation(request, AuthOperation::UserGrantRole))
+        }
+        Rpc::AuthUserRevokeRole => {
+            Call(|request| auth::propose_operation(request, AuthOperation::UserRevokeRole))
+        }
         Rpc::AuthRoleAdd => Call(|request| auth::propose_operation(request, AuthOperation::RoleAdd)),
         Rpc::AuthRoleGet => Call(|request| auth::propose_operation(request, AuthOperation::RoleGet)),
-        Rpc::AuthRoleList => Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::RoleList)),
+        Rpc::AuthRoleList => {
+            Call(|request| auth::propose_operation(request, |EmptyRequest| AuthOperation::RoleList))
+        }
         Rpc::AuthRoleDelete => Call(|request| auth::propose_operation(request, AuthOperation::RoleDelete)),
         Rpc::AuthRoleGrantPermission => {
             Call(|request| auth::propose_operation(request, AuthOperation::RoleGrantPermission))
@@ -152,7 +166,12 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
             cluster::respond_to_change(to, *changed);
         }
         (state @ CallState::Login(_), SequencerReply::Applied(ApplyOutcome::Auth { revision, response })) => {
-            auth::continue_applied_login(to, std::mem::replace(state, CallState::Requested), revision, &response);
+            auth::continue_applied_login(
+                to,
+                std::mem::replace(state, CallState::Requested),
+                revision,
+                &response,
+            );
         }
         (_, SequencerReply::Applied(outcome)) => respond_with_outcome(to, outcome),
         (state, SequencerReply::Remaining(left)) => lease::respond_to_time_to_live(to, state, left),

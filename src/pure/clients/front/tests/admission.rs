@@ -227,7 +227,13 @@ fn a_signed_token_expires_to_the_second() {
     world.front = ClientFrontend::new(FrontConfig { jwt: Some(Arc::new(jwt)), ..config() });
     let connection = world.connect();
     for (second, result) in [(1_000, Ok(())), (1_009, Ok(())), (1_010, Err(status::INVALID_AUTH_TOKEN))] {
-        world.front.sample_machine_state(|| second, Duration::default, Default::default, || u64::MAX, world.now);
+        world.front.sample_machine_state(
+            || second,
+            Duration::default,
+            Default::default,
+            || u64::MAX,
+            world.now,
+        );
         assert_eq!(world.reads(connection, &meta, b"anna"), result, "at {second}");
     }
 }

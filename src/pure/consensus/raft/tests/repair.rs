@@ -39,7 +39,10 @@ fn it_follows_nobody_until_all_voters_have_reported_their_terms() {
         Err(MessageRejected::Repairing)
     );
     report_term(&mut raft, THIRD, 6);
-    assert_eq!((raft.term(), raft.repair().unwrap().floor()), (Term(6), Some(VoteFloor::above_term(Term(6)))));
+    assert_eq!(
+        (raft.term(), raft.repair().unwrap().floor()),
+        (Term(6), Some(VoteFloor::above_term(Term(6))))
+    );
 }
 
 #[test]

@@ -287,7 +287,11 @@ impl GrpcClient {
     }
 
     /// Handles one frame. Returns the call's result if the frame ends it. Streamed messages go to `responses`.
-    fn handle_frame(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<CallResult>, ConnectionError> {
+    fn handle_frame(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Option<CallResult>, ConnectionError> {
         const MALFORMED: ConnectionError = "the server sent a malformed frame";
         if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
             return Err(MALFORMED);
@@ -408,7 +412,9 @@ impl GrpcClient {
             (Some(0), Some(message)) => Ok(message),
             (Some(0), None) if self.is_streaming => return Err("the server closed the stream"),
             (Some(0), None) => return Err("the server's response has no message"),
-            (code, _) => Err(GrpcError { code: code.ok_or(MALFORMED)?, text: decode_status_text(&fields.text) }),
+            (code, _) => {
+                Err(GrpcError { code: code.ok_or(MALFORMED)?, text: decode_status_text(&fields.text) })
+            }
         }))
     }
 }

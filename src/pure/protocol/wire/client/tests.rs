@@ -141,7 +141,8 @@ fn what_the_server_requests() {
     write_settings(&mut requested, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
     write_ping(&mut requested, *b"12345678");
     assert_eq!(client.receive(&requested), Ok(None));
-    let expected = [raw_frame(kind::SETTINGS, flag::ACK, 0, b""), raw_frame(kind::PING, flag::ACK, 0, b"12345678")];
+    let expected =
+        [raw_frame(kind::SETTINGS, flag::ACK, 0, b""), raw_frame(kind::PING, flag::ACK, 0, b"12345678")];
     assert_eq!(client.take_output(), expected.concat());
     client.call("/x", &[], b"123456").expect("the server stays");
     let fits = [&prefix(false, 6)[..], b"12345"].concat();

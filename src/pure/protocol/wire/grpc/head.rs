@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::known_heads::{KnownHead, HeaderBlockCache};
+use super::known_heads::{HeaderBlockCache, KnownHead};
 use super::status::{Code, Status, quote};
 use super::trace_context::TraceContext;
 use crate::wire::hpack::{BlockOutline, FieldSink};

@@ -125,7 +125,11 @@ fn faults_get_responses_with_the_codes_of_the_rfc() {
             joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 4]), data(1, true, b"x")]),
             "reset 1 5",
         ),
-        ("5.1 HEADERS after RST", joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 4]), get.clone()]), "goaway 5"),
+        (
+            "5.1 HEADERS after RST",
+            joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 4]), get.clone()]),
+            "goaway 5",
+        ),
         ("5.1.1 even id", headers(2, true, &GET), "goaway 1"),
         ("5.1.1 id goes back", joined(&[headers(5, true, &GET), headers(3, true, &GET)]), "goaway 1"),
         ("6.1 DATA on stream 0", data(0, true, b"x"), "goaway 1"),
@@ -141,7 +145,11 @@ fn faults_get_responses_with_the_codes_of_the_rfc() {
             "goaway 1",
         ),
         ("6.3 PRIORITY on stream 0", raw_frame(kind::PRIORITY, 0, 0, &[0; 5]), "goaway 1"),
-        ("6.3 PRIORITY of 4 bytes", joined(&[open.clone(), raw_frame(kind::PRIORITY, 0, 1, &[0; 4])]), "reset 1 6"),
+        (
+            "6.3 PRIORITY of 4 bytes",
+            joined(&[open.clone(), raw_frame(kind::PRIORITY, 0, 1, &[0; 4])]),
+            "reset 1 6",
+        ),
         ("6.4 RST_STREAM on stream 0", raw_frame(kind::RST_STREAM, 0, 0, &[0; 4]), "goaway 1"),
         ("6.4 RST_STREAM of 3 bytes", joined(&[open.clone(), raw_frame(3, 0, 1, &[0; 3])]), "goaway 6"),
         ("6.5 SETTINGS on a stream", raw_frame(kind::SETTINGS, 0, 1, &[]), "goaway 1"),
@@ -537,8 +545,9 @@ fn a_graceful_end_serves_what_was_in_flight() {
 
 #[test]
 fn floods_end_the_connection() {
-    let reset =
-        |i: u32| [headers(2 * i + 1, false, &GET), raw_frame(kind::RST_STREAM, 0, 2 * i + 1, &[0; 4])].concat();
+    let reset = |i: u32| {
+        [headers(2 * i + 1, false, &GET), raw_frame(kind::RST_STREAM, 0, 2 * i + 1, &[0; 4])].concat()
+    };
     type Flood = Box<dyn Fn(u32) -> Vec<u8>>;
     let cases: Vec<(&str, Flood)> = vec![
         ("SETTINGS", Box::new(|_| raw_frame(kind::SETTINGS, 0, 0, &[]))),
@@ -804,7 +813,12 @@ fn chunking_of_the_input_changes_nothing() {
     let mut bytes = hello(&[(setting::INITIAL_WINDOW_SIZE, 100)]);
     for i in 0..20 {
         bytes.extend(headers(2 * i + 1, false, &GET));
-        bytes.extend(raw_frame(kind::DATA, flag::PADDED, 2 * i + 1, &[&[5][..], &[b'x'; 300], &[0; 5]].concat()));
+        bytes.extend(raw_frame(
+            kind::DATA,
+            flag::PADDED,
+            2 * i + 1,
+            &[&[5][..], &[b'x'; 300], &[0; 5]].concat(),
+        ));
         if i == 7 {
             bytes.extend(raw_frame(kind::PING, 0, 0, &[7; 8]));
         }

@@ -127,7 +127,8 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFr
         return Ok(None);
     };
     let status = head.code.ok_or(Http1Error(400))?;
-    let response = ResponseHead { status, fields: owned_fields(head.headers), version: version(head.version) };
+    let response =
+        ResponseHead { status, fields: owned_fields(head.headers), version: version(head.version) };
     let body = match status {
         // Our requests never invite an informational response.
         100..200 => return Err(Http1Error(400)),

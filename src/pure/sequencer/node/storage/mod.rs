@@ -434,7 +434,13 @@ impl StorageManager {
 
     /// Proposes, queues or rejects a request, as `decision` says.
     #[inline]
-    fn carry_out(&mut self, core: &mut SharedNodeState, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
+    fn carry_out(
+        &mut self,
+        core: &mut SharedNodeState,
+        ticket: Ticket,
+        proposal: Proposal,
+        decision: MayWrite,
+    ) {
         match decision {
             MayWrite::Yes(reserved) => {
                 let Proposal { id, payload, until_clean, .. } = proposal;
@@ -578,7 +584,12 @@ impl StorageManager {
     }
 
     /// Handles the result of a file job. Errors other than a full disk end the process.
-    pub(super) fn file_done(&mut self, core: &mut SharedNodeState, token: JobToken, result: Result<(), NoSpace>) {
+    pub(super) fn file_done(
+        &mut self,
+        core: &mut SharedNodeState,
+        token: JobToken,
+        result: Result<(), NoSpace>,
+    ) {
         let now = core.now;
         // Only a WAL segment or a checkpoint that hits a full disk releases the reserve.
         let has_space = match token {
@@ -684,7 +695,12 @@ impl StorageManager {
     }
 
     /// Holds the reply to a physical compaction until the space is freed.
-    pub(super) fn wait_for_cleaning(&mut self, core: &SharedNodeState, ticket: Ticket, outcome: ApplyOutcome) {
+    pub(super) fn wait_for_cleaning(
+        &mut self,
+        core: &SharedNodeState,
+        ticket: Ticket,
+        outcome: ApplyOutcome,
+    ) {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 

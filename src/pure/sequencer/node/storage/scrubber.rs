@@ -69,7 +69,12 @@ impl Scrubber {
 
     /// Starts the next job if it is due.
     #[inline]
-    pub(super) fn turn(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    pub(super) fn turn(
+        &mut self,
+        core: &mut SharedNodeState,
+        checkpoints: &CheckpointScheduler,
+        log: &WalDriver,
+    ) {
         if !self.replacing.is_empty() {
             self.report_replaced_files(core, checkpoints, log);
         }
@@ -80,7 +85,12 @@ impl Scrubber {
 
     /// Reports and forgets the corrupt files that a restart no longer needs.
     #[cold]
-    fn report_replaced_files(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    fn report_replaced_files(
+        &mut self,
+        core: &mut SharedNodeState,
+        checkpoints: &CheckpointScheduler,
+        log: &WalDriver,
+    ) {
         for file in self.replacing.extract_if(.., |file| !is_needed(*file, checkpoints, log)) {
             core.counters.repairs_from_memory += 1;
             core.report(NodeReport::FileReplaced(file));

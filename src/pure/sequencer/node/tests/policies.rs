@@ -283,7 +283,11 @@ fn a_downgrade_is_over_when_the_last_member_has_come_down() {
     fixture.propose(3, LogOperation::ClusterVersionSet("3.7.0".to_owned()));
     fixture.settle();
     let newer = [(MemberId(8), (3, 8))];
-    assert_eq!(versions::next_version_operation(&mut fixture.node.core, &newer), None, "one is still to come down");
+    assert_eq!(
+        versions::next_version_operation(&mut fixture.node.core, &newer),
+        None,
+        "one is still to come down"
+    );
     versions::next_version_operation(&mut fixture.node.core, &[])
         .into_iter()
         .for_each(|decision| fixture.propose(4, decision));

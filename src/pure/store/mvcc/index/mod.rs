@@ -25,7 +25,7 @@ mod slab;
 #[cfg(all(test, not(etchd_loom)))]
 mod tests;
 
-pub(super) use look::{LowerBound, IndexRef};
+pub(super) use look::{IndexRef, LowerBound};
 pub(super) use numbers::{shared_length, start_at};
 
 use inner::{InnerNode, SubtreeTotals};

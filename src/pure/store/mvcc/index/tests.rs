@@ -74,7 +74,8 @@ struct World {
 impl Drop for World {
     fn drop(&mut self) {
         let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_separating());
-        self.holds.leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
+        self.holds
+            .leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
 }
 
@@ -194,8 +195,10 @@ impl Held {
                 expected.iter().filter(|key| to.as_ref().is_none_or(|to| **key < &to[..])).count() as u64;
             let (mut counted, mut last, slice) = (0, None::<Vec<u8>>, 1 + prng.below(60) as u32);
             loop {
-                let from =
-                    LowerBound { key: last.as_deref().unwrap_or(&from), is_after: is_after || last.is_some() };
+                let from = LowerBound {
+                    key: last.as_deref().unwrap_or(&from),
+                    is_after: is_after || last.is_some(),
+                };
                 let (keys, next) = look.count(from, to.as_deref(), revision, &mut WorkBudget::new(slice));
                 counted += keys;
                 let Some(next) = next else { break };

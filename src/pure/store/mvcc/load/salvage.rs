@@ -132,7 +132,8 @@ impl SegmentSalvage<'_> {
     /// byte-wise search finds may really be part of a lost record's value, and that cannot be detected.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
-        let claimed = claimed.filter(|end| *end == self.content.len() || self.intact_length_at(*end).is_some());
+        let claimed =
+            claimed.filter(|end| *end == self.content.len() || self.intact_length_at(*end).is_some());
         claimed.or_else(|| (offset + 1..self.content.len()).find(|at| self.intact_length_at(*at).is_some()))
     }
 

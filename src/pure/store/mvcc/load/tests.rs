@@ -161,7 +161,8 @@ fn a_start_needs_no_more_than_was_counted_however_far_cleaning_had_come() {
     let mut is_done = false;
     while !is_done {
         is_done = store.clean(up_to, false, &mut WorkBudget::new(200)) == SliceStep::Done(());
-        let (loaded, _) = load(&store.seal_for_checkpoint(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
+        let (loaded, _) =
+            load(&store.seal_for_checkpoint(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
         assert!(loaded.key_bytes() <= store.key_bytes() + store.bytes_freed_in_pass());
         assert!(!is_done || loaded.known_keys() == 10);
     }

@@ -351,7 +351,12 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Reports a part of a request's body, after checking it against `content-length`.
-    fn emit_data<'a>(&mut self, key: SlabKey, bytes: &'a [u8], end: bool) -> Result<ReadStep<'a, T>, H2Error> {
+    fn emit_data<'a>(
+        &mut self,
+        key: SlabKey,
+        bytes: &'a [u8],
+        end: bool,
+    ) -> Result<ReadStep<'a, T>, H2Error> {
         let Some(stream) = self.streams.get_mut(key) else {
             // Our response finished the stream while this frame was being read.
             self.credit(bytes.len() as i64);
@@ -596,7 +601,12 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Grows a send window. An update that neither unblocks data nor returns sent bytes is a frame without effect.
-    fn handle_window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
+    fn handle_window_update(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<(), H2Error> {
         let bytes: [u8; 4] = payload
             .try_into()
             .map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "WINDOW_UPDATE of a wrong length"))?;
@@ -730,7 +740,11 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Responds to a peer's error with RST_STREAM or GOAWAY. Returns `Gone` if that reset a live stream.
-    pub(super) fn handle_peer_error(&mut self, now: Monotonic, fault: H2Error) -> Option<H2Event<'static, T>> {
+    pub(super) fn handle_peer_error(
+        &mut self,
+        now: Monotonic,
+        fault: H2Error,
+    ) -> Option<H2Event<'static, T>> {
         let (id, code) = match fault {
             H2Error::Connection(code, text) => {
                 self.bounds.note(if code == H2ErrorCode::Compression {
