@@ -113,6 +113,8 @@ def log_elsewhere(server, keys, folder):
             Client(ours.endpoint)("put", "after", "x")
     os.rename(os.path.join(data, "member"), data + "-note")
     os.rename(os.path.join(data, "imported", "member"), os.path.join(data, "member"))
+    os.rename(data + "-log", data + "-own-log")
+    os.rename(os.path.join(data + "-own-log", "imported"), data + "-log")
     if digest(os.path.join(data, "member")) != before:
         raise RuntimeError("the data of an etcd with a log elsewhere was changed")
     with servers.Server(etcd, log, data=data) as member:
@@ -154,11 +156,14 @@ class Killed:
 
     def __init__(self, server, data):
         self.server, self.data, self.log = server, data, data + ".log"
-        self.written = os.path.join(data, "unfinished-import", "etchd", "data")
+        self.written = os.path.join(data, "member", "unfinished-takeover", "unfinished-import", "etchd", "data")
         self.kept, self.unready = 0, False
 
     def is_done(self):
-        return any(os.path.exists(os.path.join(self.data, own)) for own in ("etchd", "member/etchd"))
+        return os.path.exists(os.path.join(self.data, "member", "etchd"))
+
+    def source(self):
+        return [digest(os.path.join(self.data, "member", name)) for name in ("snap", "wal")]
 
     def names(self):
         return os.listdir(self.written) if os.path.exists(self.written) else []
@@ -210,10 +215,11 @@ def killed(server, keys, folder):
         # About 300 MB, of which two runs import only a part.
         for number in range(170):
             client("put", f"large {number % 150}", text=random.randbytes(900_000).hex())
-    ours, before = Killed(server, data), digest(os.path.join(data, "member"))
+    ours = Killed(server, data)
+    before = ours.source()
     for _ in range(2):
         ours.round()
-    if ours.is_done() or ours.kept < STEP_BYTES or digest(os.path.join(data, "member")) != before:
+    if ours.is_done() or ours.kept < STEP_BYTES or ours.source() != before:
         raise RuntimeError(f"after two kills {ours.kept} bytes are kept, done: {ours.is_done()}, or the source was changed")
     with servers.Server(etcd, data=data) as member:
         client = Client(member.endpoint)

@@ -320,8 +320,8 @@ def proxy_auth_enable(binary):
     """grpc-proxy cannot log in for its clients, and does not tell them when it fails to resume a watch."""
     with cluster_of(binary) as cluster, Subscribers(cluster.members[0], None, PASSWORD, [KEPT]) as subscribers:
         program = subscribers.behind_proxy()
-        # The proxy has a watch of its own, to notice the loss of the leader.
-        await_watchers(cluster.members[0], 2)
+        # The proxy has watches of its own, so only an event proves that the client's is open.
+        cluster.until("the first event", lambda: as_root(cluster, f"put {KEPT}first value") and program.has(KEPT + "first"))
         enable_auth(cluster, KEPT)
         as_root(cluster, f"put {KEPT}later value")
         cluster.until("an event or an error", lambda: program.has(KEPT + "later") or program.has_failed())
