@@ -18,7 +18,7 @@ use crate::report::{
     EndpointReport, FORMAT, LatencyDistribution, LoadPacing, RequestReport, ResourceUsage, RunEnvironment,
     ScenarioReport, WatchReport, disturbances, rounded,
 };
-use crate::scenario::{FaultCommand, KeySet, LoadPace, Scenario};
+use crate::scenario::{KeySet, LoadPace, Scenario, TimelineCommand};
 use crate::threads::{self, RunClock, ThreadResult, ThreadSettings};
 use crate::timeline::{self, CommandRun};
 use crate::wire::{HeaderEncoder, WireProtocol, gateway};
@@ -141,9 +141,10 @@ fn run_until(
     if due_until <= begin {
         return Err(TOO_EARLY.to_owned());
     }
-    let (faults, ran): (Vec<FaultCommand>, Vec<CommandRun>) = (scenario.fault.iter().cloned().zip(story.ran))
-        .filter_map(|(fault, ran)| Some((fault, ran?)))
-        .unzip();
+    let (faults, ran): (Vec<TimelineCommand>, Vec<CommandRun>) =
+        (scenario.fault.iter().cloned().zip(story.ran))
+            .filter_map(|(fault, ran)| Some((fault, ran?)))
+            .unzip();
     let environment = RunEnvironment {
         tool: format!("etchd-bench {}", env!("CARGO_PKG_VERSION")),
         began: began.as_secs(),

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crate::load::Nanos;
-use crate::scenario::FaultCommand;
+use crate::scenario::TimelineCommand;
 use crate::threads::RunClock;
 
 /// How long to wait for a command after the run has ended.
@@ -42,7 +42,7 @@ pub fn wait_until(time: Nanos, clock: RunClock, is_interrupted: fn() -> bool) ->
 /// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After an
 /// interrupt, running commands are not waited for, and the others are skipped and yield `None`.
 pub fn run(
-    faults: &[FaultCommand],
+    faults: &[TimelineCommand],
     begin: Nanos,
     end: Nanos,
     clock: RunClock,
@@ -101,7 +101,7 @@ mod tests {
     /// Placeholders that other tools would substitute are passed through unchanged.
     #[test]
     fn commands_run_at_their_times_and_as_typed() {
-        let fault = |milliseconds, run: &str| FaultCommand {
+        let fault = |milliseconds, run: &str| TimelineCommand {
             at: TimeSpan(Duration::from_millis(milliseconds)),
             run: run.to_owned(),
             lasts: TimeSpan::default(),

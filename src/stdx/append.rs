@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::orphans::{Orphan, OrphanRegistry};
 use super::prefetch;
-use super::sync::{AtomicPtr, AtomicUsize, ByteTrackers, Ordering, owned};
+use super::sync::{AtomicPtr, AtomicUsize, ByteAccessTrackers, Ordering, owned};
 
 /// How many bytes ahead of its writer a buffer is prefetched.
 const PREFETCH_DISTANCE: usize = 1_024;
@@ -186,7 +186,7 @@ pub struct AppendBuf {
     span: OnceLock<PositionSpan>,
     orphan: OnceLock<Orphan>,
     source: PageSource,
-    lives: ByteTrackers,
+    lives: ByteAccessTrackers,
 }
 
 // SAFETY: the buffer owns its memory, and the memory is not bound to a thread.
@@ -264,7 +264,7 @@ impl AppendBuf {
     /// # Safety
     /// The `len` bytes at `start` never change, and stay valid until `source` unmaps them.
     pub unsafe fn adopt(start: NonNull<u8>, len: usize, source: PageSource) -> AppendBuf {
-        let (kept, lives, backing) = (OnceLock::from(len), ByteTrackers::new(len), OnceLock::new());
+        let (kept, lives, backing) = (OnceLock::from(len), ByteAccessTrackers::new(len), OnceLock::new());
         AppendBuf {
             start,
             capacity: len,
@@ -318,7 +318,7 @@ impl BufAppender {
     /// Creates an empty buffer of `capacity` bytes together with its writer.
     pub fn new(capacity: usize, source: PageSource) -> BufAppender {
         let Some(start) = (source.map)(capacity) else { handle_alloc_error(page_layout(capacity)) };
-        let (kept, lives, backing) = (OnceLock::new(), ByteTrackers::new(capacity), OnceLock::new());
+        let (kept, lives, backing) = (OnceLock::new(), ByteAccessTrackers::new(capacity), OnceLock::new());
         let buffer = AppendBuf {
             span: OnceLock::new(),
             orphan: OnceLock::new(),

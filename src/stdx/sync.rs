@@ -120,16 +120,16 @@ impl AccessTracker {
 
 /// One [`AccessTracker`] for each byte of a buffer.
 #[derive(Debug)]
-pub struct ByteTrackers {
+pub struct ByteAccessTrackers {
     #[cfg(etchd_loom)]
     of: Box<[AccessTracker]>,
 }
 
-impl ByteTrackers {
+impl ByteAccessTrackers {
     /// Starts with a buffer of `bytes` bytes that is in use.
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to keep"))]
-    pub fn new(bytes: usize) -> ByteTrackers {
-        ByteTrackers {
+    pub fn new(bytes: usize) -> ByteAccessTrackers {
+        ByteAccessTrackers {
             #[cfg(etchd_loom)]
             of: (0..bytes).map(|_| AccessTracker::new()).collect(),
         }

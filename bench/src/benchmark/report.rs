@@ -25,7 +25,7 @@ pub struct ReportFormat {
 }
 
 /// The requests of a run, from which the report is calculated.
-pub struct RunSamples {
+pub struct RunSummary {
     /// Seconds from the first request to the last response.
     total: f64,
     samples: Vec<RequestSample>,
@@ -34,12 +34,12 @@ pub struct RunSamples {
     latencies: Vec<f64>,
 }
 
-impl RunSamples {
+impl RunSummary {
     /// Summarizes a run that lasted `total` nanoseconds.
-    pub fn new(samples: RequestSamples, total: u64) -> RunSamples {
+    pub fn new(samples: RequestSamples, total: u64) -> RunSummary {
         let mut latencies: Vec<f64> = samples.responded.iter().map(|one| one.took as f64 / 1e9).collect();
         latencies.sort_unstable_by(f64::total_cmp);
-        RunSamples {
+        RunSummary {
             total: total as f64 / 1e9,
             samples: samples.responded,
             errors: samples.errors,
@@ -160,10 +160,10 @@ impl RunSamples {
 mod tests {
     use super::*;
 
-    fn result() -> RunSamples {
+    fn result() -> RunSummary {
         let sample = |number: u64| RequestSample { began: number * 10_000_000, took: number * 1_000_000 };
         let responded = (1..=200).rev().map(sample).collect();
-        RunSamples::new(RequestSamples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
+        RunSummary::new(RequestSamples { responded, errors: [("oops".to_owned(), 2)].into() }, 4_000_000_000)
     }
 
     /// The expected text is the original's output for the same requests.
@@ -221,9 +221,9 @@ Error distribution:
 
     #[test]
     fn no_responses_and_equal_ones() {
-        assert_eq!(RunSamples::new(RequestSamples::default(), 1).text(ReportFormat::default()), "");
+        assert_eq!(RunSummary::new(RequestSamples::default(), 1).text(ReportFormat::default()), "");
         let responded = vec![RequestSample { began: 0, took: 0 }; 3];
-        let text = RunSamples::new(RequestSamples { responded, ..RequestSamples::default() }, 1)
+        let text = RunSummary::new(RequestSamples { responded, ..RequestSamples::default() }, 1)
             .text(ReportFormat::default());
         assert!(text.contains("  0.0000 [3]\t|∎"), "{text}");
     }

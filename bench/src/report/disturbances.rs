@@ -4,7 +4,7 @@ use serde_derive::{Deserialize, Serialize};
 
 use super::{LatencyDistribution, rounded};
 use crate::load::{LoadStats, MeasuredWindow, Nanos};
-use crate::scenario::FaultCommand;
+use crate::scenario::TimelineCommand;
 use crate::timeline::CommandRun;
 
 /// A command that ran while requests were sent.
@@ -62,14 +62,14 @@ impl PhaseLatencies {
 
 /// Builds a run's disturbances. `records` holds the name and the record of each load.
 pub fn disturbances(
-    faults: &[FaultCommand],
+    faults: &[TimelineCommand],
     ran: &[CommandRun],
     window: &MeasuredWindow,
     records: &[(&str, &LoadStats)],
 ) -> Vec<Disturbance> {
     let interval = |time: Nanos| time.saturating_sub(window.begin) / window.interval;
     let seconds = |time: Nanos| time.saturating_sub(window.begin) as f64 / 1e9;
-    let during = |(fault, ran): (&FaultCommand, &CommandRun)| {
+    let during = |(fault, ran): (&TimelineCommand, &CommandRun)| {
         let over = ran.ended.max(ran.began + fault.lasts.0.as_nanos() as Nanos);
         [interval(ran.began) as usize, interval(over.saturating_sub(1)) as usize + 1]
     };
@@ -113,7 +113,7 @@ mod tests {
             record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
             record.note_failure(&window, second * SECOND, "no".into());
         }
-        let fault = |lasts| FaultCommand {
+        let fault = |lasts| TimelineCommand {
             at: TimeSpan::default(),
             run: "x".into(),
             lasts: TimeSpan(Duration::from_millis(lasts)),

@@ -80,7 +80,7 @@ pub struct Scenario {
     pub watch: Vec<WatchGroup>,
     /// Fault injection commands.
     #[serde(default)]
-    pub fault: Vec<FaultCommand>,
+    pub fault: Vec<TimelineCommand>,
 }
 
 /// The default for [`Scenario::connections`].
@@ -258,7 +258,7 @@ fn ttl() -> TimeSpan {
 /// A command that runs while requests are sent.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct FaultCommand {
+pub struct TimelineCommand {
     /// When it starts, counted from the same moment as `duration`.
     pub at: TimeSpan,
     /// The command, passed to the shell verbatim.
@@ -268,7 +268,7 @@ pub struct FaultCommand {
     pub lasts: TimeSpan,
 }
 
-/// The default for [`FaultCommand::lasts`].
+/// The default for [`TimelineCommand::lasts`].
 fn lasts() -> TimeSpan {
     TimeSpan(Duration::from_secs(5))
 }

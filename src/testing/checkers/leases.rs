@@ -1,5 +1,5 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
-//! LeaseTimeToLive reports it from its grant to its end, and at no other time.
+//! LeaseTimeToLive reports it from its grant to its end, and never afterwards.
 
 use crate::history::{
     CallOutcome, GroundTruth, History, LeaseLife, RecordedRenewal, RecordedRequest, ResponseBody, SimTime,

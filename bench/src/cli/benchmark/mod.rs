@@ -14,7 +14,7 @@ use etchd_stdx::time::timestamp;
 use super::files;
 use super::run::target_of;
 use crate::benchmark::drive::{LoadDriver, LoadShape};
-use crate::benchmark::report::{ReportFormat, RunSamples as Times};
+use crate::benchmark::report::{ReportFormat, RunSummary};
 use crate::benchmark::samples::RequestSamples;
 
 type SubcommandMain = fn(&ArgMatches) -> Result<(), String>;
@@ -202,7 +202,7 @@ fn report(
     samples: RequestSamples,
     total: u64,
 ) -> Result<String, String> {
-    let times = Times::new(samples, total);
+    let times = RunSummary::new(samples, total);
     if let Some(directory) = perfdash_dir(arguments)? {
         let now = timestamp(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         let file = directory.join(format!("EtcdAPI_benchmark_{operation}_{now:.0}.json"));

@@ -35,7 +35,7 @@ pub fn read_if_memory_allows(
     data: &DataDirectory,
     on_progress: OnProgress<'_>,
 ) -> Result<Option<(RestoredState, RecoveryOutcome)>, RecoverError<DiskError>> {
-    let (config, guarded, hash_seed) = (wal::WalConfig::standard(), MemoryGuardedStore(data), 1);
+    let (config, guarded, hash_seed) = (wal::WalConfig::standard(), MemoryGuardedDirectory(data), 1);
     if memory::free_if_shared().is_none() {
         return read(config, data, hash_seed, on_progress).map(Some);
     }
@@ -61,9 +61,9 @@ fn spare_bytes() -> u64 {
 }
 
 /// A read-only data directory whose reads fail with [`ErrorKind::OutOfMemory`] before they take too much.
-struct MemoryGuardedStore<'a>(&'a DataDirectory);
+struct MemoryGuardedDirectory<'a>(&'a DataDirectory);
 
-impl MemoryGuardedStore<'_> {
+impl MemoryGuardedDirectory<'_> {
     fn require_spare_memory(&self, bytes: u64) -> Result<(), DiskError> {
         if bytes <= spare_bytes() { Ok(()) } else { self.fail("read", ErrorKind::OutOfMemory) }
     }
@@ -78,7 +78,7 @@ fn file_bytes(path: &std::path::Path) -> u64 {
     path.metadata().map_or(0, |metadata| metadata.len())
 }
 
-impl RecoveryDirectory for MemoryGuardedStore<'_> {
+impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
     type Error = DiskError;
 
     const PAGES: PageSource = DataDirectory::PAGES;

@@ -442,7 +442,7 @@ pub(super) fn log_node_report(
     }
 }
 
-/// The version without its patch number, as etcd logs it.
+/// Shortens `major.minor.patch` to `major.minor`, as etcd logs it.
 fn without_patch(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }

@@ -69,7 +69,7 @@ pub fn unusable_cas(settings: &TlsSettings) -> Vec<(usize, &'static str)> {
 /// as the server name (SNI), and rustls aborts the handshake unless that is a valid DNS name.
 pub fn has_invalid_server_name(url: &str) -> bool {
     let Some(url) = urls::parse(url).ok().filter(|url| url.scheme == UrlScheme::Https) else { return false };
-    // Go sends neither trailing dots, nor an IP address with or without a zone.
+    // Go sends neither trailing dots, nor an IP address with or without a zone. `ServerName` accepts IPv4.
     let host = url.host_port().map_or("", |(host, _)| host).trim_end_matches('.');
     !host.is_empty() && !host.contains(':') && ServerName::try_from(host).is_err()
 }

@@ -206,7 +206,7 @@ impl BackupRun {
 
     /// Handles the outcome of an effect. A turn must follow.
     pub fn handle(&mut self, outcome: EffectOutcome, now: ClockReading) {
-        let now = self.to_steady_time(now);
+        let now = self.read_steady_clock(now);
         match outcome {
             EffectOutcome::Probed(result) => {
                 let requested = self.probing.requested.take().expect("it was asked for");
@@ -288,7 +288,7 @@ impl BackupRun {
 
     /// Starts any work that is due. It also updates the status.
     pub fn turn(&mut self, now: ClockReading) {
-        let now = self.to_steady_time(now);
+        let now = self.read_steady_clock(now);
         self.turn_outbox(now.monotonic);
         if !self.is_stopping {
             self.turn_watch(now);
@@ -319,7 +319,7 @@ impl BackupRun {
     }
 
     /// Converts `now` to the steady clock. If the system clock was stepped, adds a `clock` note to the chain.
-    fn to_steady_time(&mut self, now: ClockReading) -> ClockReading {
+    fn read_steady_clock(&mut self, now: ClockReading) -> ClockReading {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
             return now;

@@ -12,7 +12,7 @@ use super::config::FrontConfig;
 use super::identity::CallerIdentity;
 use etchd_sequencer::node::View;
 use etchd_state::api::requests::{RangeRequest, TxnRequest};
-use etchd_state::api::rpcs::{RequiredPermission, Rpc};
+use etchd_state::api::rpcs::{Rpc, RpcPermission};
 use etchd_state::api::status::{self, Status};
 use etchd_state::auth::{AccessKind, AuthError, AuthState, Caller, rules};
 use etchd_stdx::types::LeaseId;
@@ -23,7 +23,7 @@ pub(super) enum RequiredAccess<'a> {
     /// Nothing more than the RPC itself.
     Nothing,
     /// To propose a log entry. Apply checks which keys it touches.
-    Entry,
+    Propose,
     /// To read keys. The fields are the key and the range end.
     Keys(&'a [u8], &'a [u8]),
     /// To watch keys, as the client names them.
@@ -84,7 +84,7 @@ pub(super) fn admit(
     config: &FrontConfig,
 ) -> Result<Admission, Status> {
     let permission = rpc.row().permission;
-    if permission == RequiredPermission::Open {
+    if permission == RpcPermission::Open {
         return Ok(Admission { identity: CallerIdentity::default() });
     }
     if view.auth.is_enabled() {
@@ -92,11 +92,9 @@ pub(super) fn admit(
             return Err(status::INVALID_AUTH_TOKEN);
         }
         check(permission, identity.caller(), wanted, view, config).map_err(AuthError::status)?;
-    } else if matches!(permission, RequiredPermission::Operator | RequiredPermission::Monitor)
-        && !identity.is_local()
-    {
+    } else if matches!(permission, RpcPermission::Operator | RpcPermission::Monitor) && !identity.is_local() {
         // Without users, as with kubeadm, only a certificate can identify an operator.
-        let may_look = identity.is_certified() && permission == RequiredPermission::Monitor;
+        let may_look = identity.is_certified() && permission == RpcPermission::Monitor;
         if !may_look {
             return Err(status::NOT_LOCAL);
         }
@@ -113,7 +111,7 @@ pub(super) fn may_see_usage(identity: CallerIdentity, view: &View, config: &Fron
 
 /// Checks the caller against an RPC's permission. Authentication must be enabled.
 fn check(
-    permission: RequiredPermission,
+    permission: RpcPermission,
     caller: Caller<'_>,
     wanted: RequiredAccess<'_>,
     view: &View,
@@ -121,13 +119,13 @@ fn check(
 ) -> Result<(), AuthError> {
     let auth = &view.auth;
     match permission {
-        RequiredPermission::Open | RequiredPermission::AtApply => Ok(()),
-        RequiredPermission::User => rules::check_user(auth, caller),
-        RequiredPermission::Admin | RequiredPermission::Operator => rules::check_admin(auth, caller),
-        RequiredPermission::Monitor => rules::check_monitor(auth, caller, config.monitoring_role.as_deref()),
-        RequiredPermission::Keys => check_keys(auth, caller, wanted, view),
-        RequiredPermission::AdminToChange => match wanted {
-            RequiredAccess::Entry => rules::check_admin(auth, caller),
+        RpcPermission::Open | RpcPermission::AtApply => Ok(()),
+        RpcPermission::User => rules::check_user(auth, caller),
+        RpcPermission::Admin | RpcPermission::Operator => rules::check_admin(auth, caller),
+        RpcPermission::Monitor => rules::check_monitor(auth, caller, config.monitoring_role.as_deref()),
+        RpcPermission::Keys => check_keys(auth, caller, wanted, view),
+        RpcPermission::AdminToChange => match wanted {
+            RequiredAccess::Propose => rules::check_admin(auth, caller),
             _ => rules::check_user(auth, caller),
         },
     }
@@ -142,7 +140,7 @@ fn check_keys(
 ) -> Result<(), AuthError> {
     let leases = &view.leases;
     match wanted {
-        RequiredAccess::Entry => Ok(()),
+        RequiredAccess::Propose => Ok(()),
         RequiredAccess::Keys(key, range_end) => {
             rules::check_range(auth, caller, key, range_end)?;
             rules::check_current(auth, caller)

@@ -25,7 +25,7 @@ use etchd_state::api::codec::Encode;
 use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::{InternalRequest, LogOperation};
 use etchd_state::api::responses::{self, BodyBuilder, ResponseHeader};
-use etchd_state::api::rpcs::{RequestPriority, RequiredPermission};
+use etchd_state::api::rpcs::{RequestPriority, RpcPermission};
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::status_of;
 use etchd_state::auth::Caller;
@@ -201,7 +201,7 @@ impl<'a> IncomingRequest<'a> {
 
     /// True if the member has to apply more of the log before it can know the sender.
     pub(super) fn is_ahead(&self) -> bool {
-        self.identity.is_ahead() && self.responder.origin.rpc.row().permission != RequiredPermission::Open
+        self.identity.is_ahead() && self.responder.origin.rpc.row().permission != RpcPermission::Open
     }
 
     /// The user of the request's token, if users and roles have not changed since it was issued. An older

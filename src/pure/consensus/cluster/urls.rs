@@ -112,7 +112,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
     Ok(urls)
 }
 
-/// Parses one URL.
+/// Parses `http(s)://host:port` without a path, or a `unix(s)` URL.
 pub fn parse(text: &str) -> Result<Url, UrlError> {
     let parts = split(text).map_err(|reason| UrlError(format!("parse {text:?}: {reason}")))?;
     let scheme = match parts.scheme.to_ascii_lowercase().as_str() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
-use super::hashes::{HashCache, HashRequester};
+use super::hashes::{HashRequester, KeySpaceHasher};
 use super::messages::QueryOrigin;
 use super::read_index::{ReadIndex, ReadIndexRequester};
 use super::reports::{ComparedData, NodeReport};
@@ -97,7 +97,7 @@ impl CorruptionChecker {
     }
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
-    pub(super) fn may_serve(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) -> bool {
+    pub(super) fn may_serve(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher) -> bool {
         // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
         if !is_wanted || !has_others(core) || core.is_shadow() {
@@ -111,7 +111,7 @@ impl CorruptionChecker {
 
     /// Begins a comparison that is due. Only the leader makes the periodic ones, but any member compares during a
     /// CORRUPT alarm.
-    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher) {
         if self.running.is_some() {
             return;
         }
@@ -154,7 +154,7 @@ impl CorruptionChecker {
 
     /// Starts a comparison. Compactions use their known hashes. The others first request this member's hash: of
     /// the current revision (0), or of the middle of the range that is being bisected.
-    fn begin(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache, what: ComparedData) {
+    fn begin(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher, what: ComparedData) {
         let taken = hashes.compaction_hashes().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
         let (own, awaited, responses) = (None, 0, Vec::new());

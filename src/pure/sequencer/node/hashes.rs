@@ -21,7 +21,7 @@ const KEPT: usize = 10;
 
 /// The hashes that are known, and those that were requested.
 #[derive(Default)]
-pub(super) struct HashCache {
+pub(super) struct KeySpaceHasher {
     /// The hashes of the newest compactions, sorted by revision.
     taken: Arc<Vec<HistoryHash>>,
     taking: Option<CompactionHashWalk>,
@@ -50,10 +50,10 @@ pub(super) enum HashRequester {
 /// A hash, or the reason why the revision can't be read.
 pub(super) type HashResult = Result<HistoryHash, OutOfReach>;
 
-impl HashCache {
+impl KeySpaceHasher {
     /// True if a compaction should be hashed. No member requests the hashes of replayed ones. A hash reads all
-    /// records, so with records in files it is computed only if members compare such hashes.
-    pub(super) fn is_wanted_for_compactions(core: &SharedNodeState) -> bool {
+    /// records, so with records in files it is computed only if members or a shadow compare such hashes.
+    pub(super) fn should_hash_compaction(core: &SharedNodeState) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }

@@ -11,7 +11,8 @@ const KEY_BYTES: u64 = 130;
 /// The extra bytes per key that startup needs to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
 
-/// The bytes that starting with this store needs beyond what its keys take now.
+/// The bytes that starting with this store needs beyond what its keys take now: space to sort them, and what an
+/// unfinished cleaning pass has freed.
 pub(super) fn start_bytes(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }

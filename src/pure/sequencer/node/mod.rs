@@ -89,7 +89,7 @@ use core::StopState;
 use corruption::CorruptionChecker;
 use data_age::DataAge;
 use foreign_leader::ForeignLeader;
-use hashes::{HashCache, HashRequester};
+use hashes::{HashRequester, KeySpaceHasher};
 use install::InstallProgress;
 use leader_queries::LeaderQueries;
 use leader_transfer::LeaderTransfer;
@@ -156,7 +156,7 @@ pub struct SequencerNode {
     self_repair: SelfRepair,
     /// Set if the member was started as a shadow.
     shadow: Option<Box<ShadowVerifier>>,
-    hashes: HashCache,
+    hashes: KeySpaceHasher,
     /// Cleaning and hashing get no slice while records are fetched for one of them.
     cleaning_wait: FetchWait,
     auto_compactor: AutoCompactor,
@@ -237,7 +237,7 @@ impl SequencerNode {
             corruption: CorruptionChecker::default(),
             self_repair: SelfRepair::default(),
             shadow: None,
-            hashes: HashCache::default(),
+            hashes: KeySpaceHasher::default(),
             cleaning_wait: FetchWait::default(),
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
@@ -1170,7 +1170,7 @@ impl SequencerNode {
                 self.reported_alarms.changed(core, index);
                 self.leases.alarms_changed(core);
             }
-            ApplyOutcome::Compaction { previous, .. } if HashCache::is_wanted_for_compactions(core) => {
+            ApplyOutcome::Compaction { previous, .. } if KeySpaceHasher::should_hash_compaction(core) => {
                 self.hashes.compacted(*previous, core.applier.store().compact_revision());
             }
             ApplyOutcome::Txn(response) => core.counters.add_txn(response),

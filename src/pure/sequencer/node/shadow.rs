@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::config::ShadowConfig;
 use super::core::SharedNodeState;
 use super::effects::NodeEffect;
-use super::hashes::{HashCache, HashRequester};
+use super::hashes::{HashRequester, KeySpaceHasher};
 use super::messages::QueryOrigin;
 use super::reports::{NodeReport, ShadowFinding};
 use etchd_consensus::cluster::{Member, are_same_members};
@@ -162,7 +162,7 @@ impl ShadowVerifier {
 
     /// Writes the verdict if that is due. Then ends the running comparison if it is decided, or starts the next
     /// hash or comparison. A promoted shadow only reports its promotion, once.
-    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut HashCache) {
+    pub(super) fn turn(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher) {
         self.write_verdict_if_due(core);
         if !core.is_shadow() {
             if !std::mem::replace(&mut self.has_reported_vote, true) {

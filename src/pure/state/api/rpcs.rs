@@ -20,7 +20,7 @@ pub enum StreamingKind {
 
 /// The permission that a caller needs while authentication is on. It is checked before the request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequiredPermission {
+pub enum RpcPermission {
     /// Anyone may call it, and any token is ignored.
     Open,
     /// Anyone may call it, but a token, if present, must be valid. The request becomes a log entry, and apply
@@ -110,7 +110,7 @@ pub struct RpcSpec {
     /// How many messages each side sends.
     pub kind: StreamingKind,
     /// The permission that the caller needs.
-    pub permission: RequiredPermission,
+    pub permission: RpcPermission,
     /// How far apply may lag.
     pub priority: RequestPriority,
     /// How its requests are scheduled.
@@ -170,7 +170,7 @@ macro_rules! rpcs {
             service: $service,
             method: $method,
             kind: StreamingKind::$kind,
-            permission: RequiredPermission::$permission,
+            permission: RpcPermission::$permission,
             priority: RequestPriority::$priority,
             class: SchedulingClass::$class,
             served_by: ServedBy::$served_by,

@@ -146,6 +146,7 @@ impl DeadRecords {
         self.bits.get(byte).is_some_and(|bits| bits >> bit & 1 == 1)
     }
 
+    /// The position in the bitmap of the record at this file offset.
     fn byte_and_bit(offset: usize) -> (usize, usize) {
         let piece = (offset - HEADER_BYTES) / RECORD_BYTES_MIN;
         (piece / 8, piece % 8)

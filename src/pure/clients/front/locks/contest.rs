@@ -27,7 +27,7 @@ pub(crate) fn without_code(status: Status) -> Status {
 
 /// Proposes a transaction whose response is only a header.
 pub(crate) fn propose_header_only_txn(request: &mut IncomingRequest<'_>, txn: &TxnRequest) -> HandlerResult {
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
     Ok(admitted.send_request(SequencerRequest::Propose(proposal), CallState::InnerTxn))
 }

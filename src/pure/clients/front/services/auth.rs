@@ -35,7 +35,7 @@ pub(crate) fn propose_operation<T: Decode + Default>(
     {
         return Err(status::INVALID_PERMISSION_TYPE);
     }
-    propose(request.admit(RequiredAccess::Entry)?, operation)
+    propose(request.admit(RequiredAccess::Propose)?, operation)
 }
 
 fn propose(mut admitted: AdmittedRequest<'_, '_>, operation: AuthOperation) -> HandlerResult {
@@ -51,7 +51,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, revision: Revision, response: &Aut
 /// Proposes a new user, after hashing its password unless it has the option `no_password`.
 pub(crate) fn user_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let user: AuthUserAddRequest = decode_request(request.message)?;
-    let admitted = request.admit(RequiredAccess::Entry)?;
+    let admitted = request.admit(RequiredAccess::Propose)?;
     if user.options.is_some_and(|options| options.no_password) {
         return propose(admitted, AuthOperation::UserAdd(user));
     }
@@ -62,7 +62,7 @@ pub(crate) fn user_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
 /// Proposes a new password, after hashing it unless it is empty.
 pub(crate) fn change_password(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
-    let admitted = request.admit(RequiredAccess::Entry)?;
+    let admitted = request.admit(RequiredAccess::Propose)?;
     if change.password.0.is_empty() {
         // As in etcd, the client's hash is stored. Without one, no password matches any more.
         return propose(admitted, AuthOperation::UserChangePassword(change));
@@ -85,7 +85,7 @@ fn hash_password(
 /// Starts a login with the password check.
 pub(crate) fn authenticate(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let login: AuthenticateRequest = decode_request(request.message)?;
-    check_password(request.admit(RequiredAccess::Entry)?, login)
+    check_password(request.admit(RequiredAccess::Propose)?, login)
 }
 
 /// Looks up a user and starts the comparison of the password.

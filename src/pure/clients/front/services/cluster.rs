@@ -52,7 +52,7 @@ pub(crate) fn member_promote(request: &mut IncomingRequest<'_>) -> HandlerResult
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
     let query = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
-    Ok(request.admit(RequiredAccess::Entry)?.request_change(query, id))
+    Ok(request.admit(RequiredAccess::Propose)?.request_change(query, id))
 }
 
 /// Admits the request, and sends a configuration change for `member` to the sequencer. `context` is the encoded
@@ -63,7 +63,7 @@ fn change_members(
     member: u64,
     context: Vec<u8>,
 ) -> HandlerResult {
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let id = admitted.context.config.ids.next();
     let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
     Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))

@@ -21,7 +21,7 @@ mod action {
 pub(crate) fn downgrade(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let downgrade: DowngradeRequest = decode_request(request.message)?;
     let wanted =
-        if downgrade.action == action::VALIDATE { RequiredAccess::Nothing } else { RequiredAccess::Entry };
+        if downgrade.action == action::VALIDATE { RequiredAccess::Nothing } else { RequiredAccess::Propose };
     let mut admitted = request.admit(wanted)?;
     let view = admitted.view;
     let change = match downgrade.action {

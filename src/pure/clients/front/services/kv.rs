@@ -266,7 +266,7 @@ pub(crate) fn read_range_stream(
 pub(crate) fn put(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let put = PutView::decode(request.message).map_err(Status::undecodable_request)?;
     validate::validate_put(&put)?;
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let proposal = admitted.proposal(cost::of_put(&put), |header| log_payload::encode_put(header, &put))?;
     Ok(admitted.propose(proposal))
 }
@@ -285,7 +285,7 @@ pub(crate) fn respond_to_put(to: &mut Responder<'_>, revision: Revision, previou
 pub(crate) fn delete_range(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, delete): (_, DeleteRangeRequest) = (request.message, decode_request(request.message)?);
     validate::validate_delete_range(&delete)?;
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     // The cost is 0, so that a delete is allowed when the quota is exceeded.
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &delete))?;
     Ok(admitted.propose(proposal))
@@ -315,7 +315,7 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
         let run = Box::new(TxnRun::new(txn));
         return Ok(admitted.read(CallState::Txn { run, revision, compact_revision }));
     }
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let mut proposal =
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
     proposal.is_plain = need::is_plain(&txn);
@@ -428,7 +428,7 @@ fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
 /// Proposes a compaction. With `physical`, the response waits until the cleaner has finished.
 pub(crate) fn compact(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let mut proposal =
         admitted.proposal(0, |header| log_payload::encode_raw(header, message, &compaction))?;
     proposal.until_clean = compaction.physical;

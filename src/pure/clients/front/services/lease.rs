@@ -27,7 +27,7 @@ const KEEPALIVE_RESPONSE_BYTES: usize = 64;
 pub(crate) fn grant(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LeaseGrantRequest { ttl, id, .. } = decode_request(request.message)?;
     let grant = grant_entry(request, ttl, id);
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let proposal = admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))?;
     Ok(admitted.propose(proposal))
 }
@@ -55,7 +55,7 @@ pub(crate) fn respond_to_grant(to: &mut Responder<'_>, revision: Revision, id: L
 
 pub(crate) fn revoke(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, revoke): (_, LeaseRevokeRequest) = (request.message, decode_request(request.message)?);
-    let mut admitted = request.admit(RequiredAccess::Entry)?;
+    let mut admitted = request.admit(RequiredAccess::Propose)?;
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &revoke))?;
     Ok(admitted.propose(proposal))
 }

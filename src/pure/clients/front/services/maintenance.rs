@@ -85,7 +85,7 @@ fn saturating_i64(bytes: u64) -> i64 {
 /// Raft log, as in etcd.
 pub(crate) fn alarm(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
-    let wanted = if alarm.action == action::GET { RequiredAccess::Nothing } else { RequiredAccess::Entry };
+    let wanted = if alarm.action == action::GET { RequiredAccess::Nothing } else { RequiredAccess::Propose };
     let mut admitted = request.admit(wanted)?;
     match alarm.action {
         // A member with a full disk may be unable to append to its log, and shows an alarm that the others do not
@@ -227,6 +227,6 @@ pub(crate) fn defragment(request: &mut IncomingRequest<'_>) -> HandlerResult {
 pub(crate) fn move_leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
     Ok(request
-        .admit(RequiredAccess::Entry)?
+        .admit(RequiredAccess::Propose)?
         .send_request(SequencerRequest::MoveLeader(MemberId(target_id)), CallState::Requested))
 }

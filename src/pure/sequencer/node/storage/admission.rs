@@ -206,7 +206,11 @@ impl WriteAdmission {
 
     /// Makes a new leader recheck those of its own requests that it admitted as a follower and could not forward.
     #[inline]
-    pub(super) fn recall_unproposed(&mut self, core: &mut SharedNodeState, memory: &MemoryPolicy) {
+    pub(super) fn recheck_unproposed_if_memory_is_tight(
+        &mut self,
+        core: &mut SharedNodeState,
+        memory: &MemoryPolicy,
+    ) {
         if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
                 self.put_back(core.now, AdmissionRequest::Own(ticket, proposal));

@@ -478,7 +478,7 @@ impl StorageManager {
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
-        self.admission.recall_unproposed(core, &self.memory);
+        self.admission.recheck_unproposed_if_memory_is_tight(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
             let is_late = core.now.since(since) >= core.request_timeout();
             match request {
