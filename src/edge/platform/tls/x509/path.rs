@@ -240,13 +240,15 @@ impl PathSearch<'_> {
         is_root: bool,
     ) -> Result<(), ChainError> {
         let child = path[path.len() - 1];
-        // CAs that have cross-signed each other would otherwise form a loop.
-        let is_same_entity = |other: &&Certificate<'_>| {
+        // CAs that have cross-signed each other would otherwise form a loop. Go stops looking for one at the first
+        // certificate that differs from the issuer only in whether it has alternative names.
+        let names = issuer.extensions.raw_names;
+        let is_same_ca = |other: &&&Certificate<'_>| {
             other.fields.subject == issuer.fields.subject
                 && other.fields.public_key == issuer.fields.public_key
-                && other.extensions.raw_names == issuer.extensions.raw_names
         };
-        if path.iter().any(is_same_entity) {
+        let earlier_names = path.iter().filter(is_same_ca).map(|other| other.extensions.raw_names);
+        if earlier_names.take_while(|other| other.is_some() == names.is_some()).any(|other| other == names) {
             return Err(ChainError::UnknownIssuer);
         }
         if child.algorithm == SignatureAlgorithm::Unsupported {
