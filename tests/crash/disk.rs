@@ -284,7 +284,7 @@ fn a_failed_writeback_ends_the_process_before_the_checkpoint_counts() {
 fn a_failed_log_has_its_own_exit_code() {
     let arguments = ["etchd", "--data-dir", "nowhere"].map(Into::into).to_vec();
     let exit = run_with(arguments, Vec::new(), |_| {
-        Ok(StopReason::LogFailed {
+        Ok(StopReason::DiskFailed {
             what: "a write to the log failed".into(),
             advice: "check the disk".into(),
         })

@@ -41,8 +41,8 @@ pub enum StopReason {
     Finished,
     /// A signal requested the stop. The process must terminate with the same signal.
     Signal(StopSignal),
-    /// A WAL write or fsync failed. Nothing was acknowledged after that, and the exit code is 74.
-    LogFailed {
+    /// A write failed, or a file is corrupt. Nothing was acknowledged after that, and the exit code is 74.
+    DiskFailed {
         /// What happened, and to which object.
         what: String,
         /// What the operator can do.

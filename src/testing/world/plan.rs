@@ -562,8 +562,8 @@ impl RunPlan {
         self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
     }
 
-    /// True if a watcher's queue holds a single event, so that it can wait for a slow fetch for each one that
-    /// it has missed.
+    /// True if fetches have the slowest ordinary delay and a watcher's queue holds a single event. A watcher can then
+    /// wait for one fetch per event that it has missed.
     pub(super) fn fetches_each_event(&self) -> bool {
         self.fetch_delay == 50 * MILLI && self.queue_bytes_max < 1 << 10
     }

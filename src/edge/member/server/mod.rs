@@ -651,12 +651,12 @@ fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoo
             StopReason::Finished
         }
         LoopExit::Fatal(invalid) => fatal_stop(&invalid),
-        LoopExit::LogFailed(error) => StopReason::LogFailed {
+        LoopExit::LogFailed(error) => StopReason::DiskFailed {
             what: format!("a write to the data directory failed: {error}"),
             advice: "no write was acknowledged after the failure; check the disk, then restart the server"
                 .to_owned(),
         },
-        LoopExit::InstallFailed(error) => StopReason::LogFailed {
+        LoopExit::InstallFailed(error) => StopReason::DiskFailed {
             what: format!("failed to install a snapshot from a peer: {error}"),
             advice: "check the disk and its free space, then restart the server, which resumes the install"
                 .to_owned(),
@@ -689,7 +689,7 @@ fn fatal_stop(invalid: &FatalError) -> StopReason {
     let (what, advice) = match invalid {
         FatalError::Corrupt { name, corruption } => {
             let what = format!("the checkpoint is corrupt at {name}: {corruption}");
-            return StopReason::LogFailed { what, advice: CORRUPTION_ADVICE.to_owned() };
+            return StopReason::DiskFailed { what, advice: CORRUPTION_ADVICE.to_owned() };
         }
         FatalError::HashMismatch { revision } => {
             (format!("a majority of the voters has another hash at revision {revision}"), CORRUPTION_ADVICE.to_owned())

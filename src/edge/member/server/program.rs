@@ -179,7 +179,7 @@ fn start(
     match serve(config) {
         Ok(StopReason::Finished) => ProcessExit::Code(0),
         Ok(StopReason::Signal(signal)) => ProcessExit::Signal(signal),
-        Ok(StopReason::LogFailed { what, advice }) => {
+        Ok(StopReason::DiskFailed { what, advice }) => {
             tracing::error!(target: FATAL, error = %what, what_to_do = %advice, "server failed");
             ProcessExit::Code(EXIT_LOG_FAILED)
         }

@@ -395,9 +395,9 @@ impl Raft {
         self.engine.step(message).unwrap_or_else(|error| panic!("{kind:?} was refused: {error}"));
     }
 
-    /// Applies the membership change of an entry, and returns the new membership. `None` means that the change had
-    /// no effect. A leader that is removed steps down, and its followers campaign early. Call it before
-    /// [`Raft::handle_applied`] for that entry.
+    /// Applies the membership change of an entry, and returns the new membership. Pass `None` if the entry's
+    /// change was rejected or is ignored. A leader that is removed steps down, and its followers campaign early. Call
+    /// it before [`Raft::handle_applied`] for that entry.
     ///
     /// # Errors
     /// The change would leave no voter. Nothing was changed.

@@ -64,7 +64,7 @@ pub trait JsonMessage: fmt::Debug + Send {
     /// The bytes of memory that the message uses, without memory that is kept for other reasons anyway.
     fn held_bytes(&self) -> usize;
 
-    /// The pieces that the message still holds.
+    /// The pieces that are not converted yet. The caller may replace one that shares memory with a copy.
     fn pieces(&mut self) -> &mut [ResponsePiece];
 
     /// A message that will write the same JSON. It shares the pieces.

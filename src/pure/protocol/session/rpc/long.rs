@@ -58,9 +58,9 @@ impl LongMessages {
         (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
     }
 
-    /// The pause grows with the bytes, so that a long round trip or a busy client doubles them only a few
-    /// times.
-    fn pause(&self) -> Duration {
+    /// How long admitted messages may make no progress before more bytes are admitted. It doubles with them, so that
+    /// a long round trip or a busy client causes few doublings.
+    fn stall_timeout(&self) -> Duration {
         Duration::from_millis(LONG_MESSAGE_PAUSE_MILLISECONDS << self.doublings)
     }
 }
@@ -90,7 +90,7 @@ impl RpcSession {
                 }
                 self.admit_long();
                 if !self.long.waiting.is_empty() && self.long.check_at.is_none() {
-                    self.long.check_at = Some(self.connection.received_at() + self.long.pause());
+                    self.long.check_at = Some(self.connection.received_at() + self.long.stall_timeout());
                 }
             }
             // Padding has used up a part of the window, and may use more.
@@ -149,7 +149,7 @@ impl RpcSession {
         if !mem::replace(&mut self.long.is_excused, is_held_up) && !is_held_up {
             self.long.doublings += 1;
         }
-        self.long.check_at = Some(now + self.long.pause());
+        self.long.check_at = Some(now + self.long.stall_timeout());
         self.admit_long();
     }
 
