@@ -189,8 +189,7 @@ def main():
                 is_comparable = timed_out or not retries.is_go_timeout(their_text)
                 excused = {name for name in failed if is_comparable and there.get(name) is not True}
                 # Many of these tests give a busy machine too little time.
-                is_flaky = timed_out or retries.is_cleanup_race(text)
-                again = server.run(program, test)[0] if is_flaky and failed - excused else {}
+                again = server.run(program, test)[0] if timed_out and failed - excused else {}
                 for name in failed:
                     if name in excused:
                         results[name] = "fails on etcd too"
