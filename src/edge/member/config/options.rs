@@ -661,7 +661,11 @@ fn check_all(
 /// The flags that etcd 3.7 warns about, with its messages.
 const DEPRECATED: [(&str, &str); 2] = [
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
-    ("v2-deprecation", "--v2-deprecation is deprecated and scheduled for removal in v3.8."),
+    (
+        "v2-deprecation",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+         user input. etchd still reads it to decide whether a takeover or a join may drop v2 keys.",
+    ),
 ];
 
 /// True if the value equals one of these texts.
