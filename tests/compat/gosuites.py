@@ -193,6 +193,8 @@ def main():
                 for name in failed:
                     if name in excused:
                         results[name] = "fails on etcd too"
+                    elif retries.is_cleanup_race(text):
+                        results[name] = "only its cleanup fails"
                     elif again.get(name) is True:
                         results[name] = "passes at the second try"
                 # A rare failure may not come back for a run with --keep.

@@ -62,6 +62,11 @@ class Retries(unittest.TestCase):
             with self.subTest(failure):
                 self.assertFalse(passes(failure))
 
+    def test_go_suites_excuse_a_cleanup_race_only_if_it_is_alone(self):
+        race = "    testing.go:1464: TempDir RemoveAll cleanup: unlinkat /d/member/etchd: directory not empty\n"
+        self.assertTrue(retries.is_cleanup_race(race))
+        self.assertFalse(retries.is_cleanup_race("    kv_test.go:7: revision 4 is missing\n" + race))
+
     def test_go_suites_retry_only_timeouts(self):
         log = "    logger.go:146: WARN context deadline exceeded\n"
         testify = "    kv_test.go:9: \n        \tError Trace:\tkv_test.go:9\n        \tError:\t{}:\n        \t\t" + DEADLINE

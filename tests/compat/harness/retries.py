@@ -5,8 +5,10 @@ That includes a condition that never came true, such as equal hashes, and a test
 """
 
 import re
+from collections.abc import Callable
 
 TIMEOUT = re.compile(r"context deadline exceeded|etcdserver: request timed out|i/o timeout")
+CLEANUP_RACE = re.compile(r"TempDir RemoveAll cleanup: .*: directory not empty")
 VIOLATION = re.compile(r"WRONG|FAILED|AssertionError|panicked|panic:")
 
 
@@ -22,12 +24,19 @@ def is_timeout(output: str) -> bool:
 
 
 def is_go_timeout(output: str) -> bool:
-    """Returns whether the verbose output of a Go test shows nothing but timeouts.
+    """Returns whether the verbose output of a Go test shows nothing but timeouts."""
+    return _has_only(output, _is_timeout_message)
 
-    Go prints t.Log and t.Error alike, so every message counts as a failure, except those of etcd's logger and setup.
-    """
+
+def is_cleanup_race(output: str) -> bool:
+    """Returns whether a Go test only failed to delete the directory of a server whose exit it did not wait for."""
+    return _has_only(output, lambda text: bool(CLEANUP_RACE.fullmatch(text)))
+
+
+def _has_only(output: str, is_harmless: Callable[[str], bool]) -> bool:
+    # Go prints t.Log and t.Error alike, so every message counts as a failure, except those of etcd's logger and setup.
     messages = re.findall(r"^( +)(?!logger\.go|before\.go)\S+\.go:\d+: ?(.*(?:\n\1 .*)*)", output, re.MULTILINE)
-    return bool(messages) and not VIOLATION.search(output) and all(_is_timeout_message(text) for _, text in messages)
+    return bool(messages) and not VIOLATION.search(output) and all(is_harmless(text) for _, text in messages)
 
 
 def _is_timeout_message(text: str) -> bool:
