@@ -726,8 +726,8 @@ mod tests {
             .expect("they can be written");
         let server = listen_secure(StubServer::new(1_000_000, &[], None), certificates.server_config());
         let endpoints = vec![format!("https://{}", server.endpoint).parse().expect("an address")];
-        let access = |authorities| {
-            let security = ClientSettings { authorities: Some(authorities), ..ClientSettings::default() };
+        let access = |ca_file| {
+            let security = ClientSettings { ca_file: Some(ca_file), ..ClientSettings::default() };
             let login = LoginCredentials { user: "root".into(), password: "x".into() };
             ClientCredentials::new(&endpoints, &security, Some(login)).expect("the files are there")
         };

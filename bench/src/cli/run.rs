@@ -148,7 +148,7 @@ pub fn target_of<'a>(
     let file = |name: &str| arguments.get_one::<PathBuf>(name).cloned();
     let security = ClientSettings {
         identity: [file("cert").unwrap_or_default(), file("key").unwrap_or_default()],
-        authorities: file("cacert"),
+        ca_file: file("cacert"),
         trusts_all: arguments.get_flag("insecure-skip-tls-verify"),
     };
     let password = arguments.get_one::<String>("password");

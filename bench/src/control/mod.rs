@@ -121,12 +121,12 @@ enum ClientTls {
 
 /// The TLS configuration of a gateway client: trusted CAs and the client certificate.
 fn gateway_config(settings: &ClientSettings) -> Result<ClientConfig, Box<dyn std::error::Error>> {
-    let authorities = match &settings.authorities {
-        Some(authorities) if !settings.trusts_all => authorities,
+    let ca_file = match &settings.ca_file {
+        Some(ca_file) if !settings.trusts_all => ca_file,
         _ => return Err("--cacert is required, and --insecure-skip-tls-verify is not supported".into()),
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_file_iter(authorities)?.flatten());
+    roots.add_parsable_certificates(CertificateDer::pem_file_iter(ca_file)?.flatten());
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
@@ -723,8 +723,8 @@ mod tests {
             ("https", &secure, "root.pem", "Set --cacert to the CA"),
         ] {
             let endpoints = [format!("{scheme}://{}", server.endpoint).parse().expect("an address")];
-            let authorities = Some(certificates.file(authority));
-            let security = ClientSettings { authorities, ..ClientSettings::default() };
+            let ca_file = Some(certificates.file(authority));
+            let security = ClientSettings { ca_file, ..ClientSettings::default() };
             let access = ClientCredentials::new(&endpoints, &security, None).expect("the file is there");
             let version =
                 ControlConnection::open(&endpoints[0], &access).and_then(|mut control| control.version());

@@ -52,8 +52,8 @@ fn files(keys: KeyAlgorithm) -> Result<Vec<(String, String)>, rcgen::Error> {
     };
     let mut params = CertificateParams::new([])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, key()?)?;
-    let mut files = vec![("ca.pem".to_owned(), authority.pem())];
+    let ca = CertifiedIssuer::self_signed(params, key()?)?;
+    let mut files = vec![("ca.pem".to_owned(), ca.pem())];
     for name in ["server", "root"] {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
         params.distinguished_name.push(DnType::CommonName, name);
@@ -61,7 +61,7 @@ fn files(keys: KeyAlgorithm) -> Result<Vec<(String, String)>, rcgen::Error> {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.extended_key_usages.extend((name == "server").then_some(ExtendedKeyUsagePurpose::ServerAuth));
         let key = key()?;
-        files.push((format!("{name}.pem"), params.signed_by(&key, &authority)?.pem()));
+        files.push((format!("{name}.pem"), params.signed_by(&key, &ca)?.pem()));
         files.push((format!("{name}.key"), key.serialize_pem()));
     }
     Ok(files)

@@ -206,7 +206,7 @@ impl LocalCluster {
         let peer_scheme = if has_peer_tls { "https" } else { "http" };
         if let Some(certificates) = &certificates {
             let file = |name| certificates.file(name);
-            settings.authorities = Some(file("ca.pem"));
+            settings.ca_file = Some(file("ca.pem"));
             files.extend([("--cert-file", file("server.pem")), ("--key-file", file("server.key"))]);
             if matches!(security, TransportSecurity::Mutual(_)) {
                 settings.identity = [file("root.pem"), file("root.key")];
@@ -367,7 +367,7 @@ impl LocalCluster {
         let mut flags =
             vec![format!("--endpoints=http{}://{authority}", if *is_secure { "s" } else { "" }).into()];
         let [certificate, key] = &self.settings.identity;
-        let files = self.settings.authorities.iter().chain([certificate, key]);
+        let files = self.settings.ca_file.iter().chain([certificate, key]);
         for (flag, file) in ["--cacert", "--cert", "--key"].into_iter().zip(files).filter(|_| *is_secure) {
             flags.extend([flag.into(), file.into()]);
         }

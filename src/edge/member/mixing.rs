@@ -184,7 +184,7 @@ fn has_v2_keys(client_url: &str, secure: Option<&PeerTls>) -> bool {
 /// on. Returns `None` if the member does not respond to this client.
 fn conditions_at(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<DivergenceConditions> {
     // Nothing secret is sent, and a forged response can only stop this start or leave it unchecked.
-    let security = tls::ClientSettings { identity, authorities: None, trusts_all: true };
+    let security = tls::ClientSettings { identity, ca_file: None, trusts_all: true };
     let tls = tls::TlsClient::new(&security).ok()?;
     let access = ClientOptions {
         dial_timeout: SHORT_TIMEOUT,

@@ -113,7 +113,7 @@ fn read_connection_settings(
     };
     let security = tls::ClientSettings {
         identity: [path("cert")?, path("key")?],
-        authorities: Some(path("cacert")?).filter(|path| !path.as_os_str().is_empty()),
+        ca_file: Some(path("cacert")?).filter(|path| !path.as_os_str().is_empty()),
         trusts_all: parse_bool_flag(SKIP_VERIFY, &flag(SKIP_VERIFY)?)?,
     };
     match security.identity.each_ref().map(|path| path.as_os_str().is_empty()) {
@@ -361,8 +361,7 @@ pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
 /// Prefixes the error about an unusable TLS file with the flags that name the file.
 fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
     let is_about = |path: &PathBuf| why.contains(&format!(" {}:", path.display()));
-    let flags =
-        if security.authorities.as_ref().is_some_and(is_about) { "--cacert" } else { "--cert and --key" };
+    let flags = if security.ca_file.as_ref().is_some_and(is_about) { "--cacert" } else { "--cert and --key" };
     format!("{flags}: {why}")
 }
 
@@ -370,20 +369,20 @@ fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
 fn advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
-    match (mismatch, &security.authorities) {
+    match (mismatch, &security.ca_file) {
         (TlsMismatch::ServerIsPlain, _) => {
             format!("the server is not using TLS: try --endpoints {plain}://{address}")
         }
-        (TlsMismatch::ServerIsEncrypted, authorities) => {
-            let more = if authorities.is_none() && !security.trusts_all { " --cacert FILE" } else { "" };
+        (TlsMismatch::ServerIsEncrypted, ca_file) => {
+            let more = if ca_file.is_none() && !security.trusts_all { " --cacert FILE" } else { "" };
             format!("the server seems to expect TLS: try --endpoints {plain}s://{address}{more}")
         }
-        (TlsMismatch::UnknownAuthority, None) => {
+        (TlsMismatch::UnknownCa, None) => {
             "the server's certificate is signed by an unknown authority: pass the CA certificate with \
              --cacert"
                 .to_owned()
         }
-        (TlsMismatch::UnknownAuthority, Some(file)) => {
+        (TlsMismatch::UnknownCa, Some(file)) => {
             let cause =
                 tls::read_again(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();

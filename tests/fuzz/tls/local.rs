@@ -51,7 +51,7 @@ pub(super) static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     };
     let settings = TlsSettings::new(file("crt", certificate.pem()), file("key", key.serialize_pem()));
     let server = Arc::new(TlsServer::new(&settings).expect("loads"));
-    let settings = TlsSettings { authorities: Some(file("ca", ca.pem())), checks_address: true, ..settings };
+    let settings = TlsSettings { ca_file: Some(file("ca", ca.pem())), checks_address: true, ..settings };
     let members = PeerTls::new(&settings, false).expect("loads");
     let [client_threads, peer_threads] =
         [&server, members.server()].map(|server| HandshakeThreads::start(server, 1, 1).expect("starts"));

@@ -93,7 +93,7 @@ impl DiscoveryService {
         let path = |name: &str| PathBuf::from(options.text(name));
         let security = ClientSettings {
             identity: [path("discovery-cert"), path("discovery-key")],
-            authorities: Some(path("discovery-cacert")).filter(|path| !path.as_os_str().is_empty()),
+            ca_file: Some(path("discovery-cacert")).filter(|path| !path.as_os_str().is_empty()),
             trusts_all: options.bool("discovery-insecure-skip-tls-verify"),
         };
         let is_secure =

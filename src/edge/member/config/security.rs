@@ -150,7 +150,7 @@ impl TlsFlagNames {
             )));
         }
         let settings = TlsSettings {
-            authorities: path("trusted-ca-file"),
+            ca_file: path("trusted-ca-file"),
             names_clients: options.bool(&name("client-cert-auth")),
             revoked: Some(options.text(self.revoked)).filter(|text| !text.is_empty()).map(PathBuf::from),
             allowed_names,

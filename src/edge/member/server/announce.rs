@@ -238,9 +238,9 @@ fn client_options(config: &ServerConfig, listen: &ListenerConfig, address: &str)
     }
     let settings = &config.security.clients.as_ref()?.settings;
     let host = address.parse::<SocketAddr>().ok()?.ip();
-    let authority = tls::is_own_ca_for(&settings.certificate, host) && !settings.requires_client_cert();
+    let is_own_ca = tls::is_own_ca_for(&settings.certificate, host) && !settings.requires_client_cert();
     let certificate = std::path::absolute(&settings.certificate).ok()?;
-    authority.then(|| {
+    is_own_ca.then(|| {
         format!("--endpoints=https://{address} --cacert={}", quoted(&certificate.display().to_string()))
     })
 }

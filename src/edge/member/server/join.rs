@@ -61,7 +61,7 @@ pub(super) fn discover_members(
     let _waiting = StartupNotifier::begin("discovering the other members");
     if let Some(discovery) = &config.cluster.discovery {
         let found = discovery::find(discovery)?;
-        let is_trusted = |peers: &TlsConfig| peers.settings.authorities.is_some();
+        let is_trusted = |peers: &TlsConfig| peers.settings.ca_file.is_some();
         if let DiscoverySource::Records { domain, .. } = &discovery.source
             && let Some(members) = &mut listeners.members
             && !config.security.peers.as_ref().is_some_and(is_trusted)

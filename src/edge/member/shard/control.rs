@@ -158,7 +158,7 @@ impl CounterCollector {
     /// Adds the counters that another core has sent.
     pub(crate) fn add<S>(&mut self, line: &mut CoreChannel<S>, counts: &ShardCounts) {
         assert!(std::mem::take(&mut line.owes), "a report was asked for");
-        self.sum.as_mut().expect("a round is under way").add(counts);
+        self.sum.as_mut().expect("a round is in progress").add(counts);
         self.missing -= 1;
     }
 

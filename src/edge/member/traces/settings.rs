@@ -65,15 +65,11 @@ impl ExporterSettings {
             }
         }
         let path = |end: &str| of_exporter(end).map(|(_, path)| PathBuf::from(path));
-        let (authorities, identity) =
-            (path("CERTIFICATE"), path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")));
-        let is_secure = authorities.is_some() || identity.is_some() || config.address.starts_with("https://");
+        let (ca_file, identity) = (path("CERTIFICATE"), path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")));
+        let is_secure = ca_file.is_some() || identity.is_some() || config.address.starts_with("https://");
         // Without TLS, do not load the system's CAs.
-        let security = ClientSettings {
-            identity: identity.unwrap_or_default().into(),
-            authorities,
-            trusts_all: !is_secure,
-        };
+        let security =
+            ClientSettings { identity: identity.unwrap_or_default().into(), ca_file, trusts_all: !is_secure };
         let settings = ExporterSettings {
             address: config.address.clone(),
             url: url(&config.address, is_secure),

@@ -299,7 +299,7 @@ impl LogWrites {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
         let WriteState::InFlight(durability, _) = write.state else {
-            panic!("write {number} is not under way")
+            panic!("write {number} is not in flight")
         };
         (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
     }
@@ -311,7 +311,7 @@ impl LogWrites {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
         let WriteState::InFlight(durability, since) = write.state else {
-            panic!("write {number} is not under way")
+            panic!("write {number} is not in flight")
         };
         if result.as_ref().is_err_and(system::is_transient) && write.interruptions < INTERRUPTIONS_MAX {
             // The whole write is submitted again, whatever part of it has reached the file.
@@ -537,7 +537,7 @@ mod tests {
         assert!(!writes.yield_to_writer());
         push(&mut writes, 1..=3);
         for number in 0..3 {
-            assert!(writes.yield_to_writer(), "while a write is under way");
+            assert!(writes.yield_to_writer(), "while a write is in flight");
             // The durability method depends on timing, so it is not checked.
             let numbers: Vec<u64> = submitted(&mut writes).into_iter().map(|(number, _)| number).collect();
             assert_eq!(numbers, [number]);
@@ -602,7 +602,7 @@ mod tests {
         writes.handle_write_result(0, Ok(BLOCK_BYTES));
         assert_eq!(submitted(&mut writes), [(1, DurabilityMethod::Write), (2, DurabilityMethod::Write)]);
         writes.handle_write_result(1, interrupted(libc::ECANCELED));
-        assert!(submitted(&mut writes).is_empty(), "2 is under way");
+        assert!(submitted(&mut writes).is_empty(), "2 is in flight");
         writes.handle_write_result(2, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [1], "in order");
         assert_eq!(submitted(&mut writes)[0].0, 1);

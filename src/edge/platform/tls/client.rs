@@ -28,7 +28,7 @@ pub struct ClientSettings {
     /// The certificate and key files. If the paths are empty, no certificate is presented.
     pub identity: [PathBuf; 2],
     /// The CA file; `None` for the system's CAs.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// True if every server is trusted.
     pub trusts_all: bool,
 }
@@ -63,7 +63,7 @@ impl TlsClient {
             ));
         }
         let provider = suites::provider(&[])?;
-        let first = match settings.authorities.as_deref() {
+        let first = match settings.ca_file.as_deref() {
             _ if settings.trusts_all => Vec::new(),
             // As in Go, only both variables together replace the system's CAs.
             None if non_empty_env_var(CERT_FILE).is_some() && non_empty_env_var(CERT_DIR).is_some() => {
@@ -93,7 +93,7 @@ impl TlsClient {
         if self.settings.trusts_all {
             return TrustStore::fixed(make(None));
         }
-        let named = self.settings.authorities.clone();
+        let named = self.settings.ca_file.clone();
         let read = move || {
             let files = named.clone().map_or_else(ca_files_from_env, |file| vec![file]);
             let mut all = CaBundle::default();
@@ -157,7 +157,7 @@ pub enum TlsMismatch {
     /// The server responded to a plaintext connection with a TLS alert, or closed it without sending anything.
     ServerIsEncrypted,
     /// No trusted CA has signed the server's certificate.
-    UnknownAuthority,
+    UnknownCa,
     /// The server's certificate is not for the host, but for these names and addresses. They may have any
     /// characters.
     OtherHosts(Vec<String>),
@@ -183,9 +183,7 @@ impl TlsMismatch {
             None | Some(Error::InvalidMessage(_)) if !has_hello => Some(TlsMismatch::ServerIsPlain),
             // Servers check allowed names and CRLs after the handshake, and then just close the connection.
             None => Some(TlsMismatch::ClientRejected),
-            Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                Some(TlsMismatch::UnknownAuthority)
-            }
+            Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Some(TlsMismatch::UnknownCa),
             Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
                 presented, ..
             })) => Some(TlsMismatch::OtherHosts(presented.clone())),

@@ -37,7 +37,7 @@ enum CertificateFileKind {
     /// The server's own auto-generated certificate.
     Generated,
     /// A CA file, which may have several certificates.
-    Authorities,
+    CaBundle,
 }
 
 impl CertificateFileKind {
@@ -49,7 +49,7 @@ impl CertificateFileKind {
             CertificateFileKind::Generated => {
                 "remove the certificate and key files, and restart the server to generate new ones"
             }
-            CertificateFileKind::Authorities => {
+            CertificateFileKind::CaBundle => {
                 "add the new CA certificate to the file on every member, then renew the certificates that the old CA signed"
             }
         }
@@ -156,7 +156,7 @@ fn files_to_watch((prefix, settings, is_generated): CertificatesInUse<'_>) -> Ve
     let files = [
         ("cert-file", Some(&settings.certificate), own),
         ("client-cert-file", Some(outgoing), own),
-        ("trusted-ca-file", settings.authorities.as_ref(), CertificateFileKind::Authorities),
+        ("trusted-ca-file", settings.ca_file.as_ref(), CertificateFileKind::CaBundle),
     ];
     let given = files
         .into_iter()
@@ -223,8 +223,7 @@ fn validity(contents: &[u8], kind: CertificateFileKind) -> Result<ValidityPeriod
     let all: Vec<ValidityPeriod> =
         certificates.filter_map(|certificate| certificate::validity(&certificate).ok()).collect();
     let now = Clock.unix_time().as_secs();
-    let lasting =
-        all.iter().filter(|validity| kind != CertificateFileKind::Authorities || validity.end > now);
+    let lasting = all.iter().filter(|validity| kind != CertificateFileKind::CaBundle || validity.end > now);
     let first = lasting.min_by_key(|validity| validity.end);
     first
         .or_else(|| all.iter().max_by_key(|validity| validity.end))

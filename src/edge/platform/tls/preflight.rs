@@ -61,7 +61,7 @@ pub fn rejected_by_peers(settings: &TlsSettings) -> Vec<(&Path, String)> {
 
 /// The unusable certificates in the CA file: the 1-based position of each, and the reason.
 pub fn unusable_cas(settings: &TlsSettings) -> Vec<(usize, &'static str)> {
-    let named = settings.authorities.as_ref().and_then(|_| startup_cas(settings).ok()).unwrap_or_default();
+    let named = settings.ca_file.as_ref().and_then(|_| startup_cas(settings).ok()).unwrap_or_default();
     (1..).zip(named).filter_map(|(position, der)| Some((position, TrustRoots::defect(der)?))).collect()
 }
 

@@ -28,7 +28,7 @@ pub struct TlsSettings {
     /// `--key-file`: the private key of the certificate.
     pub key: PathBuf,
     /// `--trusted-ca-file`: the CAs for client certificates. If it is set, clients must present a certificate.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// The contents of that file at startup.
     pub startup_cas: StartupCas,
     /// `--client-cert-auth`: clients must present a certificate, and its common name identifies the user.
@@ -59,7 +59,7 @@ impl TlsSettings {
         TlsSettings {
             certificate,
             key,
-            authorities: None,
+            ca_file: None,
             startup_cas: StartupCas::default(),
             names_clients: false,
             revoked: None,
@@ -83,6 +83,6 @@ impl TlsSettings {
 
     /// True if clients must present a certificate.
     pub fn requires_client_cert(&self) -> bool {
-        self.names_clients || self.authorities.is_some()
+        self.names_clients || self.ca_file.is_some()
     }
 }

@@ -18,7 +18,7 @@ use rustls::{
     SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite,
 };
 
-use self::made::{Authority, Form, Made};
+use self::made::{Form, Made, TestCa};
 use super::outbound::{ServerVerifier, TlsConnector};
 use super::settings::ListenerKind;
 use super::suites::SUITE_OVERRIDE;
@@ -163,19 +163,19 @@ impl Shard {
 /// A server's files, in their own directory.
 struct Files {
     scratch: ScratchDir,
-    authority: Authority,
+    ca: TestCa,
 }
 
 impl Files {
     fn new(name: &str) -> Files {
-        let files = Files { scratch: ScratchDir::new(name), authority: Authority::new("ca") };
-        files.write("ca.pem", &files.authority.made.certificate);
+        let files = Files { scratch: ScratchDir::new(name), ca: TestCa::new("ca") };
+        files.write("ca.pem", &files.ca.made.certificate);
         files.write_server("server");
         files
     }
 
     fn write_server(&self, name: &str) {
-        let made = self.authority.issue(name, Form::Server);
+        let made = self.ca.issue(name, Form::Server);
         self.write("server.pem", &made.certificate);
         self.write("server.key", &made.key);
     }
@@ -193,17 +193,17 @@ impl Files {
     }
 
     fn settings_with_clients(&self) -> TlsSettings {
-        TlsSettings { authorities: Some(self.path("ca.pem")), names_clients: true, ..self.settings() }
+        TlsSettings { ca_file: Some(self.path("ca.pem")), names_clients: true, ..self.settings() }
     }
 
     fn client(&self, shown: Option<&Made>) -> Arc<ClientConfig> {
-        client(&self.authority, shown)
+        client(&self.ca, shown)
     }
 }
 
-fn client(authority: &Authority, shown: Option<&Made>) -> Arc<ClientConfig> {
+fn client(ca: &TestCa, shown: Option<&Made>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    roots.add(authority.made.der()).expect("is an authority");
+    roots.add(ca.made.der()).expect("is a CA");
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -259,7 +259,7 @@ fn bytes_go_through_in_both_directions() {
     assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
     assert!(heard.received == query, "{} bytes", heard.received.len());
     for pieces in [&[&query[..]][..], &[b"a", b"", &query[..50_000], &query[50_000..]]] {
-        let records = shard.clients.seal(key, pieces.iter().copied()).expect("nothing is under way");
+        let records = shard.clients.seal(key, pieces.iter().copied()).expect("nothing is in flight");
         assert!(read(&mut client, &records) == pieces.concat());
         // Data that is sealed before the send has ended has to wait for it.
         assert!(shard.clients.seal(key, [&b"z"[..]].into_iter()).is_none());
@@ -283,7 +283,7 @@ fn pieces_of_any_length_fill_their_records() {
     for bytes in [1_usize, 16_384, 16_385, 65_536, 100_000] {
         let plain: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
         for piece_bytes in [1, 9_000, 16_383, 16_384, 30_000, bytes] {
-            let records = shard.clients.seal(key, plain.chunks(piece_bytes)).expect("nothing is under way");
+            let records = shard.clients.seal(key, plain.chunks(piece_bytes)).expect("nothing is in flight");
             shard.clients.sent(key);
             assert!(read(&mut client, &records) == plain, "{bytes} bytes in pieces of {piece_bytes}");
             assert_eq!(records.len(), bytes + 22 * bytes.div_ceil(16_384), "TLS 1.3 adds 22 bytes to each");
@@ -334,18 +334,18 @@ fn read(client: &mut ClientConnection, mut records: &[u8]) -> Vec<u8> {
 #[test]
 fn certificates_of_clients() {
     let files = Files::new("tls-forms");
-    let other = Authority::new("other");
-    let alone = Authority::new("alone");
-    let (old_authority, old) = made::old();
-    let trusted = [&files.authority.made.certificate, &alone.made.certificate, &old_authority];
+    let other = TestCa::new("other");
+    let alone = TestCa::new("alone");
+    let (old_ca, old) = made::old();
+    let trusted = [&files.ca.made.certificate, &alone.made.certificate, &old_ca];
     files.write("ca.pem", &trusted.map(Vec::as_slice).concat());
     let table = [
-        (Some(files.authority.issue("me", Form::Client)), Ok("me")),
+        (Some(files.ca.issue("me", Form::Client)), Ok("me")),
         (Some(old.clone()), Ok("old")),
-        (Some(files.authority.issue("big", Form::Authority)), Ok("big")),
+        (Some(files.ca.issue("big", Form::Ca)), Ok("big")),
         (Some(alone.made), Ok("alone")),
-        (Some(files.authority.issue("late", Form::Expired)), Err("it has expired")),
-        (Some(files.authority.issue("server", Form::ForServers)), Err("incompatible key usage")),
+        (Some(files.ca.issue("late", Form::Expired)), Err("it has expired")),
+        (Some(files.ca.issue("server", Form::ForServers)), Err("incompatible key usage")),
         (Some(other.issue("me", Form::Client)), Err("signed by unknown authority")),
         (None, Err("tls: client didn't provide a certificate")),
     ];
@@ -360,32 +360,32 @@ fn certificates_of_clients() {
             }
         }
     }
-    files.write("ca.pem", &files.authority.made.certificate);
+    files.write("ca.pem", &files.ca.made.certificate);
     let mut shard = Shard::new(&files.settings_with_clients(), ListenerSecurity::Tls);
-    assert_eq!(visit(&mut shard, &files.client(Some(&old))).0.accepted, None, "its authority is not trusted");
+    assert_eq!(visit(&mut shard, &files.client(Some(&old))).0.accepted, None, "its CA is not trusted");
 }
 
 /// During a CA rotation, one file has the old and the new CA, often with the same name.
 #[test]
-fn authorities_may_share_a_name() {
+fn cas_may_share_a_name() {
     let files = Files::new("tls-names");
-    let (first, second) = (Authority::new("same"), Authority::new("same"));
-    let stranger = Authority::new("same");
+    let (first, second) = (TestCa::new("same"), TestCa::new("same"));
+    let stranger = TestCa::new("same");
     files.write("ca.pem", &[&first.made.certificate[..], &second.made.certificate].concat());
     let mut shard = Shard::new(&files.settings_with_clients(), ListenerSecurity::Tls);
-    for (authority, is_in) in [(&first, true), (&second, true), (&stranger, false)] {
-        let (heard, _, _) = visit(&mut shard, &files.client(Some(&authority.issue("me", Form::Client))));
+    for (ca, is_in) in [(&first, true), (&second, true), (&stranger, false)] {
+        let (heard, _, _) = visit(&mut shard, &files.client(Some(&ca.issue("me", Form::Client))));
         assert_eq!(heard.accepted.is_some(), is_in);
     }
 }
 
 #[test]
 fn a_ca_that_was_added_is_dropped_once_a_complete_file_has_lacked_it() {
-    let files = Files::new("tls-new-authority");
-    let (next, third) = (Authority::new("next"), Authority::new("third"));
+    let files = Files::new("tls-new-ca");
+    let (next, third) = (TestCa::new("next"), TestCa::new("third"));
     let server = Arc::new(TlsServer::new(&files.settings_with_clients()).expect("the files are good"));
     let mut shard = Shard::of(&server, ListenerSecurity::Tls);
-    let [usual, new] = [&files.authority, &next].map(|ca| files.client(Some(&ca.issue("me", Form::Client))));
+    let [usual, new] = [&files.ca, &next].map(|ca| files.client(Some(&ca.issue("me", Form::Client))));
     let (pem, other) = (&next.made.certificate[..], &third.made.certificate[..]);
     let half = &pem[..pem.len() / 2];
     // The clock of the test is ahead, so that real time never reaches a deadline.
@@ -418,8 +418,8 @@ fn a_ca_that_was_added_is_dropped_once_a_complete_file_has_lacked_it() {
 
 #[test]
 fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
-    let files = Files::new("tls-needed-authority");
-    let (next, settings) = (Authority::new("next"), files.settings_with_clients());
+    let files = Files::new("tls-needed-ca");
+    let (next, settings) = (TestCa::new("next"), files.settings_with_clients());
     drop(TlsServer::new(&settings));
     files.write("ca.pem", &next.made.certificate);
     let own = next.issue("server", Form::Server);
@@ -429,7 +429,7 @@ fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
     let server = Arc::new(TlsServer::new(&settings).expect("the files are good"));
     let mut shard = Shard::of(&server, ListenerSecurity::Tls);
     let (mut now, shown) = (Clock.now(), next.issue("me", Form::Client));
-    let mut is_in_later = |server_ca: &Authority| {
+    let mut is_in_later = |server_ca: &TestCa| {
         for _ in 0..2 {
             now = now + Duration::from_secs(CA_REMOVAL_SECONDS);
             server.rules.reload(now);
@@ -437,15 +437,15 @@ fn a_removed_ca_stays_while_the_own_certificate_needs_it() {
         visit(&mut shard, &client(server_ca, Some(&shown))).0.accepted.is_some()
     };
     assert!(is_in_later(&next));
-    files.write("ca.pem", &files.authority.made.certificate);
+    files.write("ca.pem", &files.ca.made.certificate);
     assert!(is_in_later(&next));
     files.write_server("server");
-    assert!(!is_in_later(&files.authority));
+    assert!(!is_in_later(&files.ca));
 }
 
 #[test]
 fn every_crl_of_a_file_counts_and_an_incomplete_one_is_an_error() {
-    let ca = Authority::new("ca");
+    let ca = TestCa::new("ca");
     let der = [ca.revoke(&[5]), ca.revoke(&[0x80, 0x0b0c])];
     let pem =
         der.each_ref().map(|der| pem::encode(&pem::Pem::new("X509 CRL", der.clone()))).concat().into_bytes();
@@ -481,7 +481,7 @@ fn a_host_that_rustls_rejects_as_a_name_is_verified_too() {
 }
 
 #[test]
-fn members_that_are_dialled_may_have_a_new_authority() {
+fn members_that_are_dialled_may_have_a_new_ca() {
     let [own, other] = ["tls-dialling", "tls-dialled"].map(Files::new);
     let mut members = PeerTls::new(&own.settings_with_clients(), false).expect("they are good");
     let is_trusted = |members: &PeerTls| {
@@ -495,7 +495,7 @@ fn members_that_are_dialled_may_have_a_new_authority() {
         tunnel.receive(&shard.carry_out(key, &mut Heard::default())).is_ok()
     };
     assert!(!is_trusted(&members));
-    own.write("ca.pem", &other.authority.made.certificate);
+    own.write("ca.pem", &other.ca.made.certificate);
     assert!(!is_trusted(&members), "an event loop reads no files");
     members.reload_in_background();
     let start = Clock.now();
@@ -508,9 +508,9 @@ fn members_that_are_dialled_may_have_a_new_authority() {
 #[test]
 fn resumed_sessions_are_checked_again() {
     let files = Files::new("tls-resumed");
-    let made = files.authority.issue_as("me", Form::Client, 0x0b0c);
+    let made = files.ca.issue_as("me", Form::Client, 0x0b0c);
     let config = files.client(Some(&made));
-    files.write("crl", &files.authority.revoke(&[5]));
+    files.write("crl", &files.ca.revoke(&[5]));
     let settings = TlsSettings { revoked: Some(files.path("crl")), ..files.settings_with_clients() };
     let mut shard = Shard::new(&settings, ListenerSecurity::Tls);
     for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
@@ -518,21 +518,21 @@ fn resumed_sessions_are_checked_again() {
         assert_eq!((result, was), (Ok(()), Some(kind)));
         assert_eq!(heard.accepted, Some(Some("me".to_owned())));
     }
-    files.write("crl", &files.authority.revoke(&[5, 0x0b0c]));
+    files.write("crl", &files.ca.revoke(&[5, 0x0b0c]));
     let (heard, _, was) = visit(&mut shard, &config);
     assert_eq!((heard.accepted, heard.is_closed, was), (None, true, Some(HandshakeKind::Resumed)));
     // If the CRL can't be read, every client is rejected.
     files.write("crl", b"nonsense");
-    let stranger = files.client(Some(&files.authority.issue("else", Form::Client)));
+    let stranger = files.client(Some(&files.ca.issue("else", Form::Client)));
     assert_eq!(visit(&mut shard, &stranger).0.accepted, None);
-    files.write("crl", &files.authority.revoke(&[]));
+    files.write("crl", &files.ca.revoke(&[]));
     assert!(visit(&mut shard, &config).0.accepted.is_some());
 }
 
 #[test]
 fn allowed_hosts_and_names() {
     let files = Files::new("tls-allowed");
-    let config = files.client(Some(&files.authority.issue("me", Form::Client)));
+    let config = files.client(Some(&files.ca.issue("me", Form::Client)));
     let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
     for (hosts, names, is_allowed) in [
         (&["client.example"][..], &[][..], true),
@@ -566,15 +566,15 @@ fn dialling(trusted: &[u8], settings: &TlsSettings) -> Arc<ClientConfig> {
 }
 
 #[test]
-fn members_that_are_dialled_may_show_the_certificate_of_an_authority() {
-    let files = Files::new("tls-own-authority");
-    let own = Authority::of("server", Form::ServerAndAuthority).made;
+fn members_that_are_dialled_may_show_the_certificate_of_a_ca() {
+    let files = Files::new("tls-own-ca");
+    let own = TestCa::of("server", Form::ServerAndCa).made;
     files.write("server.pem", &own.certificate);
     files.write("server.key", &own.key);
     let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
     let mut dial = |trusted: &Made| visit(&mut shard, &dialling(&trusted.certificate, &files.settings())).1;
     assert_eq!(dial(&own), Ok(()));
-    let stranger = dial(&files.authority.made);
+    let stranger = dial(&files.ca.made);
     assert_eq!(stranger, Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)));
 }
 
@@ -582,11 +582,11 @@ fn members_that_are_dialled_may_show_the_certificate_of_an_authority() {
 fn members_that_are_dialled_are_for_servers_and_for_their_host() {
     let files = Files::new("tls-other-purpose");
     for (form, error) in [(Form::Client, "InvalidPurpose"), (Form::ForServers, "NotValidForName")] {
-        let made = files.authority.issue("server", form);
+        let made = files.ca.issue("server", form);
         files.write("server.pem", &made.certificate);
         files.write("server.key", &made.key);
         let mut shard = Shard::new(&files.settings(), ListenerSecurity::Tls);
-        let config = dialling(&files.authority.made.certificate, &files.settings());
+        let config = dialling(&files.ca.made.certificate, &files.settings());
         let result = visit(&mut shard, &config).1;
         assert!(format!("{result:?}").contains(error), "{form:?}: {result:?}");
     }
@@ -606,7 +606,7 @@ fn members_that_are_dialled_have_an_allowed_name_too() {
     ] {
         let (allowed_hosts, allowed_names) = (texts(hosts), texts(names));
         let settings = TlsSettings { allowed_hosts, allowed_names, ..files.settings() };
-        let config = dialling(&files.authority.made.certificate, &settings);
+        let config = dialling(&files.ca.made.certificate, &settings);
         let (_, result, _) = visit(&mut shard, &config);
         assert_eq!(result.is_ok(), is_allowed, "{hosts:?} {names:?}: {result:?}");
     }
@@ -633,7 +633,7 @@ fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
 #[test]
 fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
     let files = Files::new("tls-mistakes");
-    let made = files.authority.issue("server", Form::Server);
+    let made = files.ca.issue("server", Form::Server);
     let key = PrivateKeyDer::from_pem_slice(&made.key).expect("is one").secret_der().to_vec();
     let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let old = b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: DES-EDE3-CBC,00\n\nAAAA\n\

@@ -25,7 +25,7 @@ use etchd_stdx::time::Monotonic;
 const POLL_INTERVAL: Duration = Duration::from_secs(CA_POLL_SECONDS);
 
 /// Where systems keep their CA bundle. As in Go, the first existing file counts.
-const SYSTEM_AUTHORITIES: [&str; 6] = [
+const SYSTEM_CA_FILES: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -52,7 +52,7 @@ pub(super) fn read_ca_file(path: Option<&Path>) -> Result<Vec<u8>, String> {
             }
             Ok(contents)
         }
-        None => Ok(SYSTEM_AUTHORITIES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default()),
+        None => Ok(SYSTEM_CA_FILES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default()),
     }
 }
 
@@ -97,8 +97,8 @@ pub(super) fn startup_cas(settings: &TlsSettings) -> Result<&[CertificateDer<'st
     if let Some(certificates) = loaded.get() {
         return Ok(certificates);
     }
-    let bundle = CaBundle::parse(&read_ca_file(settings.authorities.as_deref())?);
-    if bundle.is_partial && settings.authorities.is_some() {
+    let bundle = CaBundle::parse(&read_ca_file(settings.ca_file.as_deref())?);
+    if bundle.is_partial && settings.ca_file.is_some() {
         return Err(MALFORMED.to_owned());
     }
     Ok(loaded.get_or_init(|| bundle.certificates))
@@ -153,7 +153,7 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
     ) -> Result<TrustStore<T>, String> {
         let initial = startup_cas(settings)?;
         // A pipe can be read only once.
-        let Some(path) = settings.authorities.clone().filter(|path| path.is_file() || !path.exists()) else {
+        let Some(path) = settings.ca_file.clone().filter(|path| path.is_file() || !path.exists()) else {
             return Ok(TrustStore::fixed(make(TrustRoots::new(initial))));
         };
         let files = ReloadedFiles::new(vec![path.clone()], |contents| Ok(CaBundle::parse(&contents[0])));

@@ -205,6 +205,6 @@ impl ClientCertVerifier for ClientVerifier {
 
 impl fmt::Debug for ClientVerifier {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Verifier").field("authorities", &self.subjects.len()).finish_non_exhaustive()
+        formatter.debug_struct("Verifier").field("cas", &self.subjects.len()).finish_non_exhaustive()
     }
 }

@@ -195,7 +195,7 @@ fn a_chunk_in_flight_pins_its_revision() {
     loop {
         let has_more = turn(&mut front, &view, now);
         let (_, pinned) = chunk(&front);
-        assert_eq!(front.oldest_pinned(), pinned, "a walk under way pins its revision");
+        assert_eq!(front.oldest_pinned(), pinned, "a walk in progress pins its revision");
         turns += 1;
         if !has_more {
             break;

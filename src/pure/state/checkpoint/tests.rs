@@ -68,7 +68,7 @@ impl Disk {
             self.carry_out(job);
             durable += u32::from(checkpointer.handle_done(Ok(())) != CheckpointJobResult::Step);
         }
-        assert_eq!(durable, 1, "one checkpoint was under way");
+        assert_eq!(durable, 1, "one checkpoint was in progress");
     }
 
     fn bytes(&self) -> usize {

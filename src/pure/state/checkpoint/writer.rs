@@ -144,7 +144,7 @@ impl Checkpointer {
     /// Begins a checkpoint by queuing its files and jobs. Segments that already have a file are not written
     /// again. [`Checkpointer::is_tidy`] has to be true.
     pub fn begin(&mut self, snapshot: StateSnapshot) {
-        assert!(self.is_tidy(), "one checkpoint is under way at a time, and files do not pile up");
+        assert!(self.is_tidy(), "one checkpoint is in progress at a time, and files do not pile up");
         self.number += 1;
         let (state, unfinished) = (FileName::State(self.number), FileName::Unfinished(self.number));
         let StateSnapshot { identity, applied, kv, replicated, log } = snapshot;

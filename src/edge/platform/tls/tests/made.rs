@@ -16,7 +16,7 @@ pub(crate) struct Made {
 }
 
 /// A test CA.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     pub made: Made,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
@@ -29,9 +29,9 @@ pub(crate) enum Form {
     /// A certificate for a client.
     Client,
     /// A certificate that may sign others.
-    Authority,
+    Ca,
     /// A certificate for the server `localhost` that may sign others, as `openssl req -x509` creates it.
-    ServerAndAuthority,
+    ServerAndCa,
     /// A certificate that expired yesterday.
     Expired,
     /// A certificate that only servers may use.
@@ -49,17 +49,17 @@ pub(crate) fn old() -> (Vec<u8>, Made) {
     )
 }
 
-impl Authority {
-    pub(crate) fn new(name: &str) -> Authority {
-        Authority::of(name, Form::Authority)
+impl TestCa {
+    pub(crate) fn new(name: &str) -> TestCa {
+        TestCa::of(name, Form::Ca)
     }
 
-    pub(crate) fn of(name: &str, form: Form) -> Authority {
+    pub(crate) fn of(name: &str, form: Form) -> TestCa {
         let key = KeyPair::generate().expect("randomness");
         let key_pem = key.serialize_pem().into_bytes();
         let issuer = CertifiedIssuer::self_signed(params(name, form, 1), key).expect("signs");
         let made = Made { certificate: issuer.pem().into_bytes(), key: key_pem };
-        Authority { made, issuer }
+        TestCa { made, issuer }
     }
 
     pub(crate) fn issue(&self, name: &str, form: Form) -> Made {
@@ -97,7 +97,7 @@ impl Authority {
 
 fn params(name: &str, form: Form, serial: u32) -> CertificateParams {
     let hosts = match form {
-        Form::Server | Form::ServerAndAuthority => vec!["localhost".to_owned(), "etcd.1".to_owned()],
+        Form::Server | Form::ServerAndCa => vec!["localhost".to_owned(), "etcd.1".to_owned()],
         Form::Client => vec!["client.example".to_owned(), "*.clients.example".to_owned()],
         _ => Vec::new(),
     };
@@ -110,11 +110,11 @@ fn params(name: &str, form: Form, serial: u32) -> CertificateParams {
     params.not_before = (now - 10 * day).into();
     params.not_after = if form == Form::Expired { now - day } else { now + 30 * day }.into();
     match form {
-        Form::Authority => {
+        Form::Ca => {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         }
-        Form::ServerAndAuthority => params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+        Form::ServerAndCa => params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
         Form::Server | Form::ForServers => {
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         }

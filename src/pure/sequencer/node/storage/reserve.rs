@@ -101,7 +101,7 @@ impl DiskReserve {
                 DiskReserve::Spent(now + RETRY)
             }
             (DiskReserve::Wanted | DiskReserve::Held | DiskReserve::Spent(_), _) => {
-                unreachable!("no job was under way")
+                unreachable!("no job was in progress")
             }
         };
     }
