@@ -57,11 +57,12 @@ impl ShardPicker {
 
     /// Assigns a connection to the core with the fewest clients, or to the first such core. At the connection limit
     /// it returns `None`, and logs a rate-limited warning. `links` is the number of the first core's peer
-    /// connections, which count towards the limit if that core serves clients, but not for the choice.
+    /// connections, which count towards the limit, but not for the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
-        let (mut total, mut least) = (0, None);
+        // If the first core serves clients, its load includes the peer connections.
+        let (mut total, mut least) = (if self.shards[FIRST].is_some() { 0 } else { links }, None);
         for (connections, core) in loads {
             total += connections;
             let load = (connections.saturating_sub(if core == FIRST { links } else { 0 }), core);
@@ -139,6 +140,14 @@ mod tests {
         let mut acceptor = ShardPicker::new(&slots, 11);
         slots[FIRST].announce_connections(8, 0);
         assert_eq!([(); 4].map(|()| acceptor.choose(8, Monotonic(0))), [Some(0), Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn peer_connections_count_towards_the_limit_with_many_cores() {
+        let slots = slots(SERVING_FIRST_CORES_MAX + 1);
+        let mut acceptor = ShardPicker::new(&slots, 10);
+        slots[FIRST].announce_connections(8, 0);
+        assert_eq!([(); 3].map(|()| acceptor.choose(8, Monotonic(0))), [Some(1), Some(2), None]);
     }
 
     #[test]
