@@ -221,7 +221,7 @@ impl Store {
 
     /// Writes tombstones for the next live keys of an interval after the key `after`, at most [`LOOK_AHEAD`], in
     /// key order. Calls `each` with every key and its deleted version. Returns the last key, or `None` if no key
-    /// was left. `keys` must not be a [`KeyRange::Point`], which would be treated as having no end.
+    /// was left. Panics if `keys` is a [`KeyRange::Point`].
     ///
     /// This is cheaper per key than [`Store::delete`], because keys are not looked up one by one, and their cache
     /// misses overlap.
@@ -231,6 +231,10 @@ impl Store {
         after: Option<&[u8]>,
         mut each: impl FnMut(&[u8], KeyVersion),
     ) -> Option<bytes::Bytes> {
+        assert!(
+            !matches!(keys, KeyRange::Point(_)),
+            "a single key has no end, so all later keys would be deleted"
+        );
         let from = LowerBound { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
         let end = range::end(keys);
         let live = self.index.look().live_from(from, Revision::MAX);
