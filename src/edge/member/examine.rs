@@ -227,6 +227,7 @@ fn describe_checkpoint(manifest: &Manifest, newest: FileName, names: &[FileName]
     }
 }
 
+/// Appends a line with the label `what` in an aligned first column.
 fn push_line(report: &mut String, what: &str, text: &str) {
     writeln!(report, "{what:<12} {text}").expect("a string takes everything");
 }

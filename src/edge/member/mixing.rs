@@ -31,7 +31,8 @@ struct DivergenceConditions {
 struct EtcdPeers<'a>(Vec<(&'a Member, String)>);
 
 impl<'a> EtcdPeers<'a> {
-    /// Queries the members' versions. The result is empty if a voter runs etchd.
+    /// Queries the members' versions, and keeps those that respond and run etcd. The result is empty if a voter
+    /// runs etchd.
     fn find(others: impl Iterator<Item = &'a Member>, secure: Option<&PeerTls>) -> EtcdPeers<'a> {
         let mut found = Vec::new();
         for member in others {
@@ -49,7 +50,8 @@ impl<'a> EtcdPeers<'a> {
         EtcdPeers(found)
     }
 
-    /// Describes any requests that one of these peers would apply but etchd rejects.
+    /// Describes the requests that one of these peers would apply but etchd rejects, if there are any. `has_users`
+    /// is true if authentication is enabled.
     fn other_rules(&self, has_users: bool) -> Option<String> {
         divergence_warning(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
@@ -78,7 +80,8 @@ pub(crate) fn responds(member: &Member, secure: Option<&PeerTls>) -> bool {
     member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
 }
 
-/// Checks a `--force-new-cluster` that may be left over from a server that kept no record of it.
+/// Checks that `--force-new-cluster` would not split a running cluster. The flag may be left over from an earlier
+/// start that did not record it. `is_voter` is true if this member is a voter.
 ///
 /// # Errors
 /// The other members have a quorum of their own.

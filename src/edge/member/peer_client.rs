@@ -103,6 +103,7 @@ fn advised(error: &str, advice: &str) -> TlsFailure {
     TlsFailure { error: error.to_owned(), advice: Some(advice.to_owned()) }
 }
 
+/// The error for a response that does not come from a member's peer endpoint.
 pub(crate) fn not_a_member() -> TlsFailure {
     advised(
         "the response is not from a peer endpoint",

@@ -86,7 +86,7 @@ pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
     found
 }
 
-/// Logs the obstacles and warnings, before the member listens or changes its data.
+/// Logs the TLS problems, before the member listens or changes its data.
 ///
 /// # Errors
 /// The first obstacle that prevents this start.
@@ -140,7 +140,8 @@ fn peer_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     provided(config.security.peers.as_ref()).filter(|_| is_used)
 }
 
-/// The settings, unless the certificate is auto-generated and therefore never verified.
+/// The TLS settings that the operator provided. `None` without TLS, or for an auto-generated certificate, which is
+/// never verified.
 fn provided(tls: Option<&TlsConfig>) -> Option<&TlsSettings> {
     tls.filter(|tls| tls.generated.is_none()).map(|tls| &tls.settings)
 }

@@ -94,7 +94,7 @@ impl AddressConfig {
         }
     }
 
-    /// The addresses of the peer listeners. `security` has the TLS settings.
+    /// The address of each peer listener, and whether it uses TLS. `security` has the TLS settings.
     ///
     /// # Errors
     /// Returns an error if a URL has no bindable address, or needs TLS but there is no certificate.
@@ -244,8 +244,8 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
     }
 }
 
-/// Replaces the host of the default advertised URL if the member listens on `0.0.0.0`. Other machines cannot use
-/// `localhost`, so they get the address on the default route. Returns true if it was replaced.
+/// If `advertised` is just the `default` URL and the first listen URL is on `0.0.0.0`, advertises that port at the
+/// address on the default route, because other machines cannot use `localhost`. Returns true if it did.
 fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };

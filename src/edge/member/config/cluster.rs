@@ -98,7 +98,8 @@ fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeo
     }
 }
 
-/// The initial members, or the source to discover them from.
+/// The initial cluster from the flags. With a discovery `source`, that is an error until discovery has run, and the
+/// second value has the discovery settings.
 fn first_members(
     options: &FlagOptions,
     name: &str,
@@ -144,7 +145,8 @@ fn bootstrap(
 }
 
 impl BootstrapConfig {
-    /// A cluster that consists only of this member.
+    /// A cluster that consists only of this member, with IDs derived from its peer URLs and `token`. `joins` is
+    /// true with `--initial-cluster-state=existing`.
     fn alone(name: &str, advertised: &[String], token: String, joins: bool) -> BootstrapConfig {
         let peer_urls = advertised.to_vec();
         let id = member_id(&peer_urls, &token);
@@ -269,7 +271,7 @@ pub fn have_same_urls(left: &Member, right: &Member, host_address: HostResolver<
     left.is_ok_and(|left| right.is_ok_and(|right| difference(&left, &right, host_address).is_none()))
 }
 
-/// The difference between two lists of URLs, if there is one.
+/// Describes how two lists of URLs differ. `None` if they match, literally or after resolving host names.
 fn difference(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>) -> Option<String> {
     let quoted = |urls: &[Url]| tls::quoted(&texts(urls));
     if advertised.len() != listed.len() {

@@ -161,6 +161,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ConfigFile, String> {
     Ok(contents)
 }
 
+/// True if this dotted path names one of the nested maps that etcd reads.
 fn is_nested(place: &str) -> bool {
     NESTED.iter().any(|(known, _)| *known == place)
 }
@@ -350,7 +351,7 @@ fn expected(kind: FlagKind) -> String {
     }
 }
 
-/// Go's error message for a value of the wrong type, followed by the expected syntax.
+/// Go's error message for a `value` that is not of the Go type `wanted`, followed by the `expected` syntax.
 fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
     let found = found(value, wanted);
     format!(
@@ -358,7 +359,7 @@ fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
     )
 }
 
-/// How Go's errors describe a value. They include a number's value if another numeric type was expected.
+/// Describes `value` as Go's type errors do. A number is shown only if the Go type `wanted` is numeric too.
 fn found(value: &Yaml, wanted: &str) -> String {
     match value {
         Yaml::Boolean(_) => "bool".to_owned(),

@@ -220,6 +220,7 @@ const fn row(
     Flag { name, kind, default, class, group, help }
 }
 
+/// The table row of a flag that etchd implements.
 const fn works(
     group: HelpGroup,
     name: &'static str,
@@ -258,6 +259,7 @@ const fn legacy(name: &'static str) -> Flag {
     row(HelpGroup::Deprecated, FlagSupport::Legacy, name, FlagKind::Bool, "false", "Obsolete and ignored.")
 }
 
+/// The table row of a flag that etcd has removed, and of which only the default is accepted.
 const fn gone(name: &'static str, kind: FlagKind, default: &'static str, help: &'static str) -> Flag {
     row(HelpGroup::Deprecated, FlagSupport::Gone(NONE), name, kind, default, help)
 }

@@ -211,7 +211,7 @@ impl FlagOptions {
         GATES.iter().zip(gates).any(|(gate, is_on)| gate.name == name && is_on)
     }
 
-    /// True if a feature gate is on, or the flag that it replaced in etcd 3.6.
+    /// True if the feature gate `gate` is on, or the boolean flag `former` that it replaced in etcd 3.6.
     pub fn is_on(&self, gate: &str, former: &str) -> bool {
         self.gate(gate) || self.bool(former)
     }
@@ -262,7 +262,8 @@ impl FlagOptions {
         }
     }
 
-    /// The value of any flag, without a password. Durations are numbers of nanoseconds, and lists are joined with commas.
+    /// A flag's value as JSON for display, with any password removed. Durations are numbers of nanoseconds, and
+    /// lists are joined with commas.
     pub fn shown(&self, name: &str) -> serde_json::Value {
         match self.value(name) {
             FlagValue::Text(text) if is_password(name, &text) => {
@@ -395,9 +396,9 @@ const BESIDE_FILE: [&str; 6] = [
     "peer-crl-file",
 ];
 
-/// Adds the [`BESIDE_FILE`] flags or their variables to the file's settings, unless the file sets them. etcd
-/// ignores everything alongside a file, so only etchd's own remaining flags get a warning. Returns errors for
-/// invalid values, and for ignored ones that are stricter than the file.
+/// Copies the [`BESIDE_FILE`] flags from the arguments or the environment to the file's `settings`, unless the file
+/// sets them. Other flags are ignored, as in etcd, with a warning only for etchd's own. Returns errors for invalid
+/// values, and for ignored ones that are stricter than the file.
 fn take_beside_file<'a>(
     settings: &mut FlagOptions,
     arguments: &FlagOptions,
@@ -439,7 +440,8 @@ fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
     ignored::is_stricter(flag.name, &alone, effective)
 }
 
-/// The error about an ignored setting that [is stricter](is_stricter).
+/// The error about an ignored setting that [is stricter](is_stricter) than the effective one. `no_effect` is the
+/// start of the message, which says why it is ignored.
 fn too_weak(no_effect: &str, flag: &Flag) -> String {
     format!(
         "{no_effect}, and the member would be less secure than it specifies: set {} in the file, or remove it",
@@ -619,8 +621,8 @@ fn resolve_aliases(options: &mut FlagOptions, notices: &mut Vec<ConfigNotice>) {
     }
 }
 
-/// Checks the values that were set against the classes of their flags. Returns the notices with those about ignored
-/// and deprecated flags added, or fails if `errors` is not empty afterwards.
+/// Checks each flag that was set against its level of support. Returns `notices` plus those about ignored and
+/// deprecated flags, or fails with `errors` plus any new ones.
 fn check_all(
     options: &FlagOptions,
     mut notices: Vec<ConfigNotice>,
@@ -668,7 +670,7 @@ const DEPRECATED: [(&str, &str); 2] = [
     ),
 ];
 
-/// True if the value equals one of these texts.
+/// True if one of `texts`, parsed as a value of `flag`, equals `value`.
 fn is_any(flag: &Flag, value: &FlagValue, texts: &[&str]) -> bool {
     texts.iter().any(|text| read(flag, text).is_ok_and(|other| other == *value))
 }
@@ -728,6 +730,7 @@ fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     }
 }
 
+/// Parses a value according to the flag's type. An error has only etcd's text.
 fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {
     // These old switches accepted any value.
     if flag.class == FlagSupport::Legacy {

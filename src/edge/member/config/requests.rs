@@ -131,7 +131,7 @@ impl RequestConfig {
         }
     }
 
-    /// Applies these settings to a shard's configuration.
+    /// Returns the frontend configuration `standard` with these settings applied.
     pub fn front(&self, standard: front::FrontConfig) -> front::FrontConfig {
         let RequestConfig {
             limits,

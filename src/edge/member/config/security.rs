@@ -178,8 +178,9 @@ impl TlsFlagNames {
         Ok(Some(TlsConfig { settings, generated: None }))
     }
 
-    /// Rejects a restriction on certificates if the TLS listeners would not request any. etcd ignores it, and
-    /// admits everyone.
+    /// Fails if a flag restricts client certificates, but the listeners would not request any: with auto TLS, or
+    /// without a CA file. etcd ignores such a flag and admits everyone. `lacks_certificate` is true if the server
+    /// has neither a certificate file nor a key file.
     fn check_restrictions(&self, options: &FlagOptions, lacks_certificate: bool) -> Result<(), ConfigError> {
         let [auth, cas, auto, certificate] = ["client-cert-auth", "trusted-ca-file", "auto-tls", "cert-file"]
             .map(|flag| format!("{}{flag}", self.prefix));

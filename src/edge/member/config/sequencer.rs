@@ -156,8 +156,8 @@ impl SequencerSettings {
         }
     }
 
-    /// The cluster policy. `has_data` is false for a new member, which has no data to compare. `leaves_others` is
-    /// true if the member drops its previous peers.
+    /// The cluster policy. Without `has_data`, the member is new and skips the initial corruption check.
+    /// `leaves_others` is true if it drops its previous peers (`--force-new-cluster`).
     pub fn policy(&self, has_data: bool, leaves_others: bool) -> ClusterPolicy {
         let at_start = self.corruption_checks.at_start && has_data;
         ClusterPolicy {

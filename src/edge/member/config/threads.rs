@@ -76,8 +76,8 @@ impl ThreadConfig {
         }
     }
 
-    /// The number of receive buffers for each shard except the first, which also receives from peers. A shard
-    /// eventually touches all its buffers, so additional shards split the total of the default shard count.
+    /// The number of receive buffers for each shard except the first, which also receives from peers. Every buffer
+    /// eventually becomes resident, so the total is capped at what the default maximum number of shards would use.
     pub fn receive_buffers(&self) -> u16 {
         let all = DEFAULT_SHARDS_MAX * usize::from(RECEIVE_BUFFERS);
         let part = all / (self.shards - 1).max(DEFAULT_SHARDS_MAX);

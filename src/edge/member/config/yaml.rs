@@ -325,7 +325,8 @@ fn merge(into: &mut YamlMap, node: YamlNode) -> Result<(), String> {
 /// The prefix of the tags that are abbreviated with `!!`, such as `!!int`.
 const CORE_TAGS: &str = "tag:yaml.org,2002:";
 
-/// The value of a scalar. Text in quotes is a string, unless a tag says otherwise.
+/// The typed value of a scalar. `is_plain` is true if it is unquoted. Quoted text is a string, unless `tag` says
+/// otherwise.
 fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, String> {
     let value = match tag {
         None if !is_plain => return Ok(Yaml::String(text)),

@@ -64,6 +64,7 @@ pub(super) fn join(service: &DiscoveryService, own: &BootstrapConfig) -> Result<
     }
 }
 
+/// The startup error for a failure to join through the discovery service.
 fn rejected(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }

@@ -29,13 +29,14 @@ pub(super) struct CopyExpiry {
     pub(super) compacted: Revision,
 }
 
+/// The Unix time in seconds at `later` from now.
 fn unix_seconds_in(later: Duration) -> i64 {
     i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
 }
 
 impl CopyExpiry {
-    /// Reads the expiry from its note file, or starts one at `revision` and records it. Returns `None`, and removes
-    /// the note, if there is no copy.
+    /// Loads the expiry of the old copies from its note file. Without that file, it records that they expire in a
+    /// week, once compaction has reached `revision`. Returns `None`, and removes the file, if there is no copy.
     pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
         let note = NoteKind::Expiry.file(&layout.data_dir);
@@ -54,6 +55,7 @@ impl CopyExpiry {
         Some(expiry)
     }
 
+    /// Writes the revision and the due time to the note file. A failure is only logged.
     fn record(&self) {
         let note = NoteKind::Expiry.file(&self.layout.data_dir);
         if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
@@ -61,8 +63,8 @@ impl CopyExpiry {
         }
     }
 
-    /// Makes the copies due now, if compaction has reached them. This is persisted, so that the next startup
-    /// finishes an interrupted deletion.
+    /// Handles a defragmentation: the copies become due now if compaction has reached their revision. This is
+    /// persisted, so that the next startup finishes an interrupted deletion.
     pub(super) fn defragment(&mut self) {
         if self.compacted >= self.revision {
             self.due = 0;

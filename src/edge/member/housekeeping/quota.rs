@@ -38,14 +38,15 @@ impl QuotaNote {
         QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
     }
 
-    /// The quota to start with. A quota raised at runtime is kept as long as the flag is unchanged.
+    /// The quota to start with, or `None` if unlimited. A quota raised at runtime is kept while the flag is unchanged.
     pub(crate) fn at_start(&self) -> Option<u64> {
         let (of_flag, in_effect) = read(&self.file);
         decode_quota(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
     }
 
-    /// The quota to serve with, given the data size after WAL replay. A raised quota is kept from 90% of the flag's
-    /// value, because the next few writes could otherwise raise the alarm. The result is recorded.
+    /// Chooses and records the quota to serve with, given the data size after WAL replay. A quota raised at runtime
+    /// is kept if the data fills at least 90% of the flag's value, because the next few writes could otherwise
+    /// raise the alarm. `None` means unlimited.
     pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
         let is_needed = data_bytes >= self.of_flag / 10 * 9;
         let quota = if is_needed { self.at_start() } else { decode_quota(self.of_flag) };

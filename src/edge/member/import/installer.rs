@@ -74,7 +74,7 @@ impl SnapshotInstaller {
             .map_err(|corruption| ImportFailure::new(format!("{}: {}", corruption.file, corruption.kind), ""))
     }
 
-    /// True if the conversion needs memory or disk space that the old state holds.
+    /// True if converting the received database needs memory or disk space that the member's old state still uses.
     fn needs_old_space(&self) -> io::Result<bool> {
         let received = self.data.received();
         Ok(received.database().exists() && (!has_working_memory() || received.missing_bytes()? > 0))
@@ -109,8 +109,8 @@ impl SnapshotInstall for SnapshotInstaller {
         Ok(())
     }
 
-    /// Replaces the checkpoint, and loads the new state into `outputs`. With `has_old_state`, it stops without a
-    /// state if the old one holds memory or disk space that is needed.
+    /// Replaces the checkpoint, and loads the new state into `outputs`. `has_old_state` means that the old state is
+    /// still in memory: if its memory or disk space is needed, this returns early and leaves `outputs` without a state.
     fn install(&self, has_old_state: bool, throttle: &JobThrottle) -> io::Result<()> {
         if has_old_state && self.needs_old_space()? {
             return Ok(());
@@ -135,6 +135,7 @@ impl From<ImportFailure> for io::Error {
     }
 }
 
+/// True if the working memory of a conversion (`WORKING_BYTES`) still fits under the hard limit.
 fn has_working_memory() -> bool {
     let memory = memory::measure();
     memory.used.saturating_add(WORKING_BYTES) <= memory.hard_limit

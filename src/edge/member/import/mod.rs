@@ -50,9 +50,9 @@ use etchd_sequencer::etcd::source::{EtcdSource, SourceError, check_snapshot};
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::quoted;
 
-/// Converts data that is not yet in etchd's format before startup: a snapshot from a peer, or etcd's data. Moves
-/// the data under `member` if it is not there. `is_listening` is true if the listeners already give clients
-/// not-ready responses.
+/// Prepares the data directory for startup: finishes installing a peer's snapshot, imports etcd's data, and moves
+/// data in the old layout to `member/etchd`. `is_listening` is true if the listeners already give clients not-ready
+/// responses.
 ///
 /// # Errors
 /// The problem, with advice for the operator.
@@ -106,7 +106,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.is_err()))
 }
 
-/// Returns why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
+/// Predicts why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
+/// `None` if there is no such reason.
 pub fn rejection_in(layout: &DataDirLayout, flags: StartFlags) -> Option<String> {
     let data_dir = &layout.data_dir;
     rke2::rejection(data_dir)
@@ -141,7 +142,7 @@ impl From<ImportFailure> for StartError {
     }
 }
 
-/// Wraps an I/O error with the attempted action and its path.
+/// Returns a closure that wraps an I/O error with the attempted action and its path.
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ImportFailure {
     let path = path.to_owned();
     move |error| ImportFailure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
@@ -255,7 +256,7 @@ fn check_v2_keys(source: &EtcdSource<'_>, drops_v2_keys: bool) -> Result<(), Imp
     Ok(())
 }
 
-/// Adds advice to an import error.
+/// Returns a closure that adds the source's path and advice to an import error.
 fn rejected(path: &Path) -> impl FnOnce(import::ImportError) -> ImportFailure {
     let path = path.to_owned();
     move |error| {

@@ -117,7 +117,7 @@ fn corrupt(error: impl std::fmt::Display) -> ImportFailure {
     ImportFailure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
 }
 
-/// Passes the import of the database to `convert`, unless the database is gone.
+/// Opens the received database for import, and calls `convert` with it. Does nothing if the database was deleted.
 fn with_import(
     received: &ReceivedFiles,
     mark: InstallMark,

@@ -8,7 +8,8 @@ use std::path::{Path, absolute};
 use super::ImportFailure;
 use etchd_platform::disk::own_directory;
 
-/// RKE2's root directory is configurable, but the path below it and the file `name` are not.
+/// True if RKE2 or k3s manages this data directory. Their root directory is configurable, but the path below it and
+/// the file `name` are not.
 fn is_managed(data_dir: &Path) -> bool {
     absolute(data_dir).is_ok_and(|path| path.ends_with("server/db/etcd")) && data_dir.join("name").is_file()
 }

@@ -141,7 +141,8 @@ pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Import
     })
 }
 
-/// Detects a compressed file or an archive by its magic bytes. A database begins with zeros.
+/// The program that compressed or archived this file, detected by its magic bytes. `None` for any other file, such
+/// as a database, which begins with zeros.
 fn packer_of(file: &[u8]) -> Option<&'static str> {
     match file {
         [0x1f, 0x8b, ..] => Some("gzip"),

@@ -82,9 +82,9 @@ impl fmt::Display for FillSummary {
     }
 }
 
-/// Resumes after the records that an earlier import of the same source wrote, if `has_begun` says that there may
-/// be any. Removes all other files. Returns the size of the kept records in bytes, or `None` if the import
-/// restarts.
+/// Continues `import` after the records that an interrupted import wrote, and removes all other files. `has_begun`
+/// is true if any files in `store` come from the same source. Returns the size of the kept records in bytes, or
+/// `None` if the import starts from scratch.
 ///
 /// # Errors
 /// The store failed, or the source is corrupt.
@@ -169,7 +169,8 @@ fn single_file_batch(name: FileName, bytes: Vec<u8>) -> SyncBatch {
     vec![(name, FileContent::Encoded(Box::new(|| bytes)))]
 }
 
-/// Loads the checkpoint of an installed snapshot; see [`recovery::read_checkpoint`].
+/// Loads the checkpoint of an installed snapshot. Returns `None` if `fits` rejects its record bytes and its number
+/// of keys; see [`recovery::read_checkpoint`].
 ///
 /// # Errors
 /// The store failed, or a file is corrupt.

@@ -116,7 +116,8 @@ fn open_if_due(layout: &DataDirLayout) -> Option<OpenedSource> {
     is_takeover_due(&layout.data_dir).then(|| open(layout))?.ok()
 }
 
-/// Returns why the state of the other members would make startup reject a takeover.
+/// Queries the other members, and returns the error with which startup would reject the takeover. `None` if it
+/// would not, or if no takeover is due.
 pub fn rejection_by_peers(config: &ServerConfig) -> Option<StartError> {
     check_peers(config, &open_if_due(&config.storage.layout)?).err()
 }
@@ -159,6 +160,7 @@ impl StartFlags {
         }
     }
 
+    /// The settings for importing etcd's data in `data_dir` into that same directory.
     fn import_request(self, data_dir: &Path) -> ImportRequest {
         ImportRequest {
             source: data_dir.to_owned(),
@@ -228,15 +230,15 @@ fn open(layout: &DataDirLayout) -> Result<OpenedSource, ImportFailure> {
     }
 }
 
-/// Returns `None` for a source that can't be read, which the import itself reports.
+/// Parses the files of an opened etcd data directory. `None` for a snapshot file, or for unreadable data, which the
+/// import itself reports.
 pub(super) fn read(opened: &OpenedSource) -> Option<EtcdSource<'_>> {
     let OpenedSource::Member(member) = opened else { return None };
     EtcdSource::of_member(&member.files()).ok()
 }
 
-/// Rejects data with which etchd would be OOM-killed or accept no writes. etcd needs less memory, because it
-/// leaves its data in a file, but could not start again after the takeover. `before` is the memory usage without
-/// the data.
+/// Fails if etchd would be OOM-killed or accept no writes with this data. etcd needs less memory, because it leaves its
+/// data in a file, but it cannot start here again after the takeover. `before` is the memory usage without the data.
 pub(super) fn check_memory(
     source: &EtcdSource<'_>,
     database_bytes: u64,
@@ -300,7 +302,8 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
     Some(ImportFailure::new(what, &advice))
 }
 
-/// Returns why a directory without etchd's data must not become a new member.
+/// Detects signs that a directory without etchd data has lost it: a placeholder, or a WAL without a database.
+/// Returns the error that keeps it from becoming a new member.
 fn missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if has_placeholder(data_dir) {
@@ -360,6 +363,7 @@ fn partial_change(layout: &DataDirLayout) -> Option<ImportFailure> {
     })
 }
 
+/// True if this etcd data belongs to a voting member.
 fn is_of_voter(source: &EtcdSource<'_>) -> bool {
     let own = source.member.map(|identity| identity.member.0);
     source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)

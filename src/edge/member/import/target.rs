@@ -56,6 +56,7 @@ pub(super) struct ImportOrigin<'a> {
 }
 
 impl ImportTarget {
+    /// A target that receives the data in `path`. Messages call it `shown`. Nothing is created yet.
     pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> ImportTarget {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
         let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
@@ -249,11 +250,12 @@ fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf
     Ok(None)
 }
 
-/// Returns the state of the source whose import is complete, if the directory still records it.
+/// The source fingerprint that an import left in its staging directory under `path`, if it is still there.
 pub(super) fn imported_state(path: &Path) -> Option<String> {
     fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
 }
 
+/// Returns a closure that converts the error of an import step. `path` names the source in the message.
 pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> ImportFailure {
     let path = path.to_owned();
     move |error| match error {

@@ -27,7 +27,7 @@ pub(super) struct ImportWriter<'a> {
 }
 
 impl ImportWriter<'_> {
-    /// For a process that is not writing its WAL.
+    /// A writer without a rate limit, for a process that has no WAL writes that it could delay.
     pub(super) fn unthrottled(data: &DataDirectory) -> ImportWriter<'_> {
         ImportWriter { data, throttle: JobThrottle::default() }
     }

@@ -30,7 +30,7 @@ pub(crate) fn inherit(sockets: Vec<OwnedFd>, wanted: &[ListenAddress]) {
     *INHERITED.lock().unwrap_or_else(PoisonError::into_inner) = listeners;
 }
 
-/// The inherited listener of an address.
+/// Removes and returns the listener for this address that was inherited from the previous process, if any.
 pub(super) fn take(address: &ListenAddress) -> Option<Listener> {
     let mut inherited = INHERITED.lock().unwrap_or_else(PoisonError::into_inner);
     let place = inherited.iter().position(|listener| listener.address() == address)?;

@@ -83,7 +83,7 @@ impl ClientListeners {
         Ok(listener_set)
     }
 
-    /// From now on, reports `reason` to clients and monitoring.
+    /// From now on, rejects clients with `reason`, and reports it on the metrics-only listeners.
     pub(crate) fn reject_all(
         &mut self,
         config: &ServerConfig,
@@ -119,7 +119,8 @@ pub fn connections_max(config: &ServerConfig) -> Result<u64, StartError> {
 }
 
 /// Binds addresses, or reuses the listeners that systemd kept open. Retries for a while if an address is in use.
-/// With `shares_ports`, other processes may listen on them too. `flags` names the flags that an error refers to.
+/// With `shares_ports`, other processes may listen on them too. `flags` are the command-line flags that an error
+/// advises changing.
 pub(crate) fn listen<'a>(
     targets: impl Iterator<Item = &'a ListenTarget>,
     flags: &'static str,
@@ -182,7 +183,8 @@ fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, Star
     tls::TlsServer::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
 }
 
-/// Reads the settings for TLS with other members. These files must be valid even if no address uses TLS.
+/// Loads the TLS configuration for peers, and generates its certificate with auto TLS. `None` without a
+/// certificate. The files must be valid even if no address uses TLS.
 fn tls_members(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
     tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;

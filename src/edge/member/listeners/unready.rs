@@ -130,7 +130,8 @@ impl Drop for StandIn {
     }
 }
 
-/// Responds until the sender of `over` is dropped. Returns the clients that are still connected.
+/// Accepts clients and gives them not-ready responses, until the sender of `over` is dropped. Returns the clients
+/// that are still connected.
 fn respond(
     listeners: &[StandInListener],
     secure: Option<tls::ShardTls>,
@@ -201,7 +202,8 @@ impl EarlyClients {
         }
     }
 
-    /// Responds to the clients that are still connected, because a probe counts a closed connection as a failure.
+    /// Keeps responding to connected clients for up to `LAST_RESPONSES`, because a probe counts a closed connection
+    /// as a failure.
     fn finish(mut self, why: UnreadyReason) {
         let until = Clock.now() + LAST_RESPONSES;
         while !self.clients.is_empty() && Clock.now() < until {

@@ -150,6 +150,7 @@ impl RecoveryDirectory for DataDirectory {
     }
 }
 
+/// Returns a closure that wraps an I/O error with `action` and the path of the repair marker.
 fn marker_failed(data: &DataDirectory, action: &'static str) -> impl FnOnce(io::Error) -> DiskError {
     let [_, path] = data.evidence().marker_paths();
     move |error| DiskError::Failed { action, path, error }
@@ -181,7 +182,8 @@ impl RepairStore for DataDirectory {
     }
 }
 
-/// Recovers or repairs the member's data, or creates the WAL of a new member. See [`recover_or_repair`].
+/// Recovers or repairs the member's data, or creates the WAL of a new member. Also returns the marker of a repair
+/// in progress. See [`recover_or_repair`].
 ///
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
@@ -330,7 +332,7 @@ pub fn check_learners(restored: &RestoredState, learners_max: usize) -> Result<(
     })
 }
 
-/// The members and the removed members after the WAL's entries up to `last`. Uncommitted entries count too.
+/// The members, and the IDs of removed members, after the WAL's entries up to `last`, even uncommitted ones.
 pub(super) fn members_at(
     restored: &RestoredState,
     start: &raft::StartState,
@@ -384,8 +386,8 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// True if a repair may follow when the WAL directory has no segments. It must not if the WAL may merely be on an
-/// unmounted volume, or if no checkpoint identifies the member. `former` is the WAL's recorded location.
+/// True if a missing WAL may be repaired from the peers. It may not if it could merely be on an unmounted volume,
+/// or if no checkpoint identifies the member. `former` is the WAL's recorded location.
 pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Path) -> bool {
     let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
     let [marker_in_wal, _] = data.evidence().marker_paths();
@@ -406,8 +408,8 @@ pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError
     }
 }
 
-/// Rejects a directory whose segments hold no WAL although it once had one, as the recorded WAL location proves.
-/// With `no_fsync` this is allowed, because a power failure may then empty the segments.
+/// Given that the segments hold no WAL, fails if a recorded WAL location proves that there once was one. With
+/// `no_fsync` this is allowed, because a power failure may then empty the segments.
 ///
 /// # Errors
 /// The member is not new.

@@ -49,7 +49,7 @@ pub fn read_if_memory_allows(
     }
 }
 
-/// True if a read error is corruption, and the data still lists a peer that could repair it.
+/// True if `error` means corruption, and the readable data still lists a peer that could repair it.
 pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> bool {
     let diagnosis = diagnose(wal::WalConfig::standard(), data, error, None).ok().flatten();
     diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())
@@ -83,7 +83,8 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
 
     const PAGES: PageSource = DataDirectory::PAGES;
 
-    /// Counts only spare memory, so that recovery leaves the values in their files if it is tight.
+    /// The memory usage, with the limit lowered to what other processes leave free. If that is tight, recovery
+    /// leaves the values in their files.
     fn memory(&self) -> Option<MemoryUse> {
         let own = memory::measure();
         let limit = own.limit.min(own.used.saturating_add(spare_bytes()));

@@ -101,7 +101,8 @@ pub trait RecoveryDirectory {
     /// The source of the memory pages for the store's records.
     const PAGES: PageSource;
 
-    /// Runs both functions, concurrently if possible. If `load` fails, `read` may be skipped.
+    /// Runs `load` on this thread and `read` concurrently if possible, and returns both results. If `load` fails,
+    /// `read` may be skipped.
     fn read_beside<L, E, R: Send>(
         &self,
         load: impl FnOnce() -> Result<L, E>,
@@ -182,8 +183,8 @@ pub fn restore_images<S: RecoveryDirectory>(
     Ok(restore.finish(&files, workers))
 }
 
-/// Reads the checkpoint of this manifest without the WAL, unless `fits` rejects its record bytes and its
-/// number of keys.
+/// Reads the checkpoint of this manifest without the WAL. Returns `None` if `fits`, called with its record bytes
+/// and its number of keys, returns false.
 ///
 /// # Errors
 /// An I/O error, or a corrupt file.
@@ -229,7 +230,7 @@ pub fn read<S: RecoveryDirectory>(
     read_with(config, store, None, hash_seed, on_progress)
 }
 
-/// Only a server may use the data of a member under repair, because only it respects the repair's `VoteFloor`.
+/// Fails if a repair is unfinished. Only a server may use such data, because only it respects the repair's `VoteFloor`.
 fn reject_repair<S: RecoveryDirectory>(store: &S) -> Result<(), RecoverError<S::Error>> {
     let markers = store.repair_markers().map_err(RecoverError::Store)?;
     if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
@@ -348,7 +349,8 @@ fn read_log<S: RecoveryDirectory>(
     Ok(outcome)
 }
 
-/// Returns the WAL if it matches the checkpoint.
+/// Returns `outcome`, or fails with `LogMissing` if there is a checkpoint and the WAL is missing, belongs to
+/// another member, or ends before it.
 fn fits_checkpoint<E>(
     outcome: RecoveryOutcome,
     restored: &RestoredState,
@@ -435,8 +437,9 @@ pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Opt
     })
 }
 
-/// Returns the WAL's entries and the position before them. Entries before the segment where reading began may have
-/// been overwritten in that segment, or dropped. In that case only the entries after the checkpoint are returned.
+/// Returns the term and index that precede Raft's log, and its entries. These are all `entries` if they begin where
+/// the checkpoint says that the WAL does. Otherwise early ones were overwritten or dropped, and only those after
+/// the checkpoint are returned.
 fn after_checkpoint(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
@@ -569,14 +572,14 @@ fn make_segment<S: RecoveryDirectory>(
     }
 }
 
-/// Writes the batches before the header, so that a segment with a valid header is complete.
+/// Writes the contents of a fresh segment, the header last, so that a segment with a valid header is complete.
 fn fill_fresh<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     store.write_synced(fresh.number, wal::SEGMENT_HEADER_BYTES as u64, &fresh.batches)?;
     store.write_synced(fresh.number, 0, &fresh.header)
 }
 
-/// True if the checkpoint's members and the membership changes after it number more than one. Every change counts,
-/// whatever its kind.
+/// True if the member may have had peers: the checkpoint's members plus the later membership changes, of any kind,
+/// number more than one.
 fn has_others(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
     let logged = start.iter().flat_map(|start| &start.entries);
     // The WAL also holds entries that the checkpoint already covers.
@@ -601,8 +604,8 @@ impl RecoveredData {
         has_others(&self.restored, self.start.as_ref())
     }
 
-    /// The members according to the whole WAL, and according to its committed part: the cluster may have kept
-    /// or dropped the rest.
+    /// Two member lists, concatenated: the one after the whole WAL, and the one after its committed part. The
+    /// cluster may have kept or dropped the uncommitted entries.
     fn possible_members(&self) -> impl Iterator<Item = Member> {
         let lasts = self
             .start
@@ -620,7 +623,7 @@ impl RecoveredData {
         others
     }
 
-    /// True if this member is a voter, whether or not the uncommitted entries survive.
+    /// True if this member is a voter both with and without the WAL's uncommitted entries.
     pub(crate) fn is_voter(&self) -> bool {
         // It must be a voter in both of the possible lists.
         self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2

@@ -25,7 +25,7 @@ pub trait RepairStore: RecoveryDirectory {
     /// True if a file is missing, or the disk failed to read it.
     fn is_unreadable(error: &Self::Error) -> bool;
 
-    /// The text for the operator, and the name of the file concerned.
+    /// Describes the corruption for the operator. Also returns the name of the corrupt file, if it is known.
     fn describe(&self, error: &RecoverError<Self::Error>) -> (String, Option<String>);
 
     /// True if startup could not finish the install of a snapshot, because its files are corrupt.
@@ -148,8 +148,9 @@ fn rebuild<S: RepairStore>(
     Ok((DataDirContent::Log(Box::new(log)), Some(marker)))
 }
 
-/// Extracts what the corrupt data still proves. Returns `None` if the error is not corruption, or if the data's
-/// identity is unknown. `earlier` is the marker of a repair that the corruption interrupted.
+/// Proposes a repair from what is still readable: the member's identity, its peers and its vote floor. Returns
+/// `None` if the error is not corruption, or if the identity is unknown. `earlier` is the marker of a repair that
+/// the corruption interrupted.
 pub(super) fn diagnose<S: RepairStore>(
     config: wal::WalConfig,
     store: &S,
@@ -216,7 +217,8 @@ pub(super) fn diagnose<S: RepairStore>(
     Ok(Some(RepairDiagnosis { marker, has_all_members }))
 }
 
-/// The [`VoteFloor`] of a WAL that recovery accepts. Unlike [`IntactWalState`], recovery tolerates a torn last write.
+/// The [`VoteFloor`] from reading the WAL as normal recovery does, or `None` if that fails or finds no WAL. Unlike
+/// [`IntactWalState`], recovery tolerates a torn last write.
 fn floor_of_whole_wal<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,

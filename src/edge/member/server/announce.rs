@@ -41,7 +41,7 @@ fn urls<'a>(config: &'a ServerConfig, serves: &[ListenerRole]) -> Vec<&'a str> {
     listens.map(|listen| listen.url.as_str()).collect()
 }
 
-/// Logs the I/O backend, and which of its fast paths are in use.
+/// Logs the I/O backend and its fast paths. Each comes with its name and whether it is in use.
 pub(crate) fn io(kind: ReactorKind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
@@ -99,8 +99,8 @@ fn has_remote_name(url: &str) -> bool {
     urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
 }
 
-/// True if each URL of either list is another spelling of one in the other list, or has an address in common
-/// with it.
+/// True if each URL of either list matches one in the other list, textually or by resolving to a common address.
+/// This may block on DNS.
 fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
     let places = |url: &str| -> Vec<_> {
         let Ok(url) = urls::parse(url) else { return Vec::new() };
@@ -217,7 +217,7 @@ pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new:
     tracing::info!(target: SUMMARY, "{text}\n");
 }
 
-/// The options with which etcdctl reaches one of the addresses of [`ready`].
+/// The etcdctl options for the first usable gRPC address among the `addresses` of [`ready`], if there is one.
 fn any_client_options(config: &ServerConfig, addresses: &[String]) -> Option<String> {
     let listens =
         config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);

@@ -156,7 +156,8 @@ enum StartupAction {
     Other,
 }
 
-/// Reports TLS settings that would cut the member off. Those that affect only peers are warnings if it has none.
+/// Reports TLS settings that would lock out clients or peers. Those that affect only peers are just warnings if the
+/// member has no peers.
 fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckReport) {
     let begins_alone = |bootstrap: &BootstrapConfig| !bootstrap.joins && bootstrap.members.len() == 1;
     let is_alone = || match data {
@@ -240,8 +241,8 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
     data
 }
 
-/// Checks that the disk is writable, and has space for `needed` bytes and the reserve. If `needed` is 0, any free
-/// space will do.
+/// Checks that the disk is writable and, unless `needed` is 0, has space for that many bytes plus the reserve.
+/// Returns a description of its free space.
 fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
     while !existing.exists() && existing.pop() {}

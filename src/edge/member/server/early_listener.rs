@@ -32,7 +32,8 @@ pub(super) struct EarlyListener {
 }
 
 impl EarlyListener {
-    /// Returns `None` if the thread cannot be started, which only makes startup slower.
+    /// Starts a thread that watches the listeners for a first connection. Returns `None` if it cannot be started,
+    /// which only makes startup slower.
     pub(super) fn start(listeners: Vec<Listener>) -> Option<EarlyListener> {
         let (stopped, running) = std::io::pipe().ok()?;
         let wait = move || {

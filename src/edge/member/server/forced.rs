@@ -10,13 +10,14 @@ use crate::start::StartError;
 use etchd_platform::disk::{DataDirectory, NoteKind, has_generation, is_there};
 use etchd_platform::tls::PeerTls;
 
-/// True if the flag is set, and was also set at the previous startup.
+/// True if `--force-new-cluster` is set, and was also set at the previous startup.
 pub(super) fn is_repeated(config: &ServerConfig) -> bool {
     config.cluster.force_new_cluster
         && is_there(NoteKind::ForcedStart.file(&config.storage.layout.data_dir).path())
 }
 
-/// Checks the first startup after a release that wrote no note file, when the flag may also be a leftover.
+/// Fails if `--force-new-cluster` would split a running cluster. This is checked only for data last served by a
+/// release that did not record the flag, so that a leftover flag cannot be recognized.
 pub(super) fn check_upgrade(
     config: &ServerConfig,
     log: &RecoveredData,
@@ -29,19 +30,20 @@ pub(super) fn check_upgrade(
     check_forced_start(log.other_members().iter(), log.is_voter(), secure)
 }
 
-/// Removes the note file when starting without the flag, even if the member never becomes ready.
+/// Removes the record of a forced start. A start without the flag does so even if the member never becomes ready.
 pub(super) fn forget(config: &ServerConfig) -> Result<(), StartError> {
     let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
 
-/// True if the member elects itself without first listening for a leader. A possibly leftover flag does so only if
-/// there are other members to drop, because the disk may be an old copy.
+/// True if `--force-new-cluster` makes the member elect itself without first listening for a leader. If the flag is
+/// repeated, that requires other members to drop, because the disk may be an old copy.
 pub(super) fn skips_listening(config: &ServerConfig, log: &RecoveredData) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && (log.has_others() || !is_repeated(config))
 }
 
-/// Marks the data as restored if this startup is forced. Returns true if the data counts as restored.
+/// With `--force-new-cluster`, records that the data counts as restored. Returns true if it does, because of this
+/// start or an earlier restore.
 pub(super) fn settle_restored(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_recorded = is_there(data.restored_note().path());
     // A member on a full disk has to start, so that data can be deleted.
@@ -55,7 +57,7 @@ pub(super) fn settle_restored(config: &ServerConfig, data: &DataDirectory) -> bo
     is_recorded || config.cluster.force_new_cluster
 }
 
-/// Writes the note file, after the other members are removed and before a client can add one.
+/// Records that this start was forced. Call it after the other members are removed and before a client can add one.
 pub(super) fn record(config: &ServerConfig) {
     let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     // A member on a full disk has to start, so that data can be deleted.
@@ -67,8 +69,9 @@ pub(super) fn record(config: &ServerConfig) {
     }
 }
 
-/// True if the flag is a leftover that this startup must ignore. It logs an error then. A repeated flag still
-/// applies if there is no other member, or if this is one of two voters and the other does not respond.
+/// True, with an error logged, if `--force-new-cluster` is left over from the previous start and must be ignored. A
+/// repeated flag still applies if there is no other member, or if this is one of two voters and the other does not
+/// respond.
 pub(super) fn is_left_over(config: &ServerConfig, log: &RecoveredData, secure: Option<&PeerTls>) -> bool {
     if !is_repeated(config) {
         return false;

@@ -142,7 +142,7 @@ fn check_return(
     Ok(())
 }
 
-/// A member has started once it has published its client URLs.
+/// True if this member has run before, as shown by its published client URLs in `members`.
 fn has_started(member_id: u64, members: &[Member]) -> bool {
     members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
@@ -195,7 +195,7 @@ fn find_cluster(bootstrap: BootstrapConfig, secure: Option<&PeerTls>) -> Result<
     }))
 }
 
-/// Queries all reachable members for the cluster version.
+/// Checks the versions of all reachable members, and that the cluster is not being downgraded.
 ///
 /// # Errors
 /// Returns an error if this server is not compatible with the cluster.
@@ -219,7 +219,8 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&PeerTls>
         .map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
-/// This member's ID in `members`, provided that they match `--initial-cluster`.
+/// This member's ID in the cluster's `members`. Fails unless their peer URLs match those that `--initial-cluster`
+/// has `named`.
 fn find_own(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static str> {
     let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
     if members.len() != named.members.len() {
@@ -248,6 +249,7 @@ pub(super) fn request_members(
     decode_cluster(&response, &members).ok_or_else(not_a_member)
 }
 
+/// Extracts the cluster ID and the member list from a response to `/members`. `None` if it is malformed.
 fn decode_cluster(response: &ResponseHead, members: &[u8]) -> Option<(u64, Vec<Member>)> {
     let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
     let cluster = u64::from_str_radix(cluster, 16).ok()?;

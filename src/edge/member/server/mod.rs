@@ -170,8 +170,8 @@ fn choose_io_and_serve(
     }
 }
 
-/// Opens the listeners and the data, recovers or repairs it, sets up one I/O backend, and runs the member until it
-/// stops. `listeners` is consumed only once the backend has been set up.
+/// Opens the listeners and the data, recovers or repairs it, sets up the I/O backend `I`, and runs the member until
+/// it stops. If the backend's setup fails, the open `listeners` are left for an attempt with another one.
 fn serve_by<I: HostIo>(
     kind: ReactorKind,
     process: &ProcessSettings,
@@ -285,7 +285,8 @@ fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
     Ok(data)
 }
 
-/// Advances the generation, so that every earlier copy of the data directory is recognizable as outdated.
+/// Advances the generation stamp in the data directory, so that every earlier copy is recognizable as outdated. A
+/// failure is only logged.
 fn note_generation(config: &ServerConfig) {
     if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
         tracing::warn!(%error, "failed to update the generation of the data directory");
@@ -310,7 +311,8 @@ fn note_checked_members(data: &DataDirectory) {
     }
 }
 
-/// Resumes Raft from the WAL, or starts it for a new member. `listened` is how long no peer has connected.
+/// Resumes Raft from the WAL, or starts it for a new member. `marker` is that of a repair in progress. `listened`
+/// is how long the peer listeners have been open without a connection.
 fn start_raft(
     config: &ServerConfig,
     log: &mut RecoveredData,
@@ -601,7 +603,8 @@ fn become_ready<I: HostIo>(
     Ok(None)
 }
 
-/// The certificates that a server with this configuration uses.
+/// The TLS settings in use for clients and for peers, each with its flag prefix and whether its certificate is
+/// auto-generated.
 fn used_certificates(config: &ServerConfig) -> impl Iterator<Item = tls::CertificatesInUse<'_>> {
     let is_secure =
         config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
@@ -628,8 +631,8 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
                               and start it with initial-cluster-state 'existing', which must be set in the \
                               configuration file if you use one";
 
-/// Decides how the process exits after its first core has stopped. If the data needs a repair, it requests that and
-/// restarts the process where possible.
+/// Converts the exit of the first core's loop to the server's stop reason. If the data needs a repair, it first
+/// requests that and restarts the process where possible.
 fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &unlocked_data_dir(config), &marker) {

@@ -9,7 +9,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::ShadowVerdict;
 
-/// The comparison schedule and the stored verdict, if the member is a shadow.
+/// Loads a shadow's comparison schedule and stored verdict, and logs any earlier mismatch. `None` without `--shadow`.
 ///
 /// # Errors
 /// The verdict can't be read.

@@ -22,8 +22,8 @@ impl TurnAgenda {
     pub(super) const ALL: TurnAgenda = TurnAgenda { shard: true, sequencer: true, links: true };
     const NONE: TurnAgenda = TurnAgenda { shard: false, sequencer: false, links: false };
 
-    /// The parts that these completions concern. `is_link` is true for a peer connection. Rare events concern all
-    /// parts, and so does a wait that ended without a completion.
+    /// The parts of the core that must run for these completions. `is_link` is true for a peer connection. All
+    /// parts run after a rare event, or if there is no completion.
     pub(super) fn of<S>(completions: &[Completion<S>], is_link: impl Fn(ConnId) -> bool) -> TurnAgenda {
         let of_one = |completion: &Completion<S>| match completion {
             Completion::Received { conn, .. } | Completion::Sent { conn } if !is_link(*conn) => {

@@ -57,8 +57,8 @@ pub struct CoreWiring {
     pub certificate_ends: Arc<tls::CertificateEnds>,
 }
 
-/// Builds the parts of all cores, the first core's first. `front` is the first core's configuration. The other
-/// cores get different seeds.
+/// Builds the parts of each core, in core order. The first core uses the seeds in `front`, and the others get
+/// different ones.
 pub fn assemble<S: Send>(
     log: RecoveredData,
     raft: Raft,

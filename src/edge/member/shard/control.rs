@@ -75,7 +75,7 @@ pub(crate) struct CoreChannel<S> {
     last: Option<Box<ShardCounts>>,
 }
 
-/// Creates both ends of a line.
+/// Creates a control channel. Returns the first core's end and the other core's end.
 pub(crate) fn control_line<S: Send>() -> (CoreChannel<S>, ControlChannel<S>) {
     let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
     let (to_first, from_other) = mailbox(RESERVED);
@@ -103,7 +103,7 @@ impl<S> CoreChannel<S> {
         self.last.as_deref()
     }
 
-    /// Sends a message that has reserved capacity.
+    /// Sends a message other than a connection. Capacity is reserved for those, so this cannot fail.
     pub(crate) fn send(&mut self, message: ToOther<S>) {
         assert!(self.sender.send(message).is_ok(), "a line keeps room for what is no connection");
     }
@@ -141,8 +141,8 @@ impl CounterCollector {
         self.waiting.is_empty() && !self.requested.is_empty()
     }
 
-    /// Begins a round by requesting counters from all running cores. Returns, for each line, whether its core must
-    /// be woken.
+    /// Begins a round by requesting counters from all running cores. `own` are the first core's. Returns, for each
+    /// of `lines`, whether its core was sent a request and must be woken.
     pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [CoreChannel<S>]) -> Vec<bool> {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);
@@ -170,7 +170,7 @@ impl CounterCollector {
         line.last = Some(last);
     }
 
-    /// Returns the sum when it is complete, with the cores that wait for it.
+    /// Ends the round once all cores have replied. Returns the summed counters, and the cores that requested them.
     pub(crate) fn finish(&mut self) -> Option<(ShardCounts, Vec<usize>)> {
         if self.missing > 0 {
             return None;

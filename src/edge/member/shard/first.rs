@@ -99,8 +99,9 @@ impl<S> FirstCore<S> {
         cores.contains(&FIRST).then_some(sources)
     }
 
-    /// Reports to the node that this core could not read from clients: it was `blocked` in its own WAL write, or
-    /// this turn began `late` because the previous one was long or the thread was descheduled.
+    /// Reports to the node for how long this core could not read keepalives, so that it extends the leases.
+    /// `blocked` is the time spent in a blocking WAL write. `late` is how long after its deadline this turn began,
+    /// because the previous one was long or the thread was descheduled. Short delays are ignored.
     pub(super) fn report_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));

@@ -215,6 +215,7 @@ fn route_request(request: &HttpRequest, serves: ListenerRole, view: &View) -> Ht
     route(request, serves, &status)
 }
 
+/// Sends a response with its CORS and `Date` headers.
 fn send(front: &mut ClientFrontend, to: &PendingHttpRequest, now: Monotonic, response: &EndpointResponse) {
     let date = http::date(Clock.unix_millis() / 1_000);
     let fields = fields(response, &to.origin, &date);

@@ -155,6 +155,7 @@ impl PeerLinks {
         }
     }
 
+    /// Records which socket belongs to a connection of `peers`.
     fn register_socket(&mut self, conn: ConnId, connection: ConnectionId) {
         self.sockets.insert(connection, conn);
         self.names.insert(conn.0, connection);
@@ -248,8 +249,8 @@ impl PeerLinks {
         self.handle_incoming_tls_events(io, now);
     }
 
-    /// Closes a socket, and notifies `peers` of a failed dial if its handshake was unfinished, or else of the
-    /// close.
+    /// Closes a socket, and notifies `peers`: of a failed dial if the TLS handshake was unfinished, and otherwise
+    /// of a closed connection.
     fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         let connection = self.close(io, conn);
         let error = "the peer closed the connection without a response; its log may say why";
@@ -349,7 +350,7 @@ impl PeerLinks {
         self.peers.respond(now, request, response);
     }
 
-    /// Handles the end of a step in storing a received snapshot.
+    /// Handles the result of a file job for a received snapshot. Fails if Raft had already accepted that snapshot.
     pub(super) fn handle_snapshot_stored(
         &mut self,
         node: &mut SequencerNode,
@@ -379,7 +380,8 @@ impl PeerLinks {
         self.peers.set_stream_bytes_max(bytes);
     }
 
-    /// Adds members that peers have reported. A member that has just joined knows no others.
+    /// Adds the members that the cluster reported at startup as peers, because a member that joins has no member
+    /// list yet.
     pub fn add_reported(&mut self, members: &[Member]) {
         members.iter().map(contact).for_each(|reported| self.peers.add_reported(&reported));
     }
@@ -415,8 +417,8 @@ impl PeerLinks {
         Ok(has_updates || is_busy || may_forward)
     }
 
-    /// Reports to a follower how many bytes the stream to its leader can take. Returns true if proposals were
-    /// waiting for that budget.
+    /// On a follower, reports to the node how many bytes of proposals it may forward to the leader. Returns true if
+    /// waiting proposals can now be forwarded.
     fn report_forwarding_budget(&self, node: &mut SequencerNode, now: Monotonic) -> bool {
         let Some(leader) = node.status().leader() else { return false };
         if node.status().leads() {
@@ -562,6 +564,7 @@ impl PeerLinks {
         Ok(has_updates)
     }
 
+    /// Calls `act` with the connection's socket, if it has one.
     fn with_socket(&self, connection: ConnectionId, act: impl FnOnce(ConnId)) {
         if let Some(conn) = self.sockets.get(&connection) {
             act(*conn);

@@ -27,8 +27,8 @@ impl CoreLoad {
         self.cpu.is_none() || now >= self.reported_at + REPORT_INTERVAL
     }
 
-    /// Returns the CPU time since the last call, and the WAL load if this core writes the WAL. `cpu` is the
-    /// thread's total CPU time.
+    /// Returns the CPU time and the WAL load since the last call. `cpu` is the thread's total CPU time, and `disk`
+    /// has the WAL totals if this core writes the WAL.
     pub(super) fn take(
         &mut self,
         cpu: Duration,

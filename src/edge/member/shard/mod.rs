@@ -311,7 +311,8 @@ impl<I: Io> EventLoop<I> {
         Ok(busy)
     }
 
-    /// Lets the front sample the clocks and the memory left for responses. See [`ClientFrontend::sample_machine_state`].
+    /// Lets the frontend sample the clocks and the memory left for responses. See
+    /// [`ClientFrontend::sample_machine_state`].
     fn read_machine(&mut self, now: Monotonic) {
         let (Some(shard), io) = (&mut self.shard, &self.io) else { return };
         shard.front.sample_machine_state(
@@ -323,8 +324,8 @@ impl<I: Io> EventLoop<I> {
         );
     }
 
-    /// Passes on the shard's requests and responses, and continues its long reads. Returns true if more work is
-    /// ready.
+    /// Ends the shard's turn: gathers metrics, forwards requests to the sequencer, sends responses, and continues
+    /// long reads. Returns true if more work is ready.
     fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
         let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.needs_metrics_round());
@@ -341,7 +342,8 @@ impl<I: Io> EventLoop<I> {
         busy
     }
 
-    /// Ends the loop if the member has to stop. Returns true if the first core has more work ready.
+    /// On the first core, fails if the member was removed or has a fatal error, and returns true if the sequencer
+    /// has requests left. Returns false on other cores.
     fn end_turn_of_first(&mut self) -> Result<bool, LoopExit> {
         let CoreRole::First(first) = &mut self.role else { return Ok(false) };
         if first.sequencer.is_removed {
@@ -368,7 +370,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    /// The time that the next turn may wait for completions, if it is not busy.
+    /// How long an idle turn may wait for completions. `None` means indefinitely.
     pub fn until_next_timeout(&self) -> Option<Duration> {
         let next = [self.sequencer_due, self.shard_due, self.stop_by].into_iter().flatten().min()?;
         Some(next.since(self.io.now()))
@@ -459,7 +461,8 @@ impl<I: Io> EventLoop<I> {
         self.shard.as_mut().expect("only a serving core has connections")
     }
 
-    /// Accepts a peer connection, or passes a new client to a shard. `listener` counts the peer listeners first.
+    /// Accepts a peer connection, or assigns a new client to a shard. `listener` is an index into all listeners, of
+    /// which the peer listeners come first.
     fn accept(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let first = self.role.first();
         let Some(listener) = listener.checked_sub(first.peer_listeners) else {
@@ -482,7 +485,7 @@ impl<I: Io> EventLoop<I> {
         self.serving_shard().front.handle_accepted(conn.0, listener, peer, now);
     }
 
-    /// What the front has to know about a client.
+    /// Describes a client connection for the frontend. `common_name` is from the client's TLS certificate, if any.
     fn remote_peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> RemotePeer {
         let server = if traces::is_started() { self.io.local_address(conn) } else { None };
         let is_local = self.io.is_local(conn);
@@ -558,6 +561,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// Starts the disk reads for values that the shard's requests need but that are not in memory.
     fn submit_fetches(&mut self) {
         while let Some(fetch) = self.shard.as_mut().and_then(|shard| shard.front.poll_fetch()) {
             self.io.fetch(fetch);
@@ -599,7 +603,8 @@ impl<I: Io> EventLoop<I> {
         self.role.first().sequencer.turn_links(&mut self.io, now)
     }
 
-    /// Metrics are sums over all cores. A core requests them from the first core, which queries the others.
+    /// Advances a scrape, which sums the counters of all cores. Other cores request the sum from the first core,
+    /// which collects it and starts rendering if its own clients wait for it.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.begin_metrics_round());
         let CoreRole::First(first) = &mut self.role else {
@@ -664,6 +669,7 @@ impl<I: Io> EventLoop<I> {
         shard.front.has_bulk() || self.secure.has_events()
     }
 
+    /// Publishes the shard's connection counts in its slot, from which the first core chooses a shard for new clients.
     fn announce_connections(&mut self) {
         if let Some(shard) = &self.shard {
             shard.slot.announce_connections(self.io.connections() as u64, shard.adopted);
@@ -717,8 +723,8 @@ impl<I: Io> EventLoop<I> {
 }
 
 impl Shard {
-    /// Runs `handle` on the front with the newest view. A read that continues in a later turn pins its revision
-    /// before the epoch is left, because cleaning may begin then.
+    /// Runs `handle` on the frontend with the newest view. It then publishes the oldest revision that unfinished
+    /// reads need, before it leaves the epoch, after which compacted records may be reclaimed.
     fn with_front<T>(&mut self, handle: impl FnOnce(&mut ClientFrontend, &View) -> T) -> T {
         let views = self.views.enter();
         let result = handle(&mut self.front, views.load());
@@ -726,7 +732,8 @@ impl Shard {
         result
     }
 
-    /// Handles a client connection that is half-closed or broken. Returns true if it must be closed now.
+    /// Handles a client connection that is broken (`at_once`) or only half-closed. Returns true if it must be
+    /// closed now.
     fn handle_closed(&mut self, conn: ConnId, at_once: bool, now: Monotonic) -> bool {
         self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
     }

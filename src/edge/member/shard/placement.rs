@@ -55,8 +55,8 @@ impl ShardPicker {
         ShardPicker { shards, connections_max, warned: None }
     }
 
-    /// Assigns a connection to the core with the fewest clients, or to the first such core. At the connection limit
-    /// it returns `None`, and logs a rate-limited warning. `links` is the number of the first core's peer
+    /// Assigns a connection to the core with the fewest clients, the lowest-numbered on a tie. At the connection
+    /// limit it returns `None`, and logs a rate-limited warning. `links` is the number of the first core's peer
     /// connections, which count towards the limit, but not for the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();

@@ -60,7 +60,7 @@ impl PeerReachability {
         }
     }
 
-    /// Records a failure of the URL. Returns true after [`GRACE`], and then at most once per [`INTERVAL`].
+    /// Records a failure of the URL. Returns true if a warning is due: after [`GRACE`], and then once per [`INTERVAL`].
     fn record_failure(&mut self, url: &str, now: Monotonic) -> bool {
         let warn_at = self.failing.entry(url.to_owned()).or_insert(now + GRACE);
         let is_due = *warn_at <= now;

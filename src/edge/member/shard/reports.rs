@@ -447,7 +447,7 @@ fn without_patch(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
-/// Warns once per process, because a v2 client may write all the time.
+/// Warns that v2 keys are dropped, only once per process, because a v2 client may write all the time.
 pub(super) fn log_dropped_v2_keys() {
     static WARNING: Once = Once::new();
     WARNING.call_once(|| {
@@ -574,7 +574,7 @@ impl LeaderlessSince {
     /// After a leadership transfer the next leader follows within milliseconds, which needs no warning.
     const LEADER_TRANSFER: Duration = Duration::from_millis(100);
 
-    /// Records a report of a leader change.
+    /// If `report` is a leader change, starts or stops timing the period without a leader.
     pub(super) fn note(&mut self, report: &NodeReport, now: Monotonic) {
         if let NodeReport::LeaderChanged { leader, term } = report {
             self.0 = leader.is_none().then_some((now, *term));

@@ -33,7 +33,7 @@ impl<I: Io> EventLoop<I> {
         while let Some(event) = self.secure.poll() {
             match event {
                 TlsEvent::Accepted { key, listener, common_name } => {
-                    // On a listener that accepts both, the TLS layer has already dropped a plaintext client.
+                    // On a listener that accepts both, the TLS layer no longer tracks a plaintext client.
                     let is_encrypted = self.secure.has(key);
                     let peer = self.remote_peer(ConnId(key), common_name, is_encrypted);
                     self.serving_shard().front.handle_accepted(key, listener, peer, now);

@@ -128,8 +128,8 @@ impl SequencerDriver {
         }
     }
 
-    /// Runs one turn: takes requests, runs the links and the node, starts the next WAL write, and cleans a slice.
-    /// Marks the shards that must be woken. Returns true if more work is ready.
+    /// Runs one turn: takes requests, runs the peer links and the node, starts the next WAL write, and reclaims some
+    /// compacted records. Marks the shards that must be woken in `to_wake`. Returns true if more work is ready.
     pub fn turn(
         &mut self,
         io: &mut impl Io,
@@ -183,8 +183,8 @@ impl SequencerDriver {
         busy
     }
 
-    /// Runs the node's turn, and times only a sample of turns, because reading the clock takes as long as applying
-    /// a small entry.
+    /// Runs the node's turn, and returns true if more work is ready. Only a sample of turns is timed for the
+    /// metrics, because reading the clock takes as long as applying a small entry.
     fn turn_node(&mut self, now: Monotonic) -> bool {
         // `now` does not change within a turn, so the clock is read again. This time is used only for the
         // metrics.
@@ -329,11 +329,13 @@ impl SequencerDriver {
         self.housekeeping.iter_mut().for_each(|housekeeping| housekeeping.handle(event));
     }
 
+    /// The peer connections. Panics if the member has none.
     pub(super) fn links(&mut self) -> &mut PeerLinks {
         self.links.as_mut().expect("a member with others has links to them")
     }
 
-    /// Marks the WAL as complete; see [`SequencerNode::prove_end`]. Returns true while that write is in progress.
+    /// At shutdown, records on disk that the WAL is complete; see [`SequencerNode::prove_end`]. Returns true until
+    /// that is durable.
     pub(super) fn write_end_proof(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.prove_end();
         self.run_node_effects(io, to_wake);

@@ -35,9 +35,8 @@ impl ShardSlot {
         }))
     }
 
-    /// Announces the lowest revision that the shard's reads still need, if there is one. This has to be
-    /// called before the shard leaves the epoch in which it saw the view for this revision, because cleaning
-    /// may begin then.
+    /// Publishes the lowest revision that the shard's reads still need, if any. Call this before the shard leaves
+    /// the epoch in which it loaded that revision's view, because its records may be reclaimed after that.
     pub fn announce_pinned(&self, pinned: Option<Revision>) {
         self.0.oldest_pinned.store(pinned.unwrap_or(Revision::MAX), Ordering::Release);
     }

@@ -134,8 +134,8 @@ impl SnapshotTransfers {
         is_busy
     }
 
-    /// Handles the end of a step in storing a received snapshot. A durable snapshot is offered to Raft, and the
-    /// sender gets the verdict or the error. The results of later steps go to the node.
+    /// Handles the result of a file job for a received snapshot. Once the snapshot is durable, it is offered to
+    /// Raft, and the sender learns the outcome. The results of the later install jobs go to the node.
     ///
     /// # Errors
     /// A step failed after Raft had accepted the snapshot, so the member cannot return to its old state.
@@ -259,12 +259,13 @@ impl OutgoingSnapshot {
         }
     }
 
+    /// True if the snapshot still has to be measured or the connection can take a part, and no disk read is pending.
     fn has_work(&self) -> bool {
         (self.is_wanted || self.head.is_some()) && self.wait.is_over()
     }
 
-    /// Does one slice of work: first measures the snapshot and begins the transfer, then sends it in parts. Returns
-    /// false if the transfer can't begin.
+    /// Does one slice of work: first computes the snapshot's size and begins the transfer, then sends it in parts.
+    /// Returns false if the transfer can't begin.
     fn step(
         &mut self,
         to: MemberId,

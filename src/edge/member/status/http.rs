@@ -271,9 +271,8 @@ fn version_response(status: &MemberStatus) -> EndpointResponse {
     EndpointResponse::new(200, vec![JSON], body.into_bytes())
 }
 
-/// Checks the alarms, then the leader, and then a linearizable read. With `serializable=true` it needs neither a
-/// leader nor other members. An alarm that `exclude` names is ignored. A repair or a split brain fails like a
-/// missing leader.
+/// Handles `/health`: checks the alarms that `exclude` does not name, then the leader, and then a linearizable read.
+/// With `serializable=true`, only the alarms are checked. A repair or a split brain fails like a missing leader.
 fn health(query: &str, status: &MemberStatus) -> HttpStep {
     let excluded = parameter_values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));

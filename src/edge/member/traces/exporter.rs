@@ -113,9 +113,9 @@ impl SpanExporter {
         INTERVAL
     }
 
-    /// Removes the first `count` spans, and counts the rejected ones as dropped. It keeps them for a retry if the
-    /// collector is unreachable, or has had a transient error for less than [`RETRY_MAX`]. Returns the backoff, if
-    /// any.
+    /// Applies the outcome of exporting the first `count` spans. They are kept for a retry if the collector is
+    /// unreachable, or has had a transient error for less than [`RETRY_MAX`]. Otherwise they are removed, and
+    /// rejected ones count as dropped. Returns the backoff before the next export, if any.
     fn settle(
         &mut self,
         queue: &SpanQueue,
@@ -222,8 +222,8 @@ impl SpanExporter {
         })
     }
 
-    /// Rereads the certificates for each connection, to pick up renewed ones. If they can't be read, nothing is
-    /// sent.
+    /// Connects to the collector. The certificates are reread each time, to pick up renewed ones. Fails if they
+    /// can't be read.
     fn connect(&self) -> Result<AuthenticatedConnection, String> {
         let ExporterSettings { url, access, headers, .. } = &self.settings;
         let opened = AuthenticatedConnection::open(access, &tls::TlsClient::new(&access.security)?, url);

@@ -108,8 +108,8 @@ impl ExporterSettings {
     }
 }
 
-/// Parses a variable with a list such as `a=1,b=2`. The last duplicate key wins. An entry that `read` rejects is
-/// reported only by its position, because any part of it may be secret.
+/// Parses a list such as `a=1,b=2` from `variable`, a name and value. `read` converts each entry, and the last
+/// duplicate key wins. A rejected entry is added to `ignored` only by position, because any part of it may be secret.
 fn pairs(
     variable: Option<(String, String)>,
     read: impl Fn(&str, &str) -> Option<(String, String)>,

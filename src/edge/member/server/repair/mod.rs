@@ -39,7 +39,8 @@ const RECHECK_MAX: Duration = Duration::from_secs(60);
 /// The time between two requests to the same peer.
 const POLL: Duration = Duration::from_millis(200);
 
-/// Recovers the member's data, or begins or resumes its repair. Returns the marker of a repair in progress.
+/// Recovers the member's data, or begins or resumes its repair. Returns the marker of a repair in progress. `early`
+/// is closed if corrupt data or an unfinished repair makes it necessary to consult the peers.
 ///
 /// # Errors
 /// Why the data can neither be used nor repaired.
@@ -79,8 +80,8 @@ pub(super) fn open(
     Ok((log, marker))
 }
 
-/// True if corrupt data may be replaced from any peer with the same cluster ID. Not after a restore, when such
-/// peers may be the rest of the old cluster. A repair that has already begun may always continue.
+/// True if self-repair may replace corrupt data from the peers. It may not after a restore, when peers with the
+/// same cluster ID may be the rest of the old cluster. A repair that has already begun may always continue.
 pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
@@ -245,8 +246,8 @@ impl RepairWaiter<'_> {
         Ok(RepairDecision::Recheck)
     }
 
-    /// Requests the member lists from the marker's peer URLs, except this member's own. See
-    /// [`RepairMarker::confirm`].
+    /// Tries to get the repair confirmed by the member lists at the marker's peer URLs, except this member's own.
+    /// See [`RepairMarker::confirm`].
     fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, RepairBlocker> {
         marker.confirm(|url| {
             if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {

@@ -143,7 +143,7 @@ fn disk_histogram() -> Histogram {
     Histogram::doubling(0.001, 14)
 }
 
-/// Returns the text of a scrape. `process` is `None` if `/proc` cannot be read.
+/// Renders the metrics as Prometheus text. `process` is `None` if `/proc` cannot be read.
 pub fn render(now: &MetricSources, process: Option<&ProcessStats>) -> String {
     collect(now, process).encode()
 }
@@ -657,10 +657,12 @@ fn number(value: u64) -> f64 {
     value as f64
 }
 
+/// Converts a boolean to a gauge value of 1 or 0.
 fn flag(value: bool) -> f64 {
     if value { 1.0 } else { 0.0 }
 }
 
+/// A series with these labels and no value yet.
 fn labelled(labels: &[(&str, &str)]) -> Metric {
     Metric::from_label(
         labels
@@ -679,6 +681,7 @@ fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
     counter_value(labels, number(value))
 }
 
+/// A counter series with a fractional value.
 fn counter_value(labels: &[(&str, &str)], value: f64) -> Metric {
     let mut metric = labelled(labels);
     let mut counter = Counter::default();

@@ -5,8 +5,8 @@ use prometheus::proto::{Metric, MetricType};
 use super::{MetricFamilies, MetricSources, counter, flag, gauge, histogram, number};
 use etchd_consensus::peers::{PeerCounts, TransferCounts};
 
-/// Adds the metrics. Each member has its series as soon as it is known, because `rate()` would miss the first
-/// event of a series that begins at 1.
+/// Adds the per-peer metrics. Each member has its series as soon as it is known, because `rate()` would miss the
+/// first event of a series that begins at 1.
 pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     let own = format!("{:x}", now.member_id);
     let known = |ids: &[u64], value: f64| -> Vec<Metric> {
@@ -68,7 +68,8 @@ pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     snapshots(families, now, "receive", "From", |counts| &counts.snapshots_received);
 }
 
-/// Adds the metrics about snapshots that are sent or received.
+/// Adds the snapshot transfer metrics of one direction. `verb` is `send` or `receive`, `label` names the label with
+/// the peer's ID, and `of` selects the counters.
 fn snapshots(
     families: &mut MetricFamilies,
     now: &MetricSources,

@@ -59,7 +59,7 @@ impl ProcessStats {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc format"))
     }
 
-    /// The metrics while the server starts: no leader is known, and nothing has been counted yet.
+    /// The Prometheus text during startup: only the process metrics, that no leader is known, and `is_repairing`.
     pub fn text_at_start(is_repairing: bool) -> String {
         let mut families = MetricFamilies::default();
         super::add_has_leader(&mut families, false);

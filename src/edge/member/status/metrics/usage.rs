@@ -25,7 +25,7 @@ fn describe(measure: UsageMetric) -> (&'static str, &'static str) {
     }
 }
 
-/// Returns the text of these families.
+/// Renders the usage metrics as Prometheus text, with client names and key prefixes as labels only if `has_names`.
 pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> String {
     collect(usage_stats, has_names, now).encode()
 }
