@@ -52,17 +52,17 @@ impl<'a> EtcdPeers<'a> {
 
     /// Describes the requests that one of these peers would apply but etchd rejects, if there are any. `has_users`
     /// is true if authentication is enabled.
-    fn other_rules(&self, has_users: bool) -> Option<String> {
+    fn describe_divergence(&self, has_users: bool) -> Option<String> {
         divergence_warning(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
     /// Fails if authentication or a NOSPACE alarm is on, and a peer's release then applies requests that etchd
     /// rejects.
-    fn check_rules(
+    fn check_divergence(
         &self,
         DivergenceConditions { has_users, has_no_space }: DivergenceConditions,
     ) -> Result<(), StartError> {
-        let Some(rules) = self.other_rules(has_users).filter(|_| has_users || has_no_space) else {
+        let Some(rules) = self.describe_divergence(has_users).filter(|_| has_users || has_no_space) else {
             return Ok(());
         };
         let condition = if has_users { "authentication is enabled" } else { "the NOSPACE alarm is active" };
@@ -138,7 +138,7 @@ pub(crate) fn check_takeover(
                 .to_owned(),
         });
     }
-    if checks_rules { peers.check_rules(conditions) } else { Ok(()) }
+    if checks_rules { peers.check_divergence(conditions) } else { Ok(()) }
 }
 
 /// Checks the cluster that the new member `own` is about to join. Having no data, it queries the cluster as a
@@ -165,7 +165,7 @@ pub(crate) fn check_join(
             advice: "move these keys and their clients to the v3 API before you set that flag".to_owned(),
         });
     }
-    if config.cluster.allows_older_etcd || peers.other_rules(true).is_none() {
+    if config.cluster.allows_older_etcd || peers.describe_divergence(true).is_none() {
         return Ok(());
     }
     // The server's own certificates are the only credentials that it has. Either may be valid for clients.
@@ -173,7 +173,7 @@ pub(crate) fn check_join(
     let identities = certificates.map(|tls| tls.settings.outgoing.clone()).chain([Default::default()]);
     let mut attempts =
         identities.flat_map(|identity| urls().map(move |url| conditions_at(url, identity.clone())));
-    attempts.find_map(|found| found).map_or(Ok(()), |conditions| peers.check_rules(conditions))
+    attempts.find_map(|found| found).map_or(Ok(()), |conditions| peers.check_divergence(conditions))
 }
 
 /// True if a member serves the v2 API, and has keys in it.

@@ -61,7 +61,7 @@ impl ClusterConfig {
     ) -> ClusterConfig {
         let name = options.text("name");
         let (bootstrap, discovery) =
-            first_members(options, &name, &addresses.advertise_peer_urls, source, host);
+            initial_members(options, &name, &addresses.advertise_peer_urls, source, host);
         ClusterConfig {
             name,
             bootstrap,
@@ -74,7 +74,7 @@ impl ClusterConfig {
 
     /// True if the members come from SRV records. Their peer URLs then come from the records too, not from the
     /// flags.
-    pub fn is_named_by_records(&self) -> bool {
+    pub fn uses_srv_discovery(&self) -> bool {
         matches!(self.discovery, Some(DiscoveryConfig { source: DiscoverySource::Records { .. }, .. }))
     }
 }
@@ -100,7 +100,7 @@ fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeo
 
 /// The initial cluster from the flags. With a discovery `source`, that is an error until discovery has run, and the
 /// second value has the discovery settings.
-fn first_members(
+fn initial_members(
     options: &FlagOptions,
     name: &str,
     advertised: &[String],
@@ -172,7 +172,7 @@ impl BootstrapConfig {
             let name = quote(name.as_bytes());
             ConfigError(format!("couldn't find local name {name} in the initial cluster configuration"))
         })?;
-        advertised_match(name, &advertised, local, resolve)?;
+        check_advertised_urls(name, &advertised, local, resolve)?;
         let mut all: Vec<&str> = members.values().flatten().map(Url::as_str).collect();
         all.sort_unstable();
         if all.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -232,7 +232,7 @@ fn format_initial_cluster(members: &BTreeMap<String, Vec<Url>>) -> String {
 }
 
 /// Checks that the advertised URLs match those in the initial cluster, literally or after resolving host names.
-fn advertised_match(
+fn check_advertised_urls(
     name: &str,
     advertised: &[Url],
     listed: &[Url],

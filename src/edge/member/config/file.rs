@@ -305,7 +305,7 @@ fn to_flag_text(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<
             | FlagKind::SignedSize,
             _,
         ) => {
-            return Err(mismatch(value, name, type_of(flag), &expected(flag.kind)));
+            return Err(mismatch(value, name, go_type_of(flag), &expected(flag.kind)));
         }
         (_, Yaml::String(text)) => text.clone(),
         (_, Yaml::Array(items)) => {
@@ -324,7 +324,7 @@ fn to_flag_text(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<
 }
 
 /// The Go type of etcd's field for a flag.
-fn type_of(flag: &Flag) -> &'static str {
+fn go_type_of(flag: &Flag) -> &'static str {
     match flag.kind {
         FlagKind::Bool => "bool",
         FlagKind::Duration => "time.Duration",

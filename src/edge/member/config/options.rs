@@ -363,12 +363,12 @@ pub fn parse_into(
         let contents = file::read(&bytes).map_err(|text| OptionsError::Rejected(vec![text], Vec::new()))?;
         notices.extend(contents.warnings.into_iter().map(ConfigNotice::Adjusted));
         let (mut settings, mut errors) = read_settings(contents.settings);
-        errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
+        errors.extend(merge_flags_beside_file(&mut settings, options, &variable, &mut notices));
         let is_needed =
             |flag: &_, text: &_| read(flag, text).is_ok_and(|value| is_stricter(flag, value, &settings));
         let needed = contents.misplaced.iter().filter(|(_, (flag, text))| is_needed(flag, text));
         errors.extend(needed.map(|(key, (flag, _))| {
-            too_weak(&format!("{key} has no effect in the configuration file"), flag)
+            ignored_security_setting_error(&format!("{key} has no effect in the configuration file"), flag)
         }));
         *options = settings;
         errors
@@ -380,7 +380,7 @@ pub fn parse_into(
             *path = without_quotes(name, std::mem::take(path), files, &mut notices);
         }
     }
-    check_all(options, notices, errors).map(|notices| command(options.clone(), notices))
+    check_flag_support(options, notices, errors).map(|notices| command(options.clone(), notices))
 }
 
 /// Flags that control the program itself, and are not server settings.
@@ -399,7 +399,7 @@ const BESIDE_FILE: [&str; 6] = [
 /// Copies the [`BESIDE_FILE`] flags from the arguments or the environment to the file's `settings`, unless the file
 /// sets them. Other flags are ignored, as in etcd, with a warning only for etchd's own. Returns errors for invalid
 /// values, and for ignored ones that are stricter than the file.
-fn take_beside_file<'a>(
+fn merge_flags_beside_file<'a>(
     settings: &mut FlagOptions,
     arguments: &FlagOptions,
     variable: &dyn Fn(&str) -> Option<&'a str>,
@@ -422,7 +422,7 @@ fn take_beside_file<'a>(
                 errors.push(format!("invalid value for {}: {error}", flag.variable()))
             }
             Ok(value) if is_stricter(flag, value.clone(), settings) => {
-                errors.push(too_weak(&no_effect(&source), flag))
+                errors.push(ignored_security_setting_error(&no_effect(&source), flag))
             }
             _ if flag.group == HelpGroup::Etchd => notices.push(ConfigNotice::Adjusted(format!(
                 "{}: set it in that file",
@@ -442,7 +442,7 @@ fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
 
 /// The error about an ignored setting that [is stricter](is_stricter) than the effective one. `no_effect` is the
 /// start of the message, which says why it is ignored.
-fn too_weak(no_effect: &str, flag: &Flag) -> String {
+fn ignored_security_setting_error(no_effect: &str, flag: &Flag) -> String {
     format!(
         "{no_effect}, and the member would be less secure than it specifies: set {} in the file, or remove it",
         file::key_of(flag)
@@ -623,7 +623,7 @@ fn resolve_aliases(options: &mut FlagOptions, notices: &mut Vec<ConfigNotice>) {
 
 /// Checks each flag that was set against its level of support. Returns `notices` plus those about ignored and
 /// deprecated flags, or fails with `errors` plus any new ones.
-fn check_all(
+fn check_flag_support(
     options: &FlagOptions,
     mut notices: Vec<ConfigNotice>,
     mut errors: Vec<String>,
@@ -641,14 +641,14 @@ fn check_all(
             (FlagSupport::Works | FlagSupport::Alias(_), _) => {}
             (FlagSupport::Ignored | FlagSupport::Legacy, _) => match error_for_ignored(flag, value) {
                 Some(fault) => errors.push(fault),
-                None if flag.class != FlagSupport::Legacy && is_any(flag, value, &[flag.default]) => {}
+                None if flag.class != FlagSupport::Legacy && equals_any(flag, value, &[flag.default]) => {}
                 None if flag.name == "bootstrap-defrag-threshold-megabytes" => {
                     notices.push(ConfigNotice::NothingToDefragment);
                 }
                 None => ignored.push(flag.name),
             },
             (FlagSupport::Gone(harmless), _) => {
-                if !is_any(flag, value, &[flag.default]) && !is_any(flag, value, harmless) {
+                if !equals_any(flag, value, &[flag.default]) && !equals_any(flag, value, harmless) {
                     errors.push(rejection(flag));
                 }
             }
@@ -671,7 +671,7 @@ const DEPRECATED: [(&str, &str); 2] = [
 ];
 
 /// True if one of `texts`, parsed as a value of `flag`, equals `value`.
-fn is_any(flag: &Flag, value: &FlagValue, texts: &[&str]) -> bool {
+fn equals_any(flag: &Flag, value: &FlagValue, texts: &[&str]) -> bool {
     texts.iter().any(|text| read(flag, text).is_ok_and(|other| other == *value))
 }
 

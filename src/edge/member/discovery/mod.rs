@@ -25,7 +25,7 @@ pub fn find(discovery: &DiscoveryConfig) -> Result<BootstrapConfig, StartError> 
     let DiscoveryConfig { source, own } = discovery;
     let members = match source {
         DiscoverySource::Service(service) => service::join(service, own)?,
-        DiscoverySource::Records { domain, suffix } => by_records(own, domain, suffix).map_err(|reason| {
+        DiscoverySource::Records { domain, suffix } => members_from_srv_records(own, domain, suffix).map_err(|reason| {
             let [secure, plain] = SERVICES.map(|(_, service)| record_name(service, suffix, domain));
             StartError::Other {
                 what: format!("error setting up initial cluster: {reason}"),
@@ -40,7 +40,7 @@ pub fn find(discovery: &DiscoveryConfig) -> Result<BootstrapConfig, StartError> 
 }
 
 /// Finds the members by SRV records. The result has the form of `--initial-cluster`.
-fn by_records(own: &BootstrapConfig, domain: &str, suffix: &str) -> Result<String, String> {
+fn members_from_srv_records(own: &BootstrapConfig, domain: &str, suffix: &str) -> Result<String, String> {
     let member = own.own();
     let own_urls = member.peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
     let own_urls = own_urls.map_err(|error| error.to_string())?;

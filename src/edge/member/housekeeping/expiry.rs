@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::two_numbers;
+use super::parse_two_numbers;
 use crate::config::ServerConfig;
 use crate::import::has_v2_keys;
 use etchd_platform::disk::{
@@ -30,7 +30,7 @@ pub(super) struct CopyExpiry {
 }
 
 /// The Unix time in seconds at `later` from now.
-fn unix_seconds_in(later: Duration) -> i64 {
+fn unix_seconds_after(later: Duration) -> i64 {
     i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
 }
 
@@ -45,8 +45,8 @@ impl CopyExpiry {
             drop(note.remove());
             return None;
         }
-        let recorded = note.read().ok().flatten().and_then(|text| two_numbers(&text));
-        let (revision, due) = recorded.unwrap_or((revision, unix_seconds_in(KEPT_FOR)));
+        let recorded = note.read().ok().flatten().and_then(|text| parse_two_numbers(&text));
+        let (revision, due) = recorded.unwrap_or((revision, unix_seconds_after(KEPT_FOR)));
         let expiry =
             CopyExpiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
         if recorded.is_none() {
@@ -73,7 +73,7 @@ impl CopyExpiry {
     }
 
     pub(super) fn is_due(&self) -> bool {
-        self.compacted >= self.revision && unix_seconds_in(Duration::ZERO) >= self.due
+        self.compacted >= self.revision && unix_seconds_after(Duration::ZERO) >= self.due
     }
 
     /// Deletes all old copies. One that can't be deleted, or has v2 keys that must be kept, only causes a warning.

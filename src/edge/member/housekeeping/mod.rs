@@ -119,7 +119,7 @@ impl HousekeepingWorker {
 }
 
 /// Parses a note of two numbers.
-fn two_numbers<T: std::str::FromStr>(text: &str) -> Option<(T, T)> {
+fn parse_two_numbers<T: std::str::FromStr>(text: &str) -> Option<(T, T)> {
     let (first, second) = text.trim_end().split_once(' ')?;
     Some((first.parse().ok()?, second.parse().ok()?))
 }

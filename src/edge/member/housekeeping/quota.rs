@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::two_numbers;
+use super::parse_two_numbers;
 use crate::config::ServerConfig;
 use etchd_platform::disk::{NoteFile, NoteKind};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
@@ -19,7 +19,7 @@ pub(crate) struct QuotaNote {
 
 /// The previous run's quota flag and effective quota. Without a note file, both are the default.
 fn read(file: &NoteFile) -> (u64, u64) {
-    let found = file.read().ok().flatten().and_then(|text| two_numbers(&text));
+    let found = file.read().ok().flatten().and_then(|text| parse_two_numbers(&text));
     found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
 }
 

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::received::{LockedFiles, check_records, import_of};
+use super::received::{LockedFiles, check_records, begin_snapshot_import};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{RecoveryDirectory, recover_error};
@@ -50,7 +50,7 @@ impl SnapshotInstaller {
         let keeps_images =
             matches!(database, TransientDatabase::Memory(_)) && !before.is_tight_for_start(bytes, 0);
         let pages = if keeps_images { DataDirectory::PAGES } else { system::PAGES };
-        let import = import_of(database.bytes(), mark, pages)?;
+        let import = begin_snapshot_import(database.bytes(), mark, pages)?;
         let (directory, data) = (self.data.received().directory(), self.files(throttle).open_converted()?);
         let writer = ImportWriter { data: &data, throttle: throttle.clone() };
         let release = |ranges: &_| database.release(ranges).map_err(failed("free disk space in", directory));

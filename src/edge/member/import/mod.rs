@@ -29,7 +29,7 @@ use std::path::Path;
 
 pub use self::installer::SnapshotInstaller;
 use self::options::ImportRequest;
-pub use self::received::has_received;
+pub use self::received::has_pending_snapshot;
 use self::source::OpenedSource;
 pub use self::take_over::{StartFlags, etcd_cluster_version, rejection_by_peers};
 pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
@@ -57,7 +57,7 @@ use etchd_tool::output::quoted;
 /// # Errors
 /// The problem, with advice for the operator.
 pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(), StartError> {
-    received::take_received(&config.storage.disk(), config.sequencer.self_repair)?;
+    received::finish_snapshot_install(&config.storage.disk(), config.sequencer.self_repair)?;
     let data_dir = &config.storage.layout.data_dir;
     if outlives_member(data_dir) {
         tracing::warn!(

@@ -46,7 +46,7 @@ const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// The problem, with advice for the operator.
-pub(super) fn take_received(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
+pub(super) fn finish_snapshot_install(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
     let received = ReceivedFiles::new(&options.data_dir);
     let finished = match read_mark(&received) {
         // A running server may be receiving into it. This startup will fail on the lock shortly.
@@ -77,7 +77,7 @@ pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
 }
 
 /// True if the next startup will install a snapshot received from a peer.
-pub fn has_received(config: &ServerConfig) -> bool {
+pub fn has_pending_snapshot(config: &ServerConfig) -> bool {
     // Startup itself fails on an unreadable marker, and reports why.
     matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
@@ -98,7 +98,7 @@ fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFail
 }
 
 /// Begins to convert a received database.
-pub(super) fn import_of(
+pub(super) fn begin_snapshot_import(
     database: &[u8],
     mark: InstallMark,
     pages: PageSource,
@@ -108,7 +108,7 @@ pub(super) fn import_of(
 
 /// Reads all records of a received database.
 pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), ImportFailure> {
-    let mut import = import_of(database, mark, system::PAGES)?;
+    let mut import = begin_snapshot_import(database, mark, system::PAGES)?;
     while import.next_segment().map_err(corrupt)?.is_some() {}
     Ok(())
 }
@@ -128,7 +128,7 @@ fn with_import(
         return Ok(());
     }
     let OpenedSource::Database(database) = source::open(&path, None)? else { unreachable!("it is a file") };
-    convert(import_of(&database, mark, system::PAGES)?)
+    convert(begin_snapshot_import(&database, mark, system::PAGES)?)
 }
 
 /// The files of a member whose data directory is locked.

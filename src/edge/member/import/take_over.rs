@@ -130,7 +130,7 @@ pub(crate) fn etcd_member_count(layout: &DataDirLayout) -> Option<usize> {
 /// Rejects the takeover if etchd could not safely share a cluster with the other members, which it queries.
 fn check_peers(config: &ServerConfig, opened: &OpenedSource) -> Result<(), StartError> {
     let Some(EtcdSource { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
-    mixing::check_takeover(config, own.member.0, &tables, listeners::existing_tls_members(config).as_ref())
+    mixing::check_takeover(config, own.member.0, &tables, listeners::existing_peer_tls(config).as_ref())
 }
 
 /// The flags that decide whether startup accepts a data directory.
@@ -265,13 +265,13 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
         return None;
     }
     if !own.exists() {
-        return missing_data(layout);
+        return detect_missing_data(layout);
     }
     if is_mirrored(data_dir) {
         return None;
     }
     if !has_data_of_etcd(data_dir) {
-        return partial_change(layout);
+        return detect_partial_restore(layout);
     }
     // A release that imported into the old layout was killed before it had moved all of etcd's files.
     let is_partly_moved = has_placeholder(data_dir) || !snap_dir(data_dir).exists();
@@ -304,7 +304,7 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
 
 /// Detects signs that a directory without etchd data has lost it: a placeholder, or a WAL without a database.
 /// Returns the error that keeps it from becoming a new member.
-fn missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
+fn detect_missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if has_placeholder(data_dir) {
         return Some(ImportFailure::new(
@@ -329,7 +329,7 @@ fn missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
 }
 
 /// Detects an etcd reset or restore procedure that has replaced only some of etchd's files.
-fn partial_change(layout: &DataDirLayout) -> Option<ImportFailure> {
+fn detect_partial_restore(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if let Some(proof) = outdated_wal(layout) {
         return Some(ImportFailure::new(
@@ -364,7 +364,7 @@ fn partial_change(layout: &DataDirLayout) -> Option<ImportFailure> {
 }
 
 /// True if this etcd data belongs to a voting member.
-fn is_of_voter(source: &EtcdSource<'_>) -> bool {
+fn belongs_to_voter(source: &EtcdSource<'_>) -> bool {
     let own = source.member.map(|identity| identity.member.0);
     source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
 }
@@ -375,7 +375,7 @@ fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> 
     let Some(source) = read(opened) else { return Ok(()) };
     check_memory(&source, opened.bytes(), before)?;
     super::check_v2_keys(&source, flags.drops_v2_keys)?;
-    if flags.is_shadow && is_of_voter(&source) {
+    if flags.is_shadow && belongs_to_voter(&source) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow must be a new member: etchd migrate \
                       prints the commands to add one";
         return Err(ImportFailure::new(

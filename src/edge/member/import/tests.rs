@@ -328,7 +328,7 @@ impl Receiving {
         let Receiving { options, data, .. } = self;
         drop(data);
         assert!(received::rejection(&options.data_dir).is_none());
-        received::take_received(&options, false).expect("installs");
+        received::finish_snapshot_install(&options, false).expect("installs");
         let home = options.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {
             thread::yield_now();

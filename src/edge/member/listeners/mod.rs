@@ -64,7 +64,7 @@ impl ClientListeners {
     ) -> Result<ClientListeners, StartError> {
         let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
         let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
-        let members = tls_members(config)?;
+        let members = load_peer_tls(config)?;
         let (server, jwt) = (tls_server(config)?, jwt(config)?);
         let mut listener_set = ClientListeners {
             listeners,
@@ -127,7 +127,7 @@ pub(crate) fn listen<'a>(
     shares_ports: bool,
 ) -> Result<Vec<Listener>, StartError> {
     let bind = |address: &ListenAddress| {
-        held::take(address).map_or_else(|| bind_patiently(address, shares_ports), Ok)
+        held::take(address).map_or_else(|| bind_with_retries(address, shares_ports), Ok)
     };
     let mut listeners = Vec::new();
     for target in targets {
@@ -147,7 +147,7 @@ pub(crate) fn listen<'a>(
 }
 
 /// Binds an address with retries. On a terminal, a noticeable wait is logged.
-fn bind_patiently(address: &ListenAddress, shares_ports: bool) -> Result<Listener, ListenError> {
+fn bind_with_retries(address: &ListenAddress, shares_ports: bool) -> Result<Listener, ListenError> {
     const UNNOTICED: Duration = Duration::from_millis(100);
     match Listener::bind_within(address, shares_ports, UNNOTICED) {
         Err(failed) if failed.error.kind() == std::io::ErrorKind::AddrInUse => {
@@ -185,7 +185,7 @@ fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, Star
 
 /// Loads the TLS configuration for peers, and generates its certificate with auto TLS. `None` without a
 /// certificate. The files must be valid even if no address uses TLS.
-fn tls_members(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
+fn load_peer_tls(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
     tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;
     generate_certificate(peers)?;
@@ -193,7 +193,7 @@ fn tls_members(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError
 }
 
 /// Reads the peer TLS settings without generating a certificate. `None` if there are none or they are unusable.
-pub(crate) fn existing_tls_members(config: &ServerConfig) -> Option<tls::PeerTls> {
+pub(crate) fn existing_peer_tls(config: &ServerConfig) -> Option<tls::PeerTls> {
     let peers = config.security.peers.as_ref()?;
     tls::PeerTls::new(&peers.settings, peers.generated.is_some()).ok()
 }
@@ -255,7 +255,7 @@ pub(crate) fn check_files(config: &ServerConfig, report: &mut dyn FnMut(Result<S
         check("the server certificate", tls_server(config).map(|used| used.is_some()));
     }
     if is_there(&config.security.peers) {
-        check("the peer certificate", tls_members(config).map(|used| used.is_some()));
+        check("the peer certificate", load_peer_tls(config).map(|used| used.is_some()));
     }
     check("the JWT key", jwt(config).map(|used| used.is_some()));
 }

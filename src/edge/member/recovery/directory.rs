@@ -396,7 +396,7 @@ pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Pa
 }
 
 /// The error for a missing WAL. Starting with empty data would lose state that clients and peers rely on.
-pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
+pub fn missing_wal_error(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
     StartError::Other {
         what: format!(
             "the WAL for the data in {} is missing: it is not in {}, and was last in {}; nothing was changed",

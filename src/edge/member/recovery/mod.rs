@@ -13,7 +13,7 @@ mod replace;
 use std::sync::Arc;
 
 pub use self::directory::{
-    check_learners, check_memory, check_own_membership, data_error, log_is_gone, may_replace_log,
+    check_learners, check_memory, check_own_membership, data_error, missing_wal_error, may_replace_log,
     missing_log_advice, open, raft_error, recover_error, reject_emptied_log, under_repair,
 };
 pub use self::guarded::{is_repairable, read_if_memory_allows};
@@ -289,7 +289,7 @@ fn read_with<S: RecoveryDirectory>(
             }
         }
     };
-    match log.and_then(|outcome| fits_checkpoint(outcome, &restored)) {
+    match log.and_then(|outcome| check_wal_matches_checkpoint(outcome, &restored)) {
         // A state file without a manifest suggests that the manifest is lost, not that the WAL is corrupt.
         Err(RecoverError::Rejected(rejected)) if restored.identity.is_none() => {
             let states = names.iter().filter(|name| matches!(name, FileName::State(_)));
@@ -351,7 +351,7 @@ fn read_log<S: RecoveryDirectory>(
 
 /// Returns `outcome`, or fails with `LogMissing` if there is a checkpoint and the WAL is missing, belongs to
 /// another member, or ends before it.
-fn fits_checkpoint<E>(
+fn check_wal_matches_checkpoint<E>(
     outcome: RecoveryOutcome,
     restored: &RestoredState,
 ) -> Result<RecoveryOutcome, RecoverError<E>> {
@@ -402,7 +402,7 @@ fn resume<S: RecoveryDirectory>(
             resume_in_place(config, store, &restored, on_progress)?
         }
         made => {
-            let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
+            let written = made.and_then(|()| fill_fresh_segment(store, &recovered.fresh));
             written.map_err(RecoverError::Store)?;
             let writer = WalWriter::resume(config, recovered.resume.clone());
             (recovered, writer)
@@ -459,7 +459,7 @@ fn resume_in_place<S: RecoveryDirectory>(
     store.settle_segments().map_err(RecoverError::Store)?;
     let payloads = PayloadPolicy::after(restored.applied.1, replay_budget(store.memory()));
     let outcome =
-        fits_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
+        check_wal_matches_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
     let RecoveryOutcome::Log(recovered) = outcome else {
         return Err(RecoverError::LogMissing);
     };
@@ -551,7 +551,7 @@ pub(crate) fn write_fresh<S: RecoveryDirectory>(
     resume: ResumePoint,
 ) -> Result<WalWriter, S::Error> {
     create_fresh_segment(store, fresh)?;
-    fill_fresh(store, fresh)?;
+    fill_fresh_segment(store, fresh)?;
     Ok(WalWriter::resume(config, resume))
 }
 
@@ -573,7 +573,7 @@ fn make_segment<S: RecoveryDirectory>(
 }
 
 /// Writes the contents of a fresh segment, the header last, so that a segment with a valid header is complete.
-fn fill_fresh<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
+fn fill_fresh_segment<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     store.write_synced(fresh.number, wal::SEGMENT_HEADER_BYTES as u64, &fresh.batches)?;
     store.write_synced(fresh.number, 0, &fresh.header)
 }

@@ -66,12 +66,12 @@ pub(crate) fn warn_if_other_member(config: &ServerConfig, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
     // The default means that the operator has not specified a peer URL.
-    let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.is_named_by_records();
+    let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.uses_srv_discovery();
     let has_other_name = !own.name.is_empty() && own.name != name;
     let has_other_texts = has_said && own.peer_urls != advertised;
-    let needs_name_server = own.peer_urls.iter().chain(&advertised).any(|url| has_remote_name(url));
+    let needs_name_server = own.peer_urls.iter().chain(&advertised).any(|url| needs_dns(url));
     let warn = move || {
-        if !has_other_name && lead_to_same_places(&own.peer_urls, &advertised) {
+        if !has_other_name && resolve_to_same_addresses(&own.peer_urls, &advertised) {
             return;
         }
         tracing::warn!(
@@ -94,14 +94,14 @@ pub(crate) fn warn_if_other_member(config: &ServerConfig, own: &Member) {
 }
 
 /// True if resolving the URL's host may need DNS.
-fn has_remote_name(url: &str) -> bool {
+fn needs_dns(url: &str) -> bool {
     let is_remote = |(host, _): (&str, &str)| host != "localhost" && host.parse::<IpAddr>().is_err();
     urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
 }
 
 /// True if each URL of either list matches one in the other list, textually or by resolving to a common address.
 /// This may block on DNS.
-fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
+fn resolve_to_same_addresses(left: &[String], right: &[String]) -> bool {
     let places = |url: &str| -> Vec<_> {
         let Ok(url) = urls::parse(url) else { return Vec::new() };
         let addresses = url.authority.to_socket_addrs().into_iter().flatten();
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_name_beside_its_address_is_no_other_member() {
-        let are_same = |left: &str, right: &str| lead_to_same_places(&[left.to_owned()], &[right.to_owned()]);
+        let are_same = |left: &str, right: &str| resolve_to_same_addresses(&[left.to_owned()], &[right.to_owned()]);
         assert!(are_same("http://localhost:2380", "http://127.0.0.1:2380"));
         assert!(are_same("http://[fd00::0e5f]:2380", "http://[FD00::e5f]:2380"));
         assert!(!are_same("http://localhost:2380", "http://127.0.0.1:2381"));

@@ -44,7 +44,7 @@ pub(super) fn skips_listening(config: &ServerConfig, log: &RecoveredData) -> boo
 
 /// With `--force-new-cluster`, records that the data counts as restored. Returns true if it does, because of this
 /// start or an earlier restore.
-pub(super) fn settle_restored(config: &ServerConfig, data: &DataDirectory) -> bool {
+pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_recorded = is_there(data.restored_note().path());
     // A member on a full disk has to start, so that data can be deleted.
     if config.cluster.force_new_cluster

@@ -77,11 +77,11 @@ pub(super) fn discover_members(
             let secure = listeners.members.as_ref();
             let found = find_cluster(bootstrap.clone(), secure)?;
             if has_started(found.member_id, &found.members) {
-                check_return(&found, secure, config.sequencer.election)?;
+                check_rejoin(&found, secure, config.sequencer.election)?;
             }
             config.cluster.bootstrap = Ok(found);
         }
-        Ok(bootstrap) => check_new(bootstrap, listeners.members.as_ref())?,
+        Ok(bootstrap) => check_not_bootstrapped(bootstrap, listeners.members.as_ref())?,
         // The error is reported later, if a new member needs the bootstrap settings.
         Err(_) => {}
     }
@@ -93,7 +93,7 @@ pub(super) fn discover_members(
 ///
 /// # Errors
 /// Returns an error if another member knows this one.
-fn check_new(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<(), StartError> {
+fn check_not_bootstrapped(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<(), StartError> {
     let found =
         urls_of_others(bootstrap).iter().find_map(|url| request_members(url, secure, SHORT_TIMEOUT).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
@@ -112,7 +112,7 @@ fn check_new(bootstrap: &BootstrapConfig, secure: Option<&PeerTls>) -> Result<()
 ///
 /// # Errors
 /// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
-fn check_return(
+fn check_rejoin(
     found: &BootstrapConfig,
     secure: Option<&PeerTls>,
     election: Duration,

@@ -39,7 +39,7 @@ use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::listeners::{self, ClientListeners, connections_max};
-use crate::recovery::{self, RecoveredData, data_error, log_is_gone, raft_error};
+use crate::recovery::{self, RecoveredData, data_error, missing_wal_error, raft_error};
 use crate::shard::assemble::{CoreWiring, assemble};
 use crate::shard::{EventLoop, LoopExit, PeerLinks};
 use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE};
@@ -126,7 +126,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     crate::tls_preflight::check_start(&config)?;
     // Finishing an install is slow, so report the reason to clients meanwhile.
     let listeners =
-        import::has_received(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
+        import::has_pending_snapshot(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
     import::prepare_data_dir(&config, listeners.is_some())?;
     let stop = choose_io_and_serve(&ProcessSettings { config, connections_max, cpus }, listeners)?;
@@ -158,13 +158,13 @@ fn choose_io_and_serve(
         tracing::warn!("{warning}");
     }
     if choice.kind == ReactorKind::Epoll {
-        return serve_by::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners);
+        return serve_with_backend::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners);
     }
-    match serve_by::<RingReactor>(ReactorKind::Uring, process, &mut listeners) {
+    match serve_with_backend::<RingReactor>(ReactorKind::Uring, process, &mut listeners) {
         // Resource limits may allow the probe's ring, but not one per core or everything registered with them.
         Err(StartError::SetUp(_, error)) if preference == ReactorPreference::Auto => {
             tracing::warn!("{}", pick::fallback_warning(&error));
-            serve_by::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners)
+            serve_with_backend::<EpollReactor>(ReactorKind::Epoll, process, &mut listeners)
         }
         other => other,
     }
@@ -172,7 +172,7 @@ fn choose_io_and_serve(
 
 /// Opens the listeners and the data, recovers or repairs it, sets up the I/O backend `I`, and runs the member until
 /// it stops. If the backend's setup fails, the open `listeners` are left for an attempt with another one.
-fn serve_by<I: HostIo>(
+fn serve_with_backend<I: HostIo>(
     kind: ReactorKind,
     process: &ProcessSettings,
     listeners: &mut Option<ClientListeners>,
@@ -192,7 +192,7 @@ fn serve_by<I: HostIo>(
     if has_none {
         match data.former_log().map_err(data_error)? {
             Some(former) if !recovery::may_replace_log(&config.storage.layout, &data, &former) => {
-                return Err(log_is_gone(&config.storage.layout.data_dir, data.log(), &former));
+                return Err(missing_wal_error(&config.storage.layout.data_dir, data.log(), &former));
             }
             None if !data.evidence().has_marker() => discover_members(&mut config, opened)?,
             _ => {}
@@ -462,7 +462,7 @@ fn run_member<I: HostIo>(
     }
     core.sequencer().node.set_policy(node::ClusterPolicy {
         is_forced: config.cluster.force_new_cluster,
-        is_restored: forced::settle_restored(&config, &unlocked_data_dir(&config)),
+        is_restored: forced::mark_restored_if_forced(&config, &unlocked_data_dir(&config)),
         self_repair: config.sequencer.self_repair && !process.config.cluster.force_new_cluster,
         has_suspect_wal_end,
         ..config.sequencer.policy(has_data, leaves_others)
@@ -514,7 +514,7 @@ fn run_member<I: HostIo>(
     if begins_cluster {
         announce::first_command(&config, &client_addresses);
     }
-    program::announce_to_init();
+    program::notify_init_daemon();
     let bound = announce::BoundAddresses {
         clients: &client_addresses,
         peers: &peer_addresses,

@@ -66,7 +66,7 @@ pub fn run(
 }
 
 /// Runs the program with a given environment. `serve` gets the configuration once logging is set up. When it is
-/// ready, it must call `announce::ready`, [`signals::StopSignals::install`] and `announce_to_init`.
+/// ready, it must call `announce::ready`, [`signals::StopSignals::install`] and `notify_init_daemon`.
 pub fn run_with(
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
@@ -196,7 +196,7 @@ fn start(
 }
 
 /// Notifies the init daemon that the server is ready. Call it once, after [`announce::ready`].
-pub(crate) fn announce_to_init() {
+pub(crate) fn notify_init_daemon() {
     match systemd::notify_ready() {
         // etcd logs this line even if nothing listens for the notification. Scripts wait for it.
         Ok(()) => tracing::info!("successfully notified init daemon"),

@@ -164,11 +164,11 @@ impl HttpRequests {
 
     /// Starts rendering the gathered metrics and variables. They are sent in a later turn.
     pub(super) fn render(&mut self, sources: Arc<MetricSources>, now: Monotonic) {
-        let has_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
+        let show_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
         let forms = self.requested.iter().map(|(_, form)| *form).collect();
         let waker = self.waker.clone().expect("it is set before the first request");
         self.scrape =
-            Some(PendingScrape::begin(sources, Arc::clone(&self.usage_stats), has_names, forms, waker, now));
+            Some(PendingScrape::begin(sources, Arc::clone(&self.usage_stats), show_names, forms, waker, now));
     }
 
     /// The counters of this core.

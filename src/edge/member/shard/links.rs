@@ -397,7 +397,7 @@ impl PeerLinks {
         node: &mut SequencerNode,
         now: Monotonic,
     ) -> Result<bool, RemovedFromCluster> {
-        self.follow_members(node, now);
+        self.sync_peers_with_members(node, now);
         if self.peers.take_changed() {
             self.notify_of_members(node, now);
         }
@@ -430,7 +430,7 @@ impl PeerLinks {
     }
 
     /// Starts connecting to new members, and disconnects from removed ones after [`LEAVING`].
-    fn follow_members(&mut self, node: &SequencerNode, now: Monotonic) {
+    fn sync_peers_with_members(&mut self, node: &SequencerNode, now: Monotonic) {
         let has_left = self.leaving.first().is_some_and(|(until, _)| *until <= now);
         // A member that only the snapshot lists may need this one's vote.
         let announced = self.snapshots.members.as_ref().filter(|_| node.status().is_installing());

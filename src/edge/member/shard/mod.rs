@@ -260,7 +260,7 @@ impl<I: Io> EventLoop<I> {
             TurnAgenda::of(&completions, |conn| self.is_peer_connection(conn))
         };
         if agenda.shard {
-            self.read_machine(now);
+            self.sample_machine_state(now);
         }
         if let CoreRole::First(first) = &mut self.role {
             first
@@ -277,9 +277,9 @@ impl<I: Io> EventLoop<I> {
             self.report_usage(now);
         }
         if agenda.shard {
-            self.take_messages(now);
-            self.turn_secure(now);
-            self.pass_requests();
+            self.handle_control_messages(now);
+            self.advance_tls_handshakes(now);
+            self.forward_requests();
         }
         // This core's own flag is set when its shard has sent a request, and again below when its sequencer has a
         // reply or a view for the shard.
@@ -287,7 +287,7 @@ impl<I: Io> EventLoop<I> {
         let mut busy = self.turn_sequencer(agenda, now);
         if !agenda.shard && self.to_wake[self.core] {
             agenda.shard = true;
-            self.read_machine(now);
+            self.sample_machine_state(now);
         }
         if agenda.shard {
             // Start the disk and the other cores first, so that they work during this shard's turn.
@@ -297,12 +297,12 @@ impl<I: Io> EventLoop<I> {
         }
         busy |= self.announce_commits(now);
         if agenda.shard {
-            busy |= self.end_turn_of_shard(now);
+            busy |= self.end_shard_turn(now);
         }
         if self.advance_shutdown(now) {
             return Err(LoopExit::Requested);
         }
-        busy |= self.end_turn_of_first()?;
+        busy |= self.end_first_core_turn()?;
         self.wake_others();
         if !busy {
             self.update_deadlines(agenda, now);
@@ -313,7 +313,7 @@ impl<I: Io> EventLoop<I> {
 
     /// Lets the frontend sample the clocks and the memory left for responses. See
     /// [`ClientFrontend::sample_machine_state`].
-    fn read_machine(&mut self, now: Monotonic) {
+    fn sample_machine_state(&mut self, now: Monotonic) {
         let (Some(shard), io) = (&mut self.shard, &self.io) else { return };
         shard.front.sample_machine_state(
             || io.unix_time().as_secs(),
@@ -326,10 +326,10 @@ impl<I: Io> EventLoop<I> {
 
     /// Ends the shard's turn: gathers metrics, forwards requests to the sequencer, sends responses, and continues
     /// long reads. Returns true if more work is ready.
-    fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
+    fn end_shard_turn(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
         let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.needs_metrics_round());
-        self.pass_requests();
+        self.forward_requests();
         if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
             busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
             busy |= self.has_long_reads();
@@ -344,7 +344,7 @@ impl<I: Io> EventLoop<I> {
 
     /// On the first core, fails if the member was removed or has a fatal error, and returns true if the sequencer
     /// has requests left. Returns false on other cores.
-    fn end_turn_of_first(&mut self) -> Result<bool, LoopExit> {
+    fn end_first_core_turn(&mut self) -> Result<bool, LoopExit> {
         let CoreRole::First(first) = &mut self.role else { return Ok(false) };
         if first.sequencer.is_removed {
             return Err(LoopExit::Removed);
@@ -397,7 +397,7 @@ impl<I: Io> EventLoop<I> {
             Completion::Received { .. } | Completion::Closed { .. } | Completion::Sent { .. }
                 if self.shard.is_none() => {}
             Completion::Received { conn, bytes } if self.secure.has(conn.0) => {
-                self.receive_secure(conn, bytes, now);
+                self.receive_tls(conn, bytes, now);
             }
             Completion::Received { conn, bytes } => {
                 self.serving_shard().with_front(|front, view| front.handle_bytes(conn.0, &bytes, view, now));
@@ -405,7 +405,7 @@ impl<I: Io> EventLoop<I> {
             Completion::Closed { conn, cause } => {
                 let at_once = cause.is_break();
                 if self.secure.has(conn.0) {
-                    self.close_secure(conn, at_once, now);
+                    self.handle_tls_socket_closed(conn, at_once, now);
                 } else if self.serving_shard().handle_closed(conn, at_once, now) {
                     self.io.close(conn);
                 }
@@ -417,11 +417,11 @@ impl<I: Io> EventLoop<I> {
             Completion::Sent { conn } => {
                 self.serving_shard().with_front(|front, view| front.handle_sent(conn.0, view, now));
             }
-            Completion::LogWritten { token, buffer } => self.sequencer().log_written(token, &buffer, now),
-            Completion::LogFailed { token, error } => self.sequencer().log_failed(token, error)?,
+            Completion::LogWritten { token, buffer } => self.sequencer().handle_log_written(token, &buffer, now),
+            Completion::LogFailed { token, error } => self.sequencer().handle_log_failed(token, error)?,
             Completion::FileDone { token, result, writes } => {
-                self.sequencer().files_written(&writes);
-                self.sequencer().file_done(token, result, now)?;
+                self.sequencer().record_write_durations(&writes);
+                self.sequencer().handle_file_done(token, result, now)?;
             }
             Completion::CredentialDone { token, result } => {
                 let done = |front: &mut ClientFrontend, view: &View| {
@@ -511,7 +511,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// Handles the messages of other cores.
-    fn take_messages(&mut self, now: Monotonic) {
+    fn handle_control_messages(&mut self, now: Monotonic) {
         loop {
             let message = match &mut self.role {
                 CoreRole::First(first) => return first.receive_control_messages(),
@@ -549,7 +549,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// Submits the shard's credential jobs, and sends its requests to the sequencer, which it marks to be woken.
-    fn pass_requests(&mut self) {
+    fn forward_requests(&mut self) {
         let Some(shard) = &mut self.shard else { return };
         while let Some((token, job)) = shard.front.poll_credential_job() {
             self.io.credential_job(token, job);

@@ -29,12 +29,12 @@ pub(super) enum ScrapeFormat {
 pub(super) struct PendingScrape(Receiver<BTreeMap<ScrapeFormat, EndpointResponse>>);
 
 impl PendingScrape {
-    /// Starts rendering the responses in these forms, and wakes the loop when they are ready. `has_names` is true
+    /// Starts rendering the responses in these forms, and wakes the loop when they are ready. `show_names` is true
     /// if the metrics may include client names and prefixes.
     pub(super) fn begin(
         sources: Arc<MetricSources>,
         usage_stats: Arc<UsageStats>,
-        has_names: bool,
+        show_names: bool,
         forms: BTreeSet<ScrapeFormat>,
         waker: Waker,
         now: Monotonic,
@@ -42,7 +42,7 @@ impl PendingScrape {
         let (give, responses) = channel();
         background::run(move || {
             let process = ProcessStats::read().ok();
-            let usage = metrics::render_usage(&usage_stats, has_names, now);
+            let usage = metrics::render_usage(&usage_stats, show_names, now);
             let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
             let response = |form| match form {
                 ScrapeFormat::Metrics => http::metrics(text.clone()),

@@ -7,7 +7,7 @@ use etchd_stdx::time::Monotonic;
 
 impl<I: Io> EventLoop<I> {
     /// Handles bytes that were received on a connection with TLS.
-    pub(super) fn receive_secure(&mut self, conn: ConnId, mut bytes: ReceivedBytes, now: Monotonic) {
+    pub(super) fn receive_tls(&mut self, conn: ConnId, mut bytes: ReceivedBytes, now: Monotonic) {
         self.secure.receive(conn.0, &mut bytes);
         drop(bytes);
         self.handle_tls_events(now);
@@ -15,7 +15,7 @@ impl<I: Io> EventLoop<I> {
 
     /// Handles the closing of a TLS connection's socket. `at_once` is true if it broke, and false if the client
     /// only closed its half.
-    pub(super) fn close_secure(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
+    pub(super) fn handle_tls_socket_closed(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
         if self.secure.ended(conn.0, at_once) && self.serving_shard().handle_closed(conn, at_once, now) {
             self.secure.end(conn.0);
         }
@@ -23,7 +23,7 @@ impl<I: Io> EventLoop<I> {
     }
 
     /// Continues handshakes, and ends those that take too long.
-    pub(super) fn turn_secure(&mut self, now: Monotonic) {
+    pub(super) fn advance_tls_handshakes(&mut self, now: Monotonic) {
         self.secure.turn(now);
         self.handle_tls_events(now);
     }

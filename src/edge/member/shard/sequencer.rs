@@ -358,7 +358,7 @@ impl SequencerDriver {
     }
 
     /// Records the duration of a completed WAL write, warns if it was slow, and notifies the node.
-    pub(super) fn log_written(&mut self, token: u64, buffer: &AlignedBuffer, now: Monotonic) {
+    pub(super) fn handle_log_written(&mut self, token: u64, buffer: &AlignedBuffer, now: Monotonic) {
         let took = now.since(self.write_began);
         self.disk.sync_seconds.observe(took.as_secs_f64());
         reports::log_slow_sync(took);
@@ -366,19 +366,19 @@ impl SequencerDriver {
     }
 
     /// Notifies the node of a failed WAL write, and returns the error that ends the loop.
-    pub(super) fn log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), LoopExit> {
+    pub(super) fn handle_log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), LoopExit> {
         self.node.handle_log_failed(token).map_err(|_| LoopExit::LogFailed(error))
     }
 
     /// Records the durations of a file job's durable writes for the metrics.
-    pub(super) fn files_written(&mut self, writes: &[Duration]) {
+    pub(super) fn record_write_durations(&mut self, writes: &[Duration]) {
         writes.iter().for_each(|took| self.disk.commit_seconds.observe_duration(*took));
     }
 
     /// Passes a file job's result to the node, or to the snapshot receiver. The node handles a full disk and
     /// corrupt or missing files. Any other failure ends the loop, as does a failure to install an accepted
     /// snapshot.
-    pub(super) fn file_done(
+    pub(super) fn handle_file_done(
         &mut self,
         token: JobToken,
         result: Result<(), FileError>,

@@ -737,7 +737,7 @@ impl MetricFamilies {
     /// Adds a family, with its series sorted by their label values.
     fn add(&mut self, name: &str, help: &str, kind: MetricType, metrics: impl Iterator<Item = Metric>) {
         let mut metrics: Vec<Metric> = metrics.collect();
-        metrics.sort_by(by_labels);
+        metrics.sort_by(compare_by_labels);
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
         family.set_help(help.to_owned());
@@ -758,7 +758,7 @@ impl MetricFamilies {
     }
 }
 
-fn by_labels(left: &Metric, right: &Metric) -> Ordering {
+fn compare_by_labels(left: &Metric, right: &Metric) -> Ordering {
     left.get_label().iter().map(LabelPair::value).cmp(right.get_label().iter().map(LabelPair::value))
 }
 

@@ -25,14 +25,14 @@ fn describe(measure: UsageMetric) -> (&'static str, &'static str) {
     }
 }
 
-/// Renders the usage metrics as Prometheus text, with client names and key prefixes as labels only if `has_names`.
-pub fn render(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> String {
-    collect(usage_stats, has_names, now).encode()
+/// Renders the usage metrics as Prometheus text, with client names and key prefixes as labels only if `show_names`.
+pub fn render(usage_stats: &UsageStats, show_names: bool, now: Monotonic) -> String {
+    collect(usage_stats, show_names, now).encode()
 }
 
 /// Builds the families for the top clients and prefixes, and for the load of the cores and the WAL. Without
-/// `has_names`, the top series have only their rank as a label.
-pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic) -> MetricFamilies {
+/// `show_names`, the top series have only their rank as a label.
+pub(super) fn collect(usage_stats: &UsageStats, show_names: bool, now: Monotonic) -> MetricFamilies {
     let (report, mut families) =
         (usage_stats.report(ReportWindow::Minute, NAMES_KEPT, now), MetricFamilies::default());
     for measure in UsageMetric::ALL {
@@ -44,7 +44,7 @@ pub(super) fn collect(usage_stats: &UsageStats, has_names: bool, now: Monotonic)
             let series = rows.iter().take(NAMES_IN_METRICS).zip(1..).map(|(row, rank): (_, u32)| {
                 let (name, rank) = (printable(&row.name), rank.to_string());
                 let labels = [(label, name.as_str()), ("rank", rank.as_str())];
-                gauge(&labels[usize::from(!has_names)..], weight(row))
+                gauge(&labels[usize::from(!show_names)..], weight(row))
             });
             let help = format!(
                 "{what} over the last minute, by {label}. Only the top {NAMES_IN_METRICS} are exported."
@@ -79,8 +79,8 @@ mod tests {
         (1..50).for_each(|client| period.clients.add(format!("c{client}").as_bytes(), &[client, 0, 0, 0, 0]));
         period.prefixes.add(b"a\n\x1b\"/", &[7, 0, 0, 0, 0]);
         usage_stats.add(0, Duration::ZERO, period, &[], now);
-        let series = |has_names| -> Vec<String> {
-            render(&usage_stats, has_names, now)
+        let series = |show_names| -> Vec<String> {
+            render(&usage_stats, show_names, now)
                 .lines()
                 .filter(|line| line.contains("rank="))
                 .map(str::to_owned)
