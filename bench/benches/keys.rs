@@ -69,7 +69,7 @@ fn bench_puts(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Reads the range of `keys` keys from number `start`, and returns the total size of the records found.
+/// Runs a range query over `keys` keys from number `start`, and returns the total bytes of the records found.
 fn walk(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> usize {
     let mut walk = RangeWalk::new(RangeQuery {
         limit,

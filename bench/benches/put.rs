@@ -61,9 +61,9 @@ fn codec(criterion: &mut Criterion) {
     group.finish();
 }
 
-/// Measures the whole path, with 16 requests from each of 64 connections per turn. Excluding the kernel, the
-/// budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the WAL, 0.4 to apply it, and 0.2 for
-/// the response). A get has no budget of its own.
+/// Measures puts and gets from request to response, with 16 requests from each of 64 connections per loop iteration.
+/// Excluding the kernel, the budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the WAL, 0.4 to
+/// apply it, and 0.2 for the response). A get has no budget of its own.
 fn whole(criterion: &mut Criterion) {
     const CONNECTIONS: usize = 64;
     let mut group = criterion.benchmark_group("whole");

@@ -192,8 +192,8 @@ pub fn compare(
     Ok(measured)
 }
 
-/// Compares a server with the first one. Failures come first. If either server is not comparable, no line has a
-/// ratio.
+/// Compares each quantity of the server `own` with the baseline `first`, after any lines about failures. If either
+/// server is not comparable, no line has a ratio. `interrupted` is copied into each line.
 pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> Vec<ComparisonLine> {
     let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| {
         ComparisonLine {
@@ -226,7 +226,7 @@ pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> V
     failures.chain(compared).collect()
 }
 
-/// The quantities of a run that are compared, by name.
+/// The name, kind and value of each quantity of a run that servers are compared on.
 fn quantities(report: &ScenarioReport) -> Vec<(String, QuantityKind, f64)> {
     let mut all = Vec::new();
     for load in &report.requests {
@@ -260,7 +260,8 @@ pub struct MeasuredRatio {
 }
 
 impl MeasuredRatio {
-    /// Divides the values round by round; `None` unless all are above 0.
+    /// The geometric mean of the per-round ratios `numerators[i] / denominators[i]`, with its confidence interval.
+    /// `None` unless there are values and all are finite and positive.
     pub fn of(above: &[f64], below: &[f64]) -> Option<MeasuredRatio> {
         if above.is_empty() || !above.iter().chain(below).all(|value| value.is_finite() && *value > 0.0) {
             return None;
@@ -276,8 +277,8 @@ impl MeasuredRatio {
         Some(MeasuredRatio { mean: mean.exp(), between })
     }
 
-    /// Returns the gain as a factor of at least 1, and the words that follow it. A loss then reads `3 times
-    /// slower`, which can't be mistaken for a small gain.
+    /// Prepares a ratio for display. One below 1 is inverted and gets a suffix such as ` times slower`, so that a loss
+    /// can't be mistaken for a small gain. Otherwise the suffix is empty.
     pub fn worded(self, measure: QuantityKind) -> (MeasuredRatio, String) {
         if self.mean >= 1.0 {
             return (self, String::new());

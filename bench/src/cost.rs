@@ -83,7 +83,7 @@ impl UsageSample {
     }
 }
 
-/// True for an address of this machine. Nothing is sent.
+/// True if `address` belongs to this machine. Tests that by binding a UDP socket, without sending anything.
 fn is_local(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
@@ -186,7 +186,7 @@ fn process_usage(pid: u32) -> Option<ProcessUsage> {
     })
 }
 
-/// The number that follows a name.
+/// Parses the integer that follows the first occurrence of `name` in `text`.
 pub fn number_after(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
 }

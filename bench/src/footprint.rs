@@ -62,8 +62,8 @@ pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes a scenario's compactions if the store holds foreign keys, whose history they would destroy. Returns a
-/// warning in that case.
+/// Removes a scenario's compactions if the store holds keys that the tool did not write, whose history they would
+/// destroy. Returns a warning in that case.
 ///
 /// # Errors
 /// The server can't be queried.

@@ -67,7 +67,7 @@ impl RepeatingClient {
         RepeatingClient { path, stream: 1 }
     }
 
-    /// Preface and SETTINGS.
+    /// The bytes that open an HTTP/2 connection: the preface, SETTINGS, a SETTINGS ACK and a WINDOW_UPDATE.
     pub fn hello(&self) -> Vec<u8> {
         let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         bytes.extend_from_slice(&frame(4, 0, 0, &[]));
@@ -91,7 +91,7 @@ impl RepeatingClient {
         put_frame(out, 0, 1, stream, &[&message_head(message), message]);
     }
 
-    /// Encodes requests that arrive together.
+    /// Encodes one request per message into a single buffer.
     pub fn requests<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         let mut out = Vec::new();
         messages.for_each(|message| self.request(message, &mut out));
@@ -229,7 +229,8 @@ impl InProcessServer {
         self.front.handle_bytes(connection, bytes, &self.view, self.now);
     }
 
-    /// One turn of the core: propose, write the WAL, apply, publish and respond. Returns the number of sends.
+    /// Runs one event loop iteration: proposes, writes the WAL, applies, publishes and responds. Returns the number of
+    /// socket sends.
     pub fn turn(&mut self) -> usize {
         self.now = self.now + Duration::from_micros(100);
         while let Some(request) = self.front.poll_request() {
@@ -307,7 +308,7 @@ pub fn filled_store(keys: u64) -> Store {
     store
 }
 
-/// A permutation of `0..count` that maps consecutive numbers far apart.
+/// Maps `number` through a permutation of `0..count` that puts consecutive numbers far apart.
 pub fn scattered(number: u64, count: u64) -> u64 {
     // A prime, so it is coprime to any round count.
     number.wrapping_mul(7_368_787) % count

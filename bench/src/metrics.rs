@@ -41,7 +41,7 @@ pub fn product(endpoint: &ServerEndpoint, access: &ClientCredentials) -> &'stati
     known.iter().find(|(sign, _)| text.contains(sign)).map_or("", |(_, name)| name)
 }
 
-/// Returns the raw response, including its status line and headers.
+/// Fetches the metrics over HTTP/1.1. Returns the raw response, including its status line and headers.
 fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
     write!(socket, "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n")?;
     let mut text = Vec::new();
@@ -49,7 +49,7 @@ fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Returns the response body, whatever the status.
+/// Fetches the metrics over HTTP/2. Returns the response body, whatever the status.
 fn by_http2(mut stream: impl Read + Write, authority: &str) -> io::Result<Vec<u8>> {
     let mut request = PREFACE.to_vec();
     frame::write_settings(&mut request, &[(setting::INITIAL_WINDOW_SIZE, RESPONSE_BYTES_MAX)]);

@@ -228,7 +228,7 @@ struct RunObservations {
 }
 
 impl RunContext<'_> {
-    /// A thread's connections, each with the headers that `make` builds for its endpoint.
+    /// The headers and role of each connection that a thread will open. `make` builds the headers for an endpoint.
     fn links<H>(
         &self,
         share: ThreadShare,
@@ -244,7 +244,8 @@ impl RunContext<'_> {
         HeaderEncoder::new(&endpoint.authority, endpoint.is_secure, self.token.as_deref())
     }
 
-    /// The protocol of the loads. All other requests of a run use gRPC.
+    /// The protocol and headers with which the loads reach `endpoint`: the JSON gateway if the scenario says so,
+    /// otherwise gRPC. Setup and verification always use gRPC.
     fn protocol(&self, endpoint: &ServerEndpoint) -> WireProtocol {
         if self.scenario.gateway {
             WireProtocol::Gateway(gateway::CommonHeaders::new(&endpoint.authority, self.token.as_deref()))
@@ -298,8 +299,8 @@ impl RunContext<'_> {
         })
     }
 
-    /// Sends the requests, runs the commands, and samples the servers' processes. `before` holds the watchers'
-    /// baselines, and `members` the endpoints whose local processes are sampled.
+    /// Runs the loads and the fault commands, and samples the servers' resource usage. `before` holds the key versions
+    /// at which the watchers start, and `members` the endpoints whose local processes are sampled.
     fn measure(
         &self,
         before: &BaselinesByPrefix,
@@ -387,8 +388,8 @@ impl RunContext<'_> {
         self.target.endpoints.iter().find_map(|one| open(one).map_err(|why| last = why).ok()).ok_or(last)
     }
 
-    /// Reads the versions of all keys that are watched or written, except those that only lease and churn loads
-    /// write.
+    /// Reads the current versions of all keys that are watched or written, for the checks to compare against. Skips
+    /// unwatched keys that only lease and churn loads write.
     fn read_baselines(&self) -> Result<BaselinesByPrefix, String> {
         let Scenario { put, txn, update, lock, watch, keys, .. } = self.scenario;
         let names = (put.iter().map(|load| &load.keys))
@@ -405,7 +406,8 @@ impl RunContext<'_> {
         read.collect()
     }
 
-    /// Reads the keys of `before` again into `after`, and checks the recorded writes and reads.
+    /// Checks the recorded reads and writes in `logs`, and adds violations to `verdict`. To find lost writes, it
+    /// rereads each prefix in `before`, and stores the final versions in `after`.
     ///
     /// # Errors
     /// Fails if keys can't be read. The verdict then covers those read so far.
@@ -467,7 +469,8 @@ fn have_responses(done: &[ThreadResult]) -> bool {
     done.iter().all(|done| done.worker.is_done(done.end, 0))
 }
 
-/// Merges the threads' records. `after` holds the final key versions.
+/// Merges the threads' results into statistics per load, and statistics and violations per watcher group. `after`
+/// holds the final key versions, which reveal missing events.
 fn merge_thread_records(
     done: Vec<ThreadResult>,
     after: &BaselinesByPrefix,
@@ -487,7 +490,7 @@ fn merge_thread_records(
     (loads, watches)
 }
 
-/// Merges the threads' ticks, and forwards each interval once all threads have reported it.
+/// Merges the threads' statistics by interval, and sends a `RunEvent::Tick` once all threads have reported one.
 fn merge_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, events: &Sender<RunEvent>) {
     let mut open: BTreeMap<usize, (usize, IntervalStats)> = BTreeMap::new();
     for tick in ticks {
@@ -531,8 +534,8 @@ fn request_report(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64
     }
 }
 
-/// Describes how much of an interrupted run took place. Skipped commands matter because one may have been meant to
-/// undo a fault.
+/// The warning that a run was interrupted after `seconds`. It counts the `left_out` fault commands that never ran,
+/// because one may have been meant to undo a fault.
 fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     let commands =
         if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };

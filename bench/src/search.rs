@@ -63,8 +63,8 @@ pub struct SearchStep {
     pub is_kept: bool,
 }
 
-/// Searches for the highest rate of the target's load, leaving the other loads unchanged. Calls `look` after each
-/// run. Returns `None` if even very low rates miss the target.
+/// Searches for the highest rate at which the load that `promise` names meets that latency target. The other loads are
+/// unchanged. Calls `on_step` after each run. Returns `None` if even very low rates miss the target.
 ///
 /// # Errors
 /// Fails if a run fails or is interrupted, or if the tool was the bottleneck.

@@ -81,7 +81,8 @@ fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> Com
     CommandRun { began, ended: clock.now(), result }
 }
 
-/// Describes how the child ended. Once `is_awaited` returns false, the child is left running.
+/// Polls the child until it exits, and returns its status as text. Once `keep_waiting` returns false, returns "still
+/// running" and leaves the child running.
 fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
     loop {
         match child.try_wait() {

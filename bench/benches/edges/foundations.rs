@@ -44,7 +44,8 @@ struct EchoParameters<'a> {
 }
 
 impl EchoParameters<'_> {
-    /// The runtimes' log file. It is prewritten with zeros, like our WAL segments.
+    /// Opens the async runtimes' log file, prewritten with zeros like our WAL segments; `None` without a log
+    /// directory.
     fn open_log_file(&self) -> Option<File> {
         let path = self.directory?.join("log");
         if !path.exists() {
@@ -67,7 +68,8 @@ fn aligned_block() -> (Vec<u8>, usize) {
     (space, first)
 }
 
-/// Runs a server against clients that each keep one message in flight.
+/// Measures the cost per message of the echo server `serve`, whose clients each keep one message in flight. With
+/// `directory`, the server makes each message durable there before echoing it.
 fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> VariantCost {
     std::thread::scope(|scope| {
         let (report, address) = mpsc::channel();
@@ -317,6 +319,7 @@ fn on_tokio(job: EchoParameters<'_>) {
     });
 }
 
+/// Compares etchd's I/O backends with the async runtimes as echo servers, without and with durable writes.
 pub fn foundations() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let directory = TempDirectory::new(&parent).expect("makes a directory");

@@ -85,6 +85,7 @@ fn compare(title: &str, variants: &[(&str, &dyn Fn() -> VariantCost)]) {
     }
 }
 
+/// Returns a constructor of io_uring reactors that use only `features`.
 fn ring(features: RingFeatures) -> impl Fn(HostOptions) -> RingReactor {
     move |options| RingReactor::with_features(options, features).expect("io_uring works here")
 }
@@ -176,13 +177,14 @@ fn compare_echoes() {
     }
 }
 
+/// An io_uring reactor with all features enabled.
 fn ring_all(options: HostOptions) -> RingReactor {
     ring(RingFeatures::ALL)(options)
 }
 
 // The cost of a wake.
 
-/// Runs two event loops that wake each other in turn.
+/// Measures the cost of one cross-thread wakeup, with two event loops that wake each other in turn.
 fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) -> VariantCost {
     let play = |first: bool, report: mpsc::Sender<_>, other: mpsc::Receiver<_>| {
         let mut io = make(HostOptions::new(Vec::new(), None));

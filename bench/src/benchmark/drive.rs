@@ -52,7 +52,7 @@ impl LoadDriver {
         Ok(driver)
     }
 
-    /// Connects to the first usable server.
+    /// Opens a control connection to the first usable server.
     ///
     /// # Errors
     /// Fails if no server is usable.
@@ -75,8 +75,8 @@ impl LoadDriver {
         (now.as_nanos() as u64).saturating_sub(self.clock.now())
     }
 
-    /// Sends the requests that `make` builds for each thread, and returns the total elapsed time. Shows progress if
-    /// stderr is a terminal.
+    /// Runs a closed-loop load, and returns its elapsed time. `make` builds each thread's request generator. Shows
+    /// progress if stderr is a terminal.
     ///
     /// # Errors
     /// Fails if a server is unreachable.

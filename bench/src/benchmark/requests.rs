@@ -53,7 +53,8 @@ pub struct SingleCallLoad<W> {
 }
 
 impl<W> SingleCallLoad<W> {
-    /// Creates a workload that records into `reports`.
+    /// Creates a workload whose `write` appends a request, and returns its gRPC path and the index in `reports` under
+    /// which to record it.
     pub fn new(write: W, reports: Vec<ThreadSamples>) -> SingleCallLoad<W> {
         SingleCallLoad { write, reports, calls: OperationSlots::default() }
     }

@@ -120,7 +120,7 @@ impl StmLoad {
         StmLoad { settings, report, random: Prng::new(seed), leases, running: OperationSlots::default() }
     }
 
-    /// Builds the request for an operation's current step.
+    /// Appends the request for the current step of the transaction in slot `note`.
     fn call(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         let running = self.running.get(note);
         let path = match running.step {
@@ -185,7 +185,7 @@ impl StmLoad {
 }
 
 impl StmTransaction {
-    /// The step at which the transaction starts, resumes or retries.
+    /// `Commit` if all of the transaction's keys have been read, otherwise `Read`.
     fn read_or_commit_step(&self) -> StmStep {
         if self.keys.iter().all(|key| self.reads.contains_key(key)) { StmStep::Commit } else { StmStep::Read }
     }
@@ -207,8 +207,8 @@ fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mu
     put_bytes_field(transaction, 1, &compare);
 }
 
-/// Appends a read of one waiter: the oldest if `order` is 1, the newest if it is 2. A nonzero `latest` is the
-/// maximum create revision.
+/// Appends a range request for one of the lock's waiters, by create revision: the oldest if `order` is 1, the newest
+/// if it is 2. A `max_create_revision` of 0 means no limit.
 fn read_created(order: u64, latest: i64, message: &mut Vec<u8>) {
     put_bytes_field(message, 1, WAITING);
     put_bytes_field(message, 2, &range_end(WAITING));

@@ -25,13 +25,15 @@ pub struct KeyObservation {
 }
 
 impl KeyObservation {
-    /// A read or write of key number `key`. `revision` and `stamp` identify the put that was written or observed.
+    /// A read or write of key number `key`. `revision` and `stamp`, the time at which it was due, identify the put
+    /// that was written or observed.
     pub fn new(key: u64, times: CallTimes, revision: i64, stamp: Nanos, is_write: bool) -> KeyObservation {
         KeyObservation { key, began: times.began, ended: times.ended, revision, stamp, is_write }
     }
 }
 
-/// Checks the operations on the keys under one prefix. Sorts `seen`, and adds any contradictions to `verdict`.
+/// Checks that the operations on each key under `prefix` are linearizable. Sorts `seen`, and adds any violations to
+/// `verdict`.
 pub fn evaluate(prefix: &str, seen: &mut [KeyObservation], verdict: &mut ConsistencyVerdict) {
     seen.sort_by_key(|one| (one.key, one.began));
     verdict.operations += seen.len() as u64;
@@ -40,7 +42,8 @@ pub fn evaluate(prefix: &str, seen: &mut [KeyObservation], verdict: &mut Consist
     }
 }
 
-/// Checks the operations on one key, which must be sorted by start time.
+/// Adds to `verdict` each operation on one key that is stale, or that saw a second value for a revision. `seen` must
+/// be sorted by start time.
 fn check_key(prefix: &str, seen: &[KeyObservation], verdict: &mut ConsistencyVerdict) {
     let mut by_end: Vec<&KeyObservation> = seen.iter().collect();
     by_end.sort_by_key(|one| one.ended);

@@ -119,7 +119,7 @@ impl ObservationLog {
         }
     }
 
-    /// Sets whether the log records every put.
+    /// Sets whether the log records every put as an expected watch event, in order to count those left unread.
     pub fn keeping_events(self, keeps_events: bool) -> ObservationLog {
         ObservationLog { keeps_events, ..self }
     }
@@ -129,8 +129,8 @@ impl ObservationLog {
         &self.events
     }
 
-    /// Records a put for the watch checks only. It is not read back at the end. Does nothing unless the log keeps
-    /// events and has fewer than `EVENTS_MAX`.
+    /// Records a put as an event that watchers must receive, but not as a write to verify at the end. Does nothing
+    /// unless the log keeps events and has fewer than `EVENTS_MAX`.
     pub fn record_event(&mut self, event: ExpectedEvent) {
         if self.keeps_events && self.events.len() < EVENTS_MAX {
             self.events.push(event);

@@ -40,8 +40,8 @@ pub struct FinalKeyState<'a> {
 }
 
 impl ObservationLog {
-    /// Compares a key with its acknowledged puts, and removes it from the log. `before` holds the versions from
-    /// before the run.
+    /// Checks a key's final state against its acknowledged puts, adds lost or altered writes to `verdict`, and removes
+    /// the key from the log. `before` holds the versions from before the run.
     pub fn verify_final_key(
         &mut self,
         found: FinalKeyState<'_>,
@@ -78,7 +78,7 @@ impl ObservationLog {
         }
     }
 
-    /// Counts the writes to keys that were never found as lost.
+    /// Counts all writes still in the log as lost. Call it after `verify_final_key` has removed every key that exists.
     pub fn count_missing_keys(&mut self, verdict: &mut ConsistencyVerdict) {
         for (key, written) in self.written.drain() {
             verdict.writes += written.count;

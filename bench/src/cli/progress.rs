@@ -76,8 +76,8 @@ struct ProgressFormatter {
 }
 
 impl ProgressFormatter {
-    /// Returns the line to print for an event, if any. Every event but a tick starts a new step and resets the
-    /// reminders.
+    /// Returns the line to print for an event, if any. Every event but a `Tick` starts a new step of the run, and
+    /// restarts the timer of `remind`.
     fn handle_event(&mut self, events: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match events {
             RunEvent::Tick(tick) => return Some(self.interval_line(&tick)),
@@ -112,8 +112,8 @@ impl ProgressFormatter {
         )
     }
 
-    /// Periodically reports that a step is still running, so that a frozen server does not look like a frozen
-    /// tool.
+    /// Returns a "still ..." line each time the current step has run for another `WAIT_MAX`, so that a frozen server
+    /// does not look like a frozen tool.
     fn remind(&mut self, now: Duration) -> Option<String> {
         let waited = now.saturating_sub(self.since);
         (waited >= WAIT_MAX * (self.reminders + 1)).then(|| {

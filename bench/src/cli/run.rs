@@ -57,9 +57,10 @@ pub fn scenario_options() -> [Arg; 3] {
     ]
 }
 
-/// Checks that the scenario may write to these targets, and drops its compactions if one holds foreign keys.
-/// `--allow-foreign-keys` skips both. Prints how to remove the scenario's keys before the run, because a failed or
-/// interrupted run also leaves keys behind.
+/// Protects keys that the tool did not write: fails if the scenario would write among a Kubernetes cluster's objects,
+/// and drops its compactions if a target holds other data. `--allow-foreign-keys` skips both.
+///
+/// Also prints how to remove the scenario's keys, before the run because a failed run leaves them behind too.
 ///
 /// # Errors
 /// As [`footprint::check`].

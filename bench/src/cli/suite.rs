@@ -154,6 +154,7 @@ fn print_line(name: &str, values: impl Iterator<Item = String>, gains: impl Iter
     println!("{name:<26}{values} {}", gains.trim_end());
 }
 
+/// Prints one result row: each server's value, the gains between servers, and any value of the floor server.
 fn print_figure(figure: &RowResult) {
     let (name, count) = (figure.row.name, figure.values.len());
     match &figure.error {

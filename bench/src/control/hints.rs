@@ -2,7 +2,7 @@
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// The hint for a connection that closed before the server sent anything intelligible.
+/// The hint for a connection that closed before any valid response. `is_secure` is whether the client used TLS.
 pub fn for_early_end(is_secure: bool) -> &'static str {
     match is_secure {
         true => "If this port does not use TLS, replace https:// with http://",

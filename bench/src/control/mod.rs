@@ -156,7 +156,7 @@ impl ClientCredentials {
         Ok(ClientCredentials { login, settings: security.clone(), secure: secure.map(ClientTls::Grpc) })
     }
 
-    /// Adapts these settings for connections to the gateway.
+    /// Replaces the TLS configuration, if any, with one that negotiates HTTP/1.1 for the JSON gateway.
     ///
     /// # Errors
     /// Fails if a required option is missing, or a file is unusable.
@@ -326,6 +326,7 @@ impl ControlConnection {
         ControlConnection { connection: AnyConnection::new(WireProtocol::Gateway(head)), ..self }
     }
 
+    /// The underlying gRPC connection. Panics after `into_gateway`.
     fn grpc(&mut self) -> &mut GrpcConnection<()> {
         let AnyConnection::Grpc(connection) = &mut self.connection else {
             panic!("the gateway has no streams")
@@ -438,8 +439,8 @@ impl ControlConnection {
         Ok(())
     }
 
-    /// Sends watch create requests, on a new stream or on the last one, and waits for their responses. Events are
-    /// read only during calls, so the watched keys must not change meanwhile.
+    /// Sends watch create requests, on a new stream or else on the most recent one, and waits for their responses.
+    /// Events are read only during calls, so the watched keys must not change meanwhile.
     ///
     /// # Errors
     /// The server does not respond, or closes the stream.
@@ -457,12 +458,12 @@ impl ControlConnection {
         }
     }
 
-    /// Starts a stream. Further messages may follow the first one if the RPC allows that.
+    /// Queues a streaming call with its first message. The request side stays open if the RPC is client-streaming.
     pub fn begin(&mut self, path: &'static str, message: &[u8]) {
         self.connection.call(path, message, !crate::wire::rpc(path).request.1, ());
     }
 
-    /// Sends messages on the last gRPC stream.
+    /// Sends further messages on the most recently started gRPC stream.
     ///
     /// # Errors
     /// The connection is lost.
@@ -486,7 +487,7 @@ impl ControlConnection {
             .ok_or_else(|| format!("{}: the server closed a stream", self.authority))
     }
 
-    /// Makes a call, and passes each response message to `look`.
+    /// Makes a call whose response may be a stream, passes each message to `on_message`, and waits for its end.
     ///
     /// # Errors
     /// The server does not respond, or rejects the call.
@@ -615,8 +616,9 @@ impl ControlConnection {
         }
     }
 
-    /// Reads the versions of all numbered keys under `prefix`, and passes each key to `look`. Values are read only
-    /// if `value_bytes`, their size, is given. Switches to the long read timeout.
+    /// Pages through the numbered keys under `prefix` at one revision, passes each to `on_key`, and returns their
+    /// versions. `value_bytes` is the expected value size, or `None` to skip values. Switches to the long read
+    /// timeout.
     ///
     /// # Errors
     /// The server does not respond, or rejects the call.

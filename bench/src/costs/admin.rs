@@ -14,7 +14,7 @@ use crate::suite::servers::reserve_port;
 /// The password `root` at bcrypt's lowest cost, so that a login does not hide the cost of other calls.
 const ROOT_HASH: &str = "$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq";
 
-/// An RPC with the same request each time.
+/// An operation that times `count` calls of `rpc`, all with the same request.
 fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, rpc, count, move |_, _| request.clone())
 }
@@ -24,7 +24,7 @@ fn etchd_only(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8
     TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only_in(CostSetup::GRPC) }
 }
 
-/// Operations that change nothing.
+/// The read-only maintenance and cluster operations, such as status, hashes and snapshots.
 pub fn status_operations() -> Vec<TimedOperation> {
     vec![
         fixed("status", "Status", 500, Vec::new()),
@@ -93,7 +93,8 @@ pub fn maintenance_operations() -> Vec<TimedOperation> {
     ]
 }
 
-/// Runs a turn after creating the user `root`, and the user and the role `app`, unless they exist.
+/// An operation that measures each round with `measure`, after creating the users `root` and `app` and the role `app`
+/// once per session.
 fn with_users(
     name: &'static str,
     rpcs: &'static str,
@@ -115,7 +116,7 @@ fn with_users(
     })
 }
 
-/// Sends one request for each of `rpcs`, `count` times.
+/// An operation that times `count` passes through the space-separated `rpcs`, each with its entry of `requests`.
 fn auth_calls<const N: usize>(
     name: &'static str,
     rpcs: &'static str,
@@ -187,7 +188,7 @@ pub fn auth_operations() -> Vec<TimedOperation> {
     ]
 }
 
-/// Runs a turn with a new, empty member in place of the session's cluster.
+/// An operation that measures each round with `measure`, while a new, empty member replaces the session's cluster.
 fn with_new_member(
     name: &'static str,
     rpcs: &'static str,

@@ -13,7 +13,7 @@ use crate::load::kinds::bytes_field;
 use crate::report::escape::printable;
 use crate::suite::directory::TempDirectory;
 
-/// The server's own program, or etcd's `tool`.
+/// A command that runs the server's binary if the server is etchd, and otherwise `tool` from etcd's directory.
 fn command(session: &CostSession, tool: &str) -> Result<Command, String> {
     let link = format!("/proc/{}/exe", session.cluster.pids()[0]);
     let server = std::fs::read_link(&link).map_err(|error| format!("{link}: {error}"))?;
@@ -68,8 +68,8 @@ fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf,
     Ok(file)
 }
 
-/// Times a command that reads a snapshot. `words` holds the arguments for etchd and for `etcdutl`. With
-/// `has_target`, the command also gets a new `--data-dir`.
+/// Times a command that reads a snapshot. `subcommands` holds etchd's and then `etcdutl`'s. With `needs_data_dir`, the
+/// command also gets a new `--data-dir`.
 fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let directory = TempDirectory::new(session.cluster.directory.path())?;
@@ -82,7 +82,7 @@ fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool)
     .only_in(&[CostSetup::Single])
 }
 
-/// Watches the history of the small values, and kills the command after the last event.
+/// Runs the `watch` command on `PODS` from revision 1, and kills it once it has printed every event.
 fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
     let mut command = client_command(session, &format!("watch --prefix {PODS} --rev 1"))?;
     let mut child =

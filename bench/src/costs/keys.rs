@@ -16,17 +16,17 @@ const RANGE: u32 = 1;
 const PUT: u32 = 2;
 const DELETE: u32 = 3;
 
-/// The request for one of the small values. Each turn starts at a different key.
+/// The range request for one key under `PODS`. Each round starts at a different key.
 fn get(session: &CostSession, number: u64) -> Vec<u8> {
     message! { 1: key(PODS, (session.turn * 1_009 + number) % session.keys) }
 }
 
-/// Lists all small values with these options.
+/// An operation that times `count` range reads of all keys under `PODS`. `options` holds extra encoded fields.
 fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
 }
 
-/// Times RangeStream calls, and checks that each returns as many keys as `keys` says.
+/// Times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
 fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSession) -> u64) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         session.time(count, |session, _| {
@@ -81,7 +81,8 @@ pub fn reads() -> Vec<TimedOperation> {
     ]
 }
 
-/// Creates `keys` keys, and times their deletion, one at a time or as one range.
+/// Creates `keys` keys, and times their deletion: as one range if `is_range`, otherwise one at a time. `options` holds
+/// extra encoded request fields.
 fn delete(
     name: &'static str,
     keys: fn(&CostSession) -> u64,

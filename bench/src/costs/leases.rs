@@ -13,7 +13,7 @@ fn grant(session: &mut CostSession) -> Result<i64, String> {
     Ok(int_field(&session.call_untimed("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
-/// Times an operation on a lease with `keys` attached keys, and then revokes the lease.
+/// Times `count` runs of `operation` on a lease with `keys` attached keys, and then revokes the lease.
 fn with_lease(
     name: &'static str,
     rpcs: &'static str,
@@ -52,7 +52,7 @@ fn campaign_request(lease: i64) -> Vec<u8> {
     message! { 1: "/election", 2: lease, 3: value(0, SMALL_BYTES) }
 }
 
-/// Times an operation with the key of an elected leader.
+/// Wins an election, and times `count` runs of `operation`, which receives the encoded `LeaderKey`.
 fn as_leader(
     name: &'static str,
     rpcs: &'static str,

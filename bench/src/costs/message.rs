@@ -64,7 +64,7 @@ pub fn value(number: u64, bytes: usize) -> &'static [u8] {
     &NOISE[Prng::new(number).below(HUGE_BYTES as u64) as usize..][..bytes]
 }
 
-/// The first two fields of a request for all keys with a prefix.
+/// Encodes the `key` and `range_end` fields that select all keys with a prefix.
 pub fn prefix(prefix: &str) -> Vec<u8> {
     message! { 1: prefix, 2: range_end(prefix.as_bytes()) }
 }
@@ -74,7 +74,7 @@ pub fn put(prefix: &str, number: u64, bytes: usize) -> Vec<u8> {
     message! { 1: key(prefix, number), 2: value(number, bytes) }
 }
 
-/// A transaction with these requests. `kind` is their field in `RequestOp`.
+/// Encodes a transaction whose success branch holds `requests`. `kind` is their field number in `RequestOp`.
 pub fn transaction(kind: u32, requests: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let operation = |request: Vec<u8>| {
         let mut operation = Vec::new();

@@ -84,6 +84,8 @@ pub struct TimedOperation {
 }
 
 impl TimedOperation {
+    /// An operation that runs in all setups. `turn` measures one round on one server, and must time exactly the
+    /// space-separated `rpcs`.
     fn new(
         name: &'static str,
         rpcs: &'static str,
@@ -92,7 +94,7 @@ impl TimedOperation {
         TimedOperation { name, rpcs, setups: CostSetup::ALL, is_own: false, turn: Box::new(turn) }
     }
 
-    /// Sends `count` requests, which need no preparation, one at a time.
+    /// An operation that times `count` sequential calls of `rpc`. `request` builds each from its index.
     fn unary(
         name: &'static str,
         rpc: &'static str,
@@ -108,7 +110,7 @@ impl TimedOperation {
         TimedOperation { setups, ..self }
     }
 
-    /// True if `word` is the name or its leading words.
+    /// True if `word` is the operation's name, or its part before a hyphen, as `list` is for `list-all`.
     pub fn is_named(&self, word: &str) -> bool {
         begins_with_words(self.name, word)
     }
@@ -130,7 +132,7 @@ pub fn operations() -> Vec<TimedOperation> {
     lists.iter().flat_map(|list| list()).collect()
 }
 
-/// Returns the operations that the words name, or all.
+/// Returns the operations that match one of `words`, or all operations if `words` is empty.
 ///
 /// # Errors
 /// Fails if a word matches no operation.
@@ -159,14 +161,15 @@ pub struct CostRow {
 }
 
 impl CostRow {
-    /// How many times less CPU and wall time the second server needs.
+    /// The first server's time divided by the second's, for CPU and then wall time; `None` if either has no values.
     pub fn gains(&self) -> Option<[MeasuredRatio; 2]> {
         let gain =
             |[first, second]: &[Vec<f64>; 2]| MeasuredRatio::of(first, second).filter(|_| !second.is_empty());
         Some([gain(&self.cpu_us)?, gain(&self.wall_us)?])
     }
 
-    /// The factor by which the row exceeds the closer of its targets. Below 1, it misses one.
+    /// The lower of the CPU gain divided by `CPU_GAIN_TARGET` and the wall time gain. Below 1, the row misses a
+    /// target. `None` if the servers were not compared.
     pub fn margin(&self) -> Option<f64> {
         self.gains().map(|[cpu, wall]| (cpu.mean / CPU_GAIN_TARGET).min(wall.mean))
     }

@@ -37,7 +37,7 @@ pub struct OperationCost {
 }
 
 impl OperationCost {
-    /// IDs, tokens and versions differ between servers, but not by much.
+    /// True if the response sizes differ by at most 100 bytes plus 5 %, which allows for IDs, tokens and versions.
     pub fn has_similar_response(&self, other: &OperationCost) -> bool {
         let (own, other) = (self.response_bytes, other.response_bytes);
         own.abs_diff(other) <= 100 + own.max(other) / 20
@@ -128,7 +128,7 @@ impl CostSession {
         self.keys / PODS_PER_LARGE
     }
 
-    /// Opens another connection of the kind that is timed.
+    /// Opens another connection to the measured member, over the setup's protocol (gRPC or the gateway).
     pub fn connect(&self) -> Result<ControlConnection, String> {
         let control = self.cluster.control(self.member)?;
         Ok(if self.setup == CostSetup::Gateway { control.into_gateway() } else { control })
@@ -140,8 +140,7 @@ impl CostSession {
         self.client.call(path(rpc), request)
     }
 
-    /// Puts the first `keys` keys under `prefix`, untimed, with values of `bytes` bytes and a lease unless that is
-    /// 0.
+    /// Puts the first `keys` keys under `prefix`, untimed, with values of `bytes` bytes. A `lease` of 0 means none.
     pub fn fill(&mut self, prefix: &str, keys: u64, bytes: usize, lease: i64) -> Result<(), String> {
         let (mut control, lease) = (self.cluster.control(self.member)?, message! { 3: lease });
         self.is_quiet = false;
@@ -164,7 +163,7 @@ impl CostSession {
         path(rpc)
     }
 
-    /// Makes a unary call that is timed.
+    /// Makes a unary call inside a timed section, and records its RPC and its response size.
     pub fn call(&mut self, rpc: &'static str, request: &[u8]) -> Result<Vec<u8>, String> {
         let path = self.note_timed_rpc(rpc);
         let response = self.client.call(path, request)?;

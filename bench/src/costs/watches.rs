@@ -33,7 +33,8 @@ fn open_watchers(
     Ok(control)
 }
 
-/// Times a put and the delivery of its event to every watcher.
+/// Times `count` puts of `bytes` bytes, each until all `watchers` have its event. `options` holds extra encoded fields
+/// of the watch create request.
 fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
     TimedOperation::new(name, "Put Watch", move |session| {
         let mut control = open_watchers(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;

@@ -68,7 +68,7 @@ enum KeyDistribution {
 }
 
 impl KeyPicker {
-    /// Chooses among `keys` for thread `thread` of `threads`.
+    /// A picker for thread `thread` of `threads`. With sequential picks, the threads interleave their keys.
     pub fn new(keys: &KeySet, pick: KeyChoice, thread: u64, threads: u64, seed: u64) -> KeyPicker {
         let how = match pick {
             KeyChoice::Uniform => KeyDistribution::Uniform,

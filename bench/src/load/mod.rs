@@ -204,8 +204,8 @@ impl LoadWorker {
         self.state.loads.iter_mut().for_each(|load| load.source.pace.end_at(end));
     }
 
-    /// Retries lost watchers, and starts the requests that are due, up to `TURN_REQUESTS_MAX`. Returns the time of
-    /// the next turn; `None` if that depends on a response, or if nothing is left.
+    /// Recreates lost watchers, and starts the requests that are due, up to `TURN_REQUESTS_MAX`. Returns when to call
+    /// it again; `None` if that depends on a response, or if nothing is left.
     pub fn turn(&mut self, now: Nanos) -> Option<Nanos> {
         self.state.now = now;
         while let Some(at) = self.state.watchers.retries.iter().position(|(due, _)| *due <= now) {
@@ -238,8 +238,8 @@ impl LoadWorker {
         if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
     }
 
-    /// Starts a request on `link`, or else on the next shared connection in round-robin order, preferring one that
-    /// can take a call. A load with fresh connections always takes a free slot.
+    /// Starts a load's next request on connection `link`. With `None`, picks a shared connection round-robin,
+    /// preferring one that is not busy. A load that connects per request ignores `link`, and takes a free slot.
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
@@ -281,7 +281,7 @@ impl LoadWorker {
         }
     }
 
-    /// The next connection that has new output since it was last returned.
+    /// Pops the index of a connection that has new output to send.
     pub fn poll_ready(&mut self) -> Option<usize> {
         let link = self.ready.pop()?;
         self.links[link].is_ready = false;
@@ -294,7 +294,7 @@ impl LoadWorker {
         link.connection.take_output(empty, &mut link.departing)
     }
 
-    /// Records that the output taken has been sent.
+    /// Records the send time of the requests in the output that `take_output` last returned for `link`.
     pub fn handle_sent(&mut self, link: usize, now: Nanos) {
         for call in self.links[link].departing.drain(..) {
             // Only the first call is timed, because later ones wait for responses.
@@ -328,8 +328,7 @@ impl LoadWorker {
         result
     }
 
-    /// Handles a lost connection. From now on, the link's bytes belong to a new connection. Its calls in flight
-    /// fail with `why`.
+    /// Fails the calls in flight on connection `link` with `why`, and resets its state for a reconnect.
     pub fn handle_lost(&mut self, link: usize, why: &str, now: Nanos) {
         self.state.now = now;
         self.state.unread = None;
@@ -439,7 +438,8 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
     }
 
-    /// Queues the operation's next call, or else records its outcome and frees its place in the schedule.
+    /// Queues the operation's next call. If there is none, records the outcome and notifies the schedule that the request
+    /// has completed.
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,

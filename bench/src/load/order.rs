@@ -78,8 +78,8 @@ impl EventOrderChecker {
         known.copied().unwrap_or(0)
     }
 
-    /// Advances to an event, and counts the gap, duplicate or reordering that it reveals. The version of a deleted
-    /// key is 0.
+    /// Records a watch event, and counts any gap, duplicate or reordering that it reveals. `version` is 0 for a
+    /// delete.
     pub fn check_event(&mut self, key: u64, version: i64, revision: i64) {
         let last = self.version(key);
         let (is_late, is_new) = (revision < self.revision, revision > self.revision);

@@ -106,7 +106,7 @@ impl RequestSchedule {
         self.end = self.end.min(end);
     }
 
-    /// When the next request is due; `None` if that depends on a response, or if there is none.
+    /// When the next request is due; `None` if a closed loop must first wait for a response, or if no request is left.
     pub fn due(&self) -> Option<Nanos> {
         let due = match &self.how {
             ScheduleKind::Open { begin, offset, interval, number } => {

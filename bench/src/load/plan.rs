@@ -192,8 +192,8 @@ pub fn roles(scenario: &Scenario, share: ThreadShare) -> Vec<ConnectionUse> {
     roles
 }
 
-/// Builds a thread's worker, with the connections of [`roles`]. `baselines` holds the current versions of the
-/// watched keys, by prefix.
+/// Builds a thread's loads and watchers. `links` holds the protocol and role of each connection, in the order of
+/// [`roles`]. `baselines` holds the current versions of the watched keys, by prefix.
 pub fn worker(
     scenario: &Scenario,
     share: ThreadShare,
@@ -241,7 +241,7 @@ pub fn worker(
     LoadWorker::new(links, loads.collect(), watchers)
 }
 
-/// Builds a thread's worker for the fill, which puts each key once.
+/// Builds the worker that preloads this thread's share of `keys`, putting each key once.
 pub fn filler(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, ConnectionUse)>) -> LoadWorker {
     let own = keys.count / u64::from(share.threads)
         + u64::from(u64::from(share.thread) < keys.count % u64::from(share.threads));

@@ -89,15 +89,15 @@ impl LoadStats {
             .expect("it grows up to the longest time");
     }
 
-    /// Records that the tool built a request, if it is within the window. `possible` is the earliest time it could
-    /// have.
+    /// Records how late the tool built a request: the time from `earliest`, when it could first have done so, to
+    /// `now`. Does nothing if `earliest` precedes the window.
     pub fn note_built(&mut self, window: &MeasuredWindow, possible: Nanos, now: Nanos) {
         if possible >= window.begin {
             self.own_delay.saturating_record(now.saturating_sub(possible));
         }
     }
 
-    /// Records that a request was sent, if it was due within the window.
+    /// Records the delay from a request's due time until it was sent, unless it was due before the window.
     pub fn note_sent(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
         if due >= window.begin {
             self.departure.saturating_record(now.saturating_sub(due));
@@ -113,7 +113,8 @@ impl LoadStats {
         *self.errors.entry(if is_known { text } else { "other errors".to_owned() }).or_default() += 1;
     }
 
-    /// Records `count` requests without a response, or unread events, if they were due within the window.
+    /// Records `count` requests without a response, or unread events, with a latency from `due` until `now`. Does
+    /// nothing if they were due before the window.
     pub fn never_responded(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);

@@ -25,7 +25,8 @@ impl ValueGenerator {
         ValueGenerator { run, random }
     }
 
-    /// Appends a value of length `bytes`, determined by `due`. A value too short for the stamp has none.
+    /// Appends a value of length `bytes`, determined by `due`. If it is long enough, it begins with a stamp: the run's
+    /// number and `due`.
     pub fn write(&self, due: Nanos, bytes: usize, out: &mut Vec<u8>) {
         let mut filler = bytes;
         if bytes >= STAMP_BYTES {
@@ -39,7 +40,7 @@ impl ValueGenerator {
     }
 }
 
-/// The time at which the write of a value was due, if this run has written it.
+/// Reads the due time from the stamp at the start of `value`; `None` if it has no stamp of this `run`.
 pub fn due_of(run: u64, value: &[u8]) -> Option<Nanos> {
     let (head, rest) = value.split_first_chunk::<8>()?;
     let due = rest.first_chunk::<8>()?;

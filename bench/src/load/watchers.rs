@@ -49,8 +49,8 @@ impl ThreadWatchers {
         ThreadWatchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
     }
 
-    /// Adds a watcher of one key, or of all keys with this prefix. `place` has the group, the connection, and
-    /// whether the connection is a slow one.
+    /// Adds a watcher of key number `key`, or of the whole prefix for `None`. `place` holds the index of its group,
+    /// the index of its connection, and whether that connection's reads are throttled.
     pub fn add(
         &mut self,
         place: (usize, usize, bool),
@@ -171,8 +171,8 @@ impl ThreadWatchers {
         }
     }
 
-    /// Compares what the watchers saw with the final versions in `ends`, by prefix. Returns each group's faults.
-    /// Slow watchers skip the comparison, because they may still be behind.
+    /// Returns each group's violations, including the events missing up to the final key versions in `ends`, by
+    /// prefix. Slow watchers skip that comparison, because they may still be behind.
     pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> Vec<WatchViolations> {
         let mut faults = vec![WatchViolations::default(); self.records.len()];
         for watcher in &mut self.watchers {

@@ -49,7 +49,7 @@ impl ChartAxis {
         }
     }
 
-    /// A linear axis from 0 to slightly past `to`.
+    /// A linear axis from 0 to slightly past `to`, with round ticks whose labels end in `unit`.
     pub fn numbers(to: f64, unit: &str) -> ChartAxis {
         let rough = (to / 4.0).max(1e-3);
         let decade = 10_f64.powf(rough.log10().floor());

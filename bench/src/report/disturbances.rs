@@ -60,7 +60,8 @@ impl PhaseLatencies {
     }
 }
 
-/// Builds a run's disturbances. `records` holds the name and the record of each load.
+/// Splits each load's latencies into before, during and after each fault command. `ran` holds the outcome of each of
+/// `faults`, and `records` the name and statistics of each load.
 pub fn disturbances(
     faults: &[TimelineCommand],
     ran: &[CommandRun],

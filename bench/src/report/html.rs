@@ -216,7 +216,8 @@ fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistributi
     legend(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
-/// Charts of each part's latency and rate by interval, and of the servers' memory if it was sampled.
+/// Charts of the latency and rate per interval of each load and watcher group, and of the servers' memory if it was
+/// sampled.
 fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();
     let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
@@ -280,7 +281,7 @@ fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
      interval's values.</p>"
 }
 
-/// The impact on clients before, during and after each command on the timeline.
+/// The section on client latencies before, during and after each fault command; empty if there was none.
 fn disturbances(report: &ScenarioReport) -> String {
     let mut html = String::new();
     for one in &report.disturbances {
@@ -309,7 +310,7 @@ fn disturbances(report: &ScenarioReport) -> String {
     if html.is_empty() { html } else { format!("<section><h2>Commands during the run</h2>{html}</section>") }
 }
 
-/// The results of the correctness checks.
+/// The section with the results of the consistency checks.
 fn checks(report: &ScenarioReport) -> String {
     let verdict = &report.verdict;
     let locks = match verdict.shared_locks {
@@ -329,7 +330,7 @@ fn checks(report: &ScenarioReport) -> String {
     )
 }
 
-/// Errors, missing responses and watch violations.
+/// The section that lists errors, missing responses and watch violations.
 fn faults(report: &ScenarioReport) -> String {
     let mut rows = Vec::new();
     let mut add = |name: &str, count: u64, what: String| {
@@ -363,6 +364,7 @@ fn faults(report: &ScenarioReport) -> String {
     format!("<section><h2>Errors</h2>{found}</section>")
 }
 
+/// The section on the delays that the tool itself added, and on how busy its threads were.
 fn generator_overhead(report: &ScenarioReport) -> String {
     let rows = report.requests.iter().flat_map(|load| {
         let row = |what: &str, of: &LatencyDistribution| {

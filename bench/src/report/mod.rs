@@ -224,7 +224,7 @@ impl ScenarioReport {
         self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == WatchViolations::default())
     }
 
-    /// Describes, for each load, any requests that failed or got no response. These come first among the warnings.
+    /// One warning for each load with failed requests, and one for each load with requests that got no response.
     pub fn failures(&self) -> Vec<String> {
         let failures = |load: &RequestReport| {
             let failed: u64 = load.errors.values().sum();

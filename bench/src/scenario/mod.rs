@@ -337,8 +337,8 @@ impl Scenario {
         self.check()
     }
 
-    /// The rate of the load with this name, which is `None` for a closed loop. Returns `None` if there is no such
-    /// load.
+    /// The `rate` field of the load called `name`. The outer `None` means that there is no such load, and the inner
+    /// one that it is a closed loop.
     pub fn rate_mut(&mut self, name: &str) -> Option<&mut Option<f64>> {
         let Scenario { put, get, range, txn, update, lease, lock, connect, churn, compact, .. } = self;
         let all = (put.iter_mut().map(|load| ("put", &load.name, &mut load.rate)))
@@ -355,7 +355,7 @@ impl Scenario {
         named.next().map(|(_, _, rate)| rate)
     }
 
-    /// Checks what the types can't express.
+    /// Validates the parsed scenario: value ranges, unique names, references to key sets, and each kind's own rules.
     fn check(&self) -> Result<(), String> {
         if self.duration.0.is_zero() || self.duration.0 > DURATION_MAX {
             return Err("`duration` must be greater than 0 and at most one year".into());

@@ -121,8 +121,8 @@ fn bytes_field(message: &[u8], wanted: u32) -> Vec<u8> {
 }
 
 impl StubServer {
-    /// A server that responds to each request after `delay`, or at the end of a pause. `wrong` is the bug to
-    /// inject.
+    /// A server that responds to each request after `delay`. A response that falls into one of `pauses`, each a start
+    /// and end time, waits for that end. `wrong` is the bug to inject.
     pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<StubBug>) -> StubServer {
         StubServer {
             delay,
@@ -190,7 +190,7 @@ impl StubServer {
         }
     }
 
-    /// The bytes that a connection has to send.
+    /// Takes the pending output of connection `link`.
     pub fn output(&mut self, link: usize) -> Vec<u8> {
         let mut transmit = Transmit::new(1 << 20, 1 << 10);
         self.sessions[link].poll_transmit(&mut transmit);
@@ -213,7 +213,7 @@ impl StubServer {
         }
     }
 
-    /// Applies a request and sends its response. A lock request that has to wait gets its response from an unlock.
+    /// Applies a request and sends its response. A request for a held lock gets its response only at a later unlock.
     fn respond(&mut self, request: DelayedRequest) {
         let DelayedRequest { link, stream, route, message, .. } = request;
         let response = match route {
@@ -283,7 +283,7 @@ impl StubServer {
         self.sessions[link].send_unary(stream, &response);
     }
 
-    /// Sends the only message of a stream.
+    /// Sends `message`, and ends the stream with the status OK.
     fn send_only(&mut self, link: usize, stream: StreamId, message: &[u8]) {
         self.sessions[link].send_message(stream, message);
         self.sessions[link].send_status(stream, Code::Ok, "");
@@ -332,8 +332,8 @@ impl StubServer {
         kv
     }
 
-    /// Puts a key at the current revision, and sends the event to its watchers. Applies the injected bug, if it is
-    /// this put's or event's turn.
+    /// Puts a key at the current revision, and sends the event to its watchers. Triggers the injected bug if it names
+    /// this put or event.
     fn put(&mut self, message: &[u8]) {
         self.puts += 1;
         if self.wrong == Some(StubBug::Lost(self.puts)) {

@@ -72,7 +72,7 @@ impl MeasurementTier {
         matches!(self, MeasurementTier::Once | MeasurementTier::RequestedOnce)
     }
 
-    /// True if it is left out by default.
+    /// True if it runs only when the user selects one of its rows.
     pub fn is_requested(self) -> bool {
         matches!(self, MeasurementTier::Requested | MeasurementTier::RequestedOnce)
     }
@@ -517,8 +517,8 @@ pub const GROUPS: &[MeasurementGroup] = &[
 pub struct RowSelection(Vec<String>);
 
 impl RowSelection {
-    /// A word selects the row of that name, and rows whose names continue with a hyphen after it. `all` selects
-    /// every row, and an empty list the default rows.
+    /// Selects the rows whose name, or its part before a hyphen, is one of `words`. `all` selects every row, and an
+    /// empty list the default rows.
     ///
     /// # Errors
     /// Fails if a word matches no row.

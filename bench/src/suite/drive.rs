@@ -217,8 +217,8 @@ struct LoadOutcome {
     record: LoadStats,
 }
 
-/// Sends requests at the pace of each thread, until `total` were sent or `duration` is over. Fails unless every
-/// request got a correct response or a permitted timeout.
+/// Sends requests on the schedule that `pace` builds for each thread, until `total` were sent or `duration` is over.
+/// Fails unless every request got a correct response, or a timeout that `may_time_out` permits.
 fn run(
     target: &RunTarget,
     pids: &[u32],

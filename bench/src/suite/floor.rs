@@ -30,7 +30,8 @@ const RESPONSE: &[u8] = b"\x0a\x02\x18\x01";
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 
-/// Runs a floor of `members` members, with files in `directory`, until `measure` returns.
+/// Starts the floor, a minimal server that only writes durably and responds, and runs `measure` against it. It has
+/// `members` members, with their files in `directory`.
 ///
 /// # Errors
 /// A file or a socket fails, or `measure` does.
@@ -72,7 +73,7 @@ fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     socket.set_nodelay(true).map(|()| socket)
 }
 
-/// A follower: writes each batch, and then acknowledges it by number.
+/// Runs a follower: writes each batch from the leader durably, and then acknowledges it by number.
 fn follow(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let mut reader = io::BufReader::with_capacity(1 << 20, &socket);
@@ -102,8 +103,8 @@ struct FloorLeader {
 }
 
 impl FloorLeader {
-    /// Until `is_over` is set, accepts clients, replicates each turn's calls as one batch, and responds to the
-    /// confirmed ones.
+    /// The leader's event loop, until `is_over` is set. Accepts clients, replicates the calls of each iteration as one
+    /// batch, and responds once a batch is acknowledged.
     fn serve(mut self, listener: &TcpListener, is_over: &AtomicBool) -> io::Result<()> {
         let (mut buffer, mut transmit) = (vec![0; 1 << 20], Transmit::new(1 << 20, 1 << 10));
         while !is_over.load(Ordering::Relaxed) {
@@ -141,7 +142,7 @@ impl FloorLeader {
         Ok(())
     }
 
-    /// Adds the calls of a client to the next batch. Returns the bytes of its puts.
+    /// Reads from the client in `slot`, and adds its calls to the next batch. Returns the total size of its puts.
     fn receive(&mut self, place: usize, buffer: &mut [u8]) -> usize {
         let Some((socket, session)) = &mut self.clients[place] else { return 0 };
         let Ok(count @ 1..) = socket.read(buffer) else {

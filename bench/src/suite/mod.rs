@@ -123,8 +123,8 @@ struct MeasurementResult {
     floor: RoundValues,
 }
 
-/// Takes every round of a measurement on each server, rotating which goes first, and then on the floor if there is
-/// one. Stops at the first failure.
+/// Runs every round of a measurement on each server, rotating which goes first. If the measurement has a load for the
+/// minimal floor server, each round ends with that. Stops at the first failure.
 fn in_turns(
     group: &MeasurementGroup,
     measurement: &Measurement,

@@ -19,7 +19,8 @@ const HEADLINES: [&str; 8] = [
 /// The markers that delimit the headline table in a document.
 const MARKS: [&str; 2] = ["<!-- etchd-bench: begin -->", "<!-- etchd-bench: end -->"];
 
-/// The headline rows that were run and differ significantly, failures first, and then the suite's worst such row.
+/// The rows for the summary table and the chart: those of `HEADLINES` that were run and are not noise, failures first.
+/// Appends the row with the lowest significant gain in the whole suite, unless it is one of them.
 pub fn headlines(results: &SuiteResults) -> Vec<&RowResult> {
     let gain = |figure: &RowResult| Gain::of(figure, 1);
     let is_significant = |figure: &&RowResult| gain(figure).is_none_or(|gain| !gain.is_noise);
@@ -49,7 +50,7 @@ fn table_row(cells: impl IntoIterator<Item = String>) -> String {
     format!("| {} |\n", cells.into_iter().collect::<Vec<_>>().join(" | "))
 }
 
-/// A table of figures. A full one adds the row names and the gains' confidence intervals.
+/// A Markdown table of result rows. With `is_detailed`, it adds the row names and the gains' confidence intervals.
 fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> String {
     let (count, names) = (results.servers.len(), results.servers.iter().map(|server| escape(&server.name)));
     let mut heads: Vec<String> = is_full.then(|| "row".to_owned()).into_iter().collect();

@@ -22,7 +22,8 @@ fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
     round(value / unit + 1e-9) * unit
 }
 
-/// The median of the rounds in its display unit, to two digits, with that unit's size and name.
+/// The median of `rounds` in a display unit, rounded to two significant digits, then that unit's size and name. For
+/// example, 1,234 microseconds give `(1.2, 1e3, "ms")`.
 fn scaled(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {
@@ -61,7 +62,7 @@ pub struct Gain {
 }
 
 impl Gain {
-    /// The gain of a server; `None` unless all its values and those of the first one are above 0.
+    /// The gain of `server` over the first server in one row; `None` unless all values of both are positive.
     pub fn of(figure: &RowResult, server: usize) -> Option<Gain> {
         let (ratio, unit) = (figure.gain(server, 0)?, figure.row.unit);
         let [first, own] =

@@ -48,7 +48,8 @@ impl Drop for DelayRelay {
     }
 }
 
-/// Delays one direction. One thread reads while the other waits, so that the delays do not add up.
+/// Copies bytes from `from` to `to`, delayed by half of `ROUND_TRIP`. Separate threads read and write, so that the
+/// delays of consecutive reads do not add up.
 fn forward_with_delay(from: Arc<TcpStream>, to: Arc<TcpStream>) {
     let (sender, receiver) = channel::<(Instant, Vec<u8>)>();
     std::thread::spawn(move || {

@@ -137,7 +137,7 @@ pub fn puts(which: KeyOrder, value_bytes: usize) -> RequestSeries {
     )
 }
 
-/// Transactions that put these keys, and their count.
+/// A series of transactions that together put the keys with these numbers, and the number of transactions in it.
 pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64) {
     let (values, count) = (ValueGenerator::new(1, value_bytes), (keys.end - keys.start).div_ceil(TXN_PUTS));
     let write = move |request: u64, message: &mut Vec<u8>| {
@@ -151,7 +151,7 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64
     (write_series(path::TXN, Arc::new(write)), count)
 }
 
-/// Linearizable reads of one key each. The key must exist and have its own value.
+/// Linearizable reads of one key each. A response is correct if the value is stamped with that key's number.
 pub fn gets(which: KeyOrder) -> RequestSeries {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
     let is_right = move |request, response: &[u8]| {

@@ -63,7 +63,7 @@ impl RowResult {
         self.with_unit(self.values.get(server).map_or(f64::NAN, |rounds| median(rounds)))
     }
 
-    /// The median of the floor with its unit, or a dash if it has none.
+    /// The median of the minimal floor server with its unit, or a dash if the row was not measured on it.
     pub fn floor_value(&self) -> String {
         self.with_unit(median(&self.floor))
     }
@@ -92,7 +92,8 @@ impl RowResult {
         }
     }
 
-    /// Formats the gain with its confidence interval and verdict.
+    /// Formats the gain of `server` over `other` with its confidence interval, or a dash if there is no gain to
+    /// compute.
     pub fn verdict(&self, server: usize, other: usize) -> String {
         self.gain(server, other).map_or("-".to_owned(), |gain| gain.text(self.row.unit.measure()))
     }

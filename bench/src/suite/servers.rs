@@ -60,7 +60,7 @@ pub struct ServerProgram {
 }
 
 impl ServerProgram {
-    /// The command, to which arguments can be added. The shell `exec`s the server, so that signals reach it. With
+    /// A shell command that `exec`s the server, so that signals reach it. Arguments added to it go to the server. With
     /// `group`, the shell first joins that cgroup. The process is killed when the thread that spawns it exits.
     fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
@@ -356,7 +356,7 @@ impl LocalCluster {
         self.login = login;
     }
 
-    /// Waits until members can be added and removed.
+    /// Sleeps until the cluster is `STABLE_AFTER` old, because etcd rejects membership changes before that.
     pub fn wait_until_stable(&self) {
         std::thread::sleep(STABLE_AFTER.saturating_sub(self.started.elapsed()));
     }
@@ -409,7 +409,8 @@ impl LocalCluster {
         self.directory.path().join(format!("m{member}"))
     }
 
-    /// Removes a killed member with this ID, deletes its data, and adds it again. Does not start it.
+    /// Removes the killed `member`, whose ID is `id`, from the cluster, deletes its data, and adds it as a new member.
+    /// `member` and `leader` are indexes. Does not start it.
     ///
     /// # Errors
     /// The leader keeps rejecting that.
@@ -480,7 +481,8 @@ impl LocalCluster {
         }
     }
 
-    /// Adds a learner, passes its time to serve and both members' PIDs to `look`, and removes it again.
+    /// Adds a learner, waits until `serves` succeeds against it, and removes it again. Before the removal, `measure`
+    /// gets the time that this took and both members' PIDs.
     ///
     /// # Errors
     /// Fails if the learner does not start or serve.
@@ -582,9 +584,8 @@ impl LocalCluster {
     }
 }
 
-/// Puts a key periodically while a member joins. After a snapshot, etcd considers itself far behind until it has
-/// applied another entry. Until then it rejects publishing its own name, so it would never serve in a cluster
-/// without writes.
+/// Runs `join` while a background thread puts a key periodically. After a snapshot, etcd does not publish its member
+/// name until it has applied another entry, so it would never serve in a cluster without writes.
 fn beside_puts(
     mut control: ControlConnection,
     join: impl FnOnce() -> Result<(), String>,

@@ -172,6 +172,7 @@ impl StartBarrier {
         if state.has_failed { None } else { state.begin }
     }
 
+    /// Releases all waiting threads with a failure, so that none starts its loads.
     fn fail(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).has_failed = true;
         self.changed.notify_all();
@@ -224,8 +225,8 @@ impl ThreadState {
 
     /// Starts the requests that have become due since [`pace`] last ran.
     ///
-    /// The runtime runs senders before it runs `pace`. Without this, a sender that is busy all the time would
-    /// take only the requests of the turn before, and each would wait for one more round through the kernel.
+    /// The runtime runs the send tasks before `pace`. Without this, a send task that is always busy would see only the
+    /// requests of the previous loop iteration, and each new one would wait for one more send.
     fn catch_up(&self, now: Nanos) {
         if self.due.get().is_some_and(|due| due <= now) {
             self.due.set(None);
@@ -350,9 +351,9 @@ fn run_thread(
     })
 }
 
-/// Starts requests as they become due, until all have responses or the grace period ends. Returns the time at which
-/// requests stopped being due, and the end time. Sends each finished interval to `ticks`. Ends the loads early on
-/// an interrupt, and stops at a lost connection if the settings say so.
+/// A thread's main loop: starts requests as they become due, and sends each finished interval to `ticks`, until all
+/// have responses or the grace period ends. Returns the time at which requests stopped being due, and the end time. An
+/// interrupt ends the loads early. With `stops_at_loss`, a lost connection ends the loop.
 async fn pace(
     shared: &ThreadState,
     alarm: &AsyncTimer,

@@ -130,8 +130,8 @@ pub struct SocketReader {
 }
 
 impl SocketReader {
-    /// Receives some bytes, or an empty slice at EOF. Sampled receives also return how long the newest bytes
-    /// waited in the socket buffer.
+    /// Receives plaintext, or an empty slice at EOF. About one receive in `SAMPLED` also returns how long the newest
+    /// bytes waited in the socket buffer.
     pub async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         let Some(session) = &self.session else { return self.received.read().await };
         if !std::mem::take(&mut self.is_early) {

@@ -223,7 +223,7 @@ impl<T: Copy> GrpcConnection<T> {
         self.send_blocked();
     }
 
-    /// Calls that have not ended.
+    /// The number of calls in flight or queued.
     pub fn calls(&self) -> usize {
         self.streams.len() + self.waiting.len()
     }
@@ -233,8 +233,8 @@ impl<T: Copy> GrpcConnection<T> {
         !self.output.is_empty()
     }
 
-    /// Swaps the pending output for an empty buffer. Calls whose requests end in that output are added to `begun`:
-    /// they no longer wait for a stream or a window.
+    /// Returns the pending output, and keeps `empty` as the next buffer. Appends to `begun` the tag of each call whose
+    /// request is complete in that output.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         debug_assert!(empty.is_empty());
         begun.append(&mut self.begun);
@@ -414,8 +414,8 @@ impl<T: Copy> GrpcConnection<T> {
         }
     }
 
-    /// Passes a DATA frame's complete messages to `receiver`, and carries out its follow-up. Replenishes the
-    /// receive windows. A stream that ends here fails, because it has no status.
+    /// Passes a DATA frame's complete messages to `receiver`, and then sends or cancels as its `follow` decides.
+    /// Replenishes the receive windows. A stream that ends with this frame fails, because it has no gRPC status.
     fn handle_data(
         &mut self,
         head: FrameHead,

@@ -90,7 +90,7 @@ impl<T: Copy> GatewayConnection<T> {
         }
     }
 
-    /// Calls that have not ended.
+    /// The number of calls in flight or queued.
     pub fn calls(&self) -> usize {
         usize::from(self.current.is_some()) + self.waiting.len()
     }
@@ -100,7 +100,8 @@ impl<T: Copy> GatewayConnection<T> {
         !self.output.is_empty()
     }
 
-    /// Swaps the pending output for an empty buffer, and adds its call to `begun`.
+    /// Returns the pending output, and keeps `empty` as the next buffer. Appends to `begun` the tag of the call whose
+    /// request is in that output.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         begun.extend(self.begun.take());
         std::mem::replace(&mut self.output, empty)
@@ -161,7 +162,8 @@ impl<T: Copy> GatewayConnection<T> {
 }
 
 impl<T> GatewayCall<T> {
-    /// Passes a message to `receiver`, or records the error that arrived instead.
+    /// Converts one JSON response to protobuf and passes it to `receiver`. If the HTTP `status` is not 200 or the
+    /// conversion fails, records the call's error instead.
     fn handle(&mut self, status: u16, text: &[u8], receiver: &mut impl ResponseHandler<T>) {
         let ((name, is_stream), mut message) = (&self.rpc.response, Vec::new());
         let json: Json = serde_json::from_slice(text).unwrap_or_default();

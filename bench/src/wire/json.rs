@@ -60,6 +60,7 @@ pub fn from_json(name: &str, json: &Json, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
+/// Appends a JSON value as protobuf field `number`; `None` if it does not have the field's type. Skips enums.
 fn write_field(number: u32, field: &SchemaField, json: &Json, out: &mut Vec<u8>) -> Option<()> {
     // 64-bit integers are strings, because JavaScript would round them.
     let signed = || json.as_i64().or_else(|| json.as_str()?.parse().ok());

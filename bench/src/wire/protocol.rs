@@ -46,7 +46,7 @@ impl<T: Copy> AnyConnection<T> {
         }
     }
 
-    /// True if another call would have to wait for the earlier ones.
+    /// True for a gateway connection with a call in flight, because HTTP/1.1 would queue another. Never true for gRPC.
     pub fn is_busy(&self) -> bool {
         matches!(self, AnyConnection::Gateway(one) if one.calls() > 0)
     }
@@ -82,7 +82,7 @@ impl<T: Copy> AnyConnection<T> {
         either!(self.receive(bytes, receiver))
     }
 
-    /// Ends all calls, including queued ones.
+    /// Fails all calls with `why`, including queued ones.
     pub fn abandon(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         while self.calls() > 0 {
             self.restart(why, receiver);

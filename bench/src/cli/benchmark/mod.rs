@@ -150,7 +150,8 @@ pub fn main() -> Result<(), String> {
     chosen.expect("only these are known").1(arguments)
 }
 
-/// Connects to the servers that the flags name.
+/// Creates the load driver for the servers that the flags name, after checking that any perfdash report can be
+/// written.
 fn driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
     // Fail now rather than after the run.
     perfdash_dir(arguments)?;
@@ -170,7 +171,8 @@ fn driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
     LoadDriver::new(target_of(endpoints.iter().map(String::as_str), arguments)?)
 }
 
-/// Builds the load from the flags. `rate` names the flag that limits the rate.
+/// Reads the connection count, client count and rate from the flags. `rate` is the name of the rate limit flag, or
+/// `None` if the subcommand has none.
 fn load_shape(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<LoadShape, String> {
     let [connections, clients] = ["conns", "clients"].map(|name| number(arguments, name));
     if connections == 0 || clients == 0 {

@@ -50,7 +50,7 @@ fn consistency_flag() -> Arg {
         .value_parser(["l", "s"])
 }
 
-/// Prints the first line of output, and returns whether reads are serializable.
+/// Prints which `--consistency` was chosen, as etcd's `benchmark` does. Returns true if reads are serializable.
 fn announce_consistency(arguments: &ArgMatches) -> Result<bool, String> {
     let is_serializable = arguments.get_one::<String>("consistency").is_some_and(|value| value == "s");
     print(&format!("bench with {} range\n", if is_serializable { "serializable" } else { "linearizable" }))?;

@@ -48,7 +48,7 @@ struct BackgroundWatchers {
 }
 
 impl BackgroundWatchers {
-    /// Opens the streams.
+    /// Spawns a thread that opens the watch streams, creates their watchers and receives their events.
     fn start(driver: &LoadDriver, load: LoadShape, streams: Vec<WatchStreamSpec>) -> BackgroundWatchers {
         let count = streams.iter().map(|stream| stream.keys.len() as u64).sum();
         let (progress, creations) = (Arc::new(WatchProgress::default()), SharedSamples::default());

@@ -56,6 +56,7 @@ impl LeaseLoad {
         PendingCall { path: path::GRANT, note }
     }
 
+    /// Appends the put of key number `key` with `lease`. `due` determines the value.
     fn put_with(
         &self,
         lease: i64,
@@ -70,8 +71,8 @@ impl LeaseLoad {
 }
 
 impl RequestKind for LeaseLoad {
-    /// Puts the next key with the newest lease while that has keys left. Otherwise renews the key's lease, or
-    /// grants one.
+    /// Picks a key, and puts it with the newest lease if that is not yet attached to `keys_per_lease` keys. Otherwise
+    /// renews the key's own lease if it is kept alive, or grants a new one.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         if let (lease, left @ 1..) = self.shared {

@@ -46,7 +46,7 @@ pub struct PendingCall {
 }
 
 impl PendingCall {
-    /// True if no message follows the first one.
+    /// True if the client half-closes the stream after this message, as it does for every call but a watch.
     pub fn has_single_message(&self) -> bool {
         self.path != path::WATCH
     }
@@ -69,7 +69,7 @@ pub trait RequestKind: Send {
     /// Begins an operation that is due now, and appends the message of its first call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall;
 
-    /// Handles one response message.
+    /// Handles one response message. `note` is the tag from the call's `PendingCall`.
     fn on_response(&mut self, _times: CallTimes, _note: u64, _message: &[u8]) {}
 
     /// Decides what a streaming call does after the messages just received.
@@ -80,12 +80,13 @@ pub trait RequestKind: Send {
     /// Handles a call's error. Called before [`RequestKind::next`].
     fn rejected(&mut self, _note: u64, _rejection: &GrpcError) {}
 
-    /// Called when a call ends. If the operation needs another call, appends its message and returns it.
+    /// Called when the call tagged `note` ends, successfully if `is_ok`. Appends the message of the operation's next
+    /// call and returns that call, or returns `None` if the operation is complete.
     fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         None
     }
 
-    /// Takes the record of writes and reads, for the final checks.
+    /// Takes the record of writes and reads for the final consistency checks; `None` if this kind keeps none.
     fn log(&mut self) -> Option<ObservationLog> {
         None
     }

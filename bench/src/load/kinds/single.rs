@@ -21,7 +21,7 @@ pub struct PutLoad {
 }
 
 impl PutLoad {
-    /// Appends the PutRequest for a key.
+    /// Appends the PutRequest for key `number`. `due`, the put's scheduled time, determines the value.
     pub fn write(&self, number: u64, due: Nanos, message: &mut Vec<u8>) {
         put_message_head(message, 1, key_len(&self.picker.prefix, number));
         write_key(&self.picker.prefix, number, message);
@@ -65,7 +65,8 @@ pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut
     put_uint_field(message, 7, u64::from(is_serializable));
 }
 
-/// The mod revision and the stamp of the key in a response. Both are 0 if the key does not exist.
+/// The mod revision of the key in a range response, and the due time stamped in its value. Both are 0 if the key does
+/// not exist, and the time is also 0 if `run` did not write the value.
 pub fn read_get(run: u64, response: &[u8]) -> (i64, Nanos) {
     let kv = bytes_field(response, 2);
     (int_field(kv, 3), due_of(run, bytes_field(kv, 5)).unwrap_or(0))

@@ -42,7 +42,7 @@ const READS: u64 = 0;
 const COMPACTS: u64 = 1;
 
 impl CompactLoad {
-    /// Compactions that read the keys of `picker`.
+    /// Creates a load that learns the current revision by reading a key from `picker`.
     pub fn new(picker: KeyPicker) -> CompactLoad {
         CompactLoad { picker, seen: 0, due: 0 }
     }

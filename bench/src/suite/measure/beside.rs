@@ -24,9 +24,9 @@ const CREATED_TOGETHER: u64 = 1_000;
 /// The number of runs of puts (enough that some overlap a checkpoint), the puts per run, and the value size.
 const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 
-/// Sends requests one at a time until `work` is done, and returns their latencies in microseconds. With `every`,
-/// they are due at that interval, and latency counts from the due time. The client then requests prompt wakeups,
-/// because its scheduling delay is not the server's.
+/// Sends requests one at a time while `work` runs. Returns its result and their latencies in microseconds. With
+/// `every`, requests are due at that interval and are timed from then, and the client thread requests a short time
+/// slice, because its scheduling delay is not the server's.
 pub(super) fn calls_during<T>(
     control: &mut ControlConnection,
     requests: &RequestSeries,
@@ -84,29 +84,30 @@ fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice
     })
 }
 
-/// The p99 of puts beside clients that list.
+/// The p99 of puts while other clients list keys, as a ratio to the p99 without them.
 pub fn put_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), false)
 }
 
-/// The p99 of gets beside clients that list.
+/// The p99 of gets while other clients list keys, as a ratio to the p99 without them.
 pub fn get_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_lists(subject, &gets(KeyOrder::Hot), false)
 }
 
-/// The p99 of gets and of puts while the listing clients run at nice 19, which isolates the server's share.
+/// The p99 ratios of gets and of puts with and without listing clients. Those run at nice 19, so that the slowdown
+/// comes from the server and not from their CPU use.
 pub fn nice_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let get = beside_lists(subject, &gets(KeyOrder::Hot), true)?;
     Ok([get, beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), true)?].concat())
 }
 
-/// The p99 of puts while a snapshot is sent.
+/// The p99 of puts while the server sends a snapshot, as a ratio to the p99 without one.
 pub fn snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_snapshot(subject, subject)
 }
 
-/// The p99 of puts while another server of the same size sends a snapshot, which isolates the share of the machine
-/// and the receiver.
+/// Like `snapshot`, but a separate, equally large server sends it. This shows how much of the slowdown comes from the
+/// machine and the receiver.
 pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let cluster = subject.cluster.start_another(&subject.settings.directory)?;
     beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
@@ -119,14 +120,14 @@ fn beside_snapshot(subject: &ServerUnderTest<'_>, sender: &ServerUnderTest<'_>) 
     p99_during(subject, &puts(KeyOrder::Hot, VALUE_BYTES), receive)
 }
 
-/// The p99 of puts while a compaction removes an old version of each key.
+/// The p99 of puts while a compaction removes an old version of each key, as a ratio to the p99 without one.
 pub fn compaction(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.fill(0..subject.keys)?;
     p99_during(subject, &puts(KeyOrder::Hot, VALUE_BYTES), || subject.compact())
 }
 
-/// The p99 of puts while etchd writes a checkpoint. etcd has none, because it writes its database all the
-/// time.
+/// The p99 of puts while etchd writes a checkpoint, as a ratio to the p99 without one. NaN for etcd, which writes its
+/// database continuously.
 pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let names = || -> BTreeSet<PathBuf> {
         let files = subject.cluster.directory.files().into_iter().map(|(path, _)| path);
@@ -148,20 +149,20 @@ pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![median(&loud) / median(&quiet)])
 }
 
-/// The p50 of puts of a key whose watchers read nothing.
+/// The p50 of puts to a key whose watchers never read, as a ratio to the p50 without watchers.
 pub fn stalled_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_stalled(subject, 10, false)
 }
 
-/// The p50 of puts of a key whose watchers read nothing, and have a connection each.
+/// Like `stalled_watchers`, but each watcher has its own connection.
 pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // The kernel buffers megabytes per socket, so without narrow streams a watcher with its own connection would
     // take long to stall.
     beside_stalled(subject, STALLED, true)
 }
 
-/// The p50 ratio of puts with `STALLED` watchers that read nothing, spread over `connections`. With `are_narrow`,
-/// their streams have 64 KiB windows.
+/// The p50 of puts with `STALLED` watchers that never read, spread over `connections`, as a ratio to the p50 without
+/// them. With `small_windows`, their streams have 64 KiB flow-control windows.
 fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_narrow: bool) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     drive::sample_when_idle(&subject.cluster.pids());
@@ -186,7 +187,7 @@ fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_nar
     Ok(vec![median(&loud) / median(&quiet)])
 }
 
-/// The CPU of a put beside many watchers of other keys.
+/// The CPU time per put with many watchers of other keys, as a ratio to that without them.
 pub fn other_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let quiet = subject.send(&requests, MANY, subject.time_limit())?;

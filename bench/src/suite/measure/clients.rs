@@ -61,7 +61,8 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![median(&lone_client_latencies(subject, &gets(KeyOrder::Hot))?)])
 }
 
-/// Put latency minus that of a durable write. The two alternate, so that both see the disk in the same state.
+/// The median put latency minus that of a raw durable disk write. The two alternate, so that both see the disk in the
+/// same state.
 pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");

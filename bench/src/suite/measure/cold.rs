@@ -107,8 +107,8 @@ fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
     Ok(began.elapsed().as_secs_f64() * 1e6)
 }
 
-/// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets
-/// without and with a list.
+/// Returns the time of a list, alone and during another client's puts. Then that client's p99: for puts without and
+/// with a concurrent list, and the same for gets.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         // Each list reads namespaces that no recent list has brought into memory.
@@ -165,7 +165,7 @@ pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// The time until a new member under the same limit has all keys and serves them.
+/// The time until a new learner with the same memory limit serves all keys.
 pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let count = lists(ListKind::SerializableCount, subject.keys, 0);
     retry_after_oom_kill(subject, |subject| {

@@ -86,7 +86,8 @@ impl FanOutClients {
     }
 }
 
-/// The slowest get beside a put, the time until the last watcher has its event, and the CPU of an event.
+/// Fans puts out to `WATCHERS` connections. Returns the latency of the slowest concurrent get, the time until the last
+/// watcher has its event, and the CPU time per delivered event.
 pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, pids) = (&subject.cluster, subject.cluster.pids());
     let mut reader = warm_client(subject, &gets(KeyOrder::Hot))?;

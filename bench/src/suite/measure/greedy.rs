@@ -49,8 +49,8 @@ fn target_from(subject: &ServerUnderTest<'_>, host: u8) -> Result<RunTarget, Str
     Ok(target)
 }
 
-/// The p99 of each kind of request during `work`, over requests due between [`WARMUP`] and `time`. Each kind has
-/// its own client.
+/// The p99 latency of each of `kinds` while `work` runs, each sent by its own client. Only requests due between
+/// [`WARMUP`] and `time` count.
 fn p99s_during(
     subject: &ServerUnderTest<'_>,
     kinds: &[RequestSeries],
@@ -85,7 +85,7 @@ fn wait_for_disk(pids: &[u32]) {
     }
 }
 
-/// Sets the calling thread to nice 19, which isolates the server's share of a figure.
+/// Sets the calling thread to nice 19, so that a greedy client's own CPU use does not delay the measured clients.
 fn give_way() -> Result<(), String> {
     system::lower_priority().map_err(|error| format!("nice 19: {error}"))
 }
@@ -105,9 +105,9 @@ fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// The p99 of gets, keepalives and puts next to three greedy clients: one lists everything in a loop, one writes
-/// continuously, and one opens and closes watches. The lister's keys per second and the writer's puts per second
-/// follow. The modest clients continue until the last list has ended.
+/// Runs three greedy clients: one lists everything in a loop, one writes continuously, and one opens and closes
+/// watches. Returns the p99 of other clients' gets, keepalives and puts as ratios to those without greedy clients, and
+/// then the lister's keys and the writer's puts per second. The others run until the last list has ended.
 pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {
@@ -150,7 +150,8 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).chain(rates.into_iter().flatten()).collect())
 }
 
-/// The puts of each of two greedy writers, as a multiple of those of a modest one.
+/// The mean put count of two greedy writers, divided by that of a concurrent writer with a quarter as many requests in
+/// flight.
 pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (put, until) = (puts(KeyOrder::Hot, VALUE_BYTES), subject.time_limit());
     let write = |host, is_greedy| -> Result<LoadThread<'_, u64>, String> {

@@ -27,7 +27,7 @@ fn cpu_and_rate(spent: LoadCost) -> Vec<f64> {
 }
 
 impl ServerUnderTest<'_> {
-    /// Random existing keys, in a different order each turn.
+    /// Random existing keys, with a different seed for each measurement round.
     pub(super) fn random_key_order(&self) -> KeyOrder {
         KeyOrder::Random { keys: self.keys, seed: self.turns }
     }
@@ -47,7 +47,7 @@ pub fn idle(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![used.cpu_seconds * 1e6 / began.elapsed().as_secs_f64()])
 }
 
-/// CPU and rate of puts of one key.
+/// The CPU time per put and the throughput, when all puts write one key.
 pub fn put_hot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.send(&puts(KeyOrder::Hot, VALUE_BYTES), MANY, subject.time_limit()).map(cpu_and_rate)
 }
@@ -99,7 +99,7 @@ pub fn put_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(cpu_and_rate(spent))
 }
 
-/// CPU of a new key in a transaction.
+/// The CPU time per key when transactions create new keys.
 pub fn txn_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = 2 * subject.write_count();
     let (requests, count) = requests::transactions(subject.keys..subject.keys + keys, TXN_VALUE_BYTES);
@@ -115,25 +115,25 @@ pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.send(&gets(subject.random_key_order()), MANY, subject.time_limit()).map(cpu_and_rate)
 }
 
-/// CPU of a key in a list of all keys.
+/// The CPU time per key when listing all keys.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let spent =
         subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.time_limit())?;
     Ok(vec![spent.cpu_us() / subject.keys as f64])
 }
 
-/// CPU of a count of all keys.
+/// The CPU time of a count-only range read over all keys.
 pub fn count(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Count, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
-/// CPU of a page at the newest revision.
+/// The CPU time of reading one page of keys at the latest revision.
 pub fn page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
-/// CPU of a page at a revision after which keys were created. The first round creates those keys, and later ones
-/// reuse the revision.
+/// The CPU time of reading one page of keys at an older revision, after which `CREATED_SINCE` keys were created. The
+/// first round creates those keys, and later ones reuse the revision.
 pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (revision, keys) = match subject.past {
         Some(past) => past,
@@ -151,7 +151,7 @@ pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Page, keys, revision), FEW, subject.time_limit())?.cpu_us()])
 }
 
-/// CPU of an event, and the p99 of its delay, with 1,000 watchers of one key.
+/// The CPU time per delivered event and the p99 of the event delay, with 1,000 watchers of one key.
 pub fn watch(subject: &mut ServerUnderTest<'_>) -> RowValues {
     watch_with(subject, "")
 }

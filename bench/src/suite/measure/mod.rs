@@ -83,7 +83,7 @@ impl<'a> ServerUnderTest<'a> {
         control.call(path::COMPACT, &request).map(drop)
     }
 
-    /// The leader, as a target.
+    /// A load target that points at the current leader.
     ///
     /// # Errors
     /// No leader is elected within the timeout.

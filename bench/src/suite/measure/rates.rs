@@ -45,22 +45,23 @@ fn p50_and_p99(
     Ok(vec![times.at(0.5), times.at(0.99)])
 }
 
-/// p50 and p99 of puts at an ordinary rate.
+/// The p50 and p99 latency of puts at 1,000 per second.
 pub fn put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     p50_and_p99(target, settings, &puts(KeyOrder::Hot, VALUE_BYTES), ORDINARY)
 }
 
-/// p50 and p99 of puts in a very busy cluster.
+/// The p50 and p99 latency of puts at 10,000 per second.
 pub fn busy_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     p50_and_p99(target, settings, &puts(KeyOrder::Hot, VALUE_BYTES), BUSY)
 }
 
-/// p50 and p99 of large puts at an ordinary rate.
+/// The p50 and p99 latency of 5 KB puts at 1,000 per second.
 pub fn large_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     p50_and_p99(target, settings, &puts(KeyOrder::Hot, LARGE_BYTES), ORDINARY)
 }
 
-/// p50 and p99 of gets at an ordinary rate. The floor has no value to return, so no value is checked.
+/// The p50 and p99 latency of gets at 1,000 per second. Values are not checked, because the floor server, which also
+/// runs this load, stores none.
 pub fn get(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     p50_and_p99(target, settings, &gets(KeyOrder::Hot).of_any_value(), ORDINARY)
 }
@@ -76,7 +77,7 @@ pub fn follower_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![p50, p99, p99 / p50])
 }
 
-/// The CPU per put at an ordinary rate, where each put has its own write and wakeup.
+/// The CPU time per put at 1,000 per second, where each put has its own disk write and wakeup.
 pub fn put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (target, pids) = (subject.leader()?, subject.cluster.pids());
     let before = drive::sample_when_idle(&pids);
@@ -85,25 +86,25 @@ pub fn put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![used.cpu_seconds * 1e6 / times.count() as f64])
 }
 
-/// The CPU of a large put in a closed loop.
+/// The CPU time per 5 KB put in a closed loop.
 pub fn large_put_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let count = LoadEnd::Count(subject.settings.keys / 25);
     Ok(vec![subject.send(&puts(KeyOrder::Hot, LARGE_BYTES), MANY, count)?.cpu_us()])
 }
 
-/// The CPU and the rate of huge puts in a closed loop.
+/// The CPU time per put and the throughput, for 30 KB puts in a closed loop.
 pub fn huge_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let count = LoadEnd::Count(subject.settings.keys / 100);
     let spent = subject.send(&puts(KeyOrder::Hot, HUGE_BYTES), HUGE_WRITERS, count)?;
     Ok(vec![spent.cpu_us(), spent.rate()])
 }
 
-/// The number of large keys that the long load puts, for a value of `--keys`.
+/// The number of distinct keys that `long_put` writes, when `--keys` is `keys`.
 pub fn large_keys(keys: u64) -> u64 {
     keys * 3 / 50
 }
 
-/// p99, p99.9 and the maximum of large puts over a long time.
+/// The p99, p99.9 and maximum latency of 5 KB puts at 1,000 per second, over `LONG_TIMES` times `--time`.
 pub fn long_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     let requests = puts(KeyOrder::Random { keys: large_keys(settings.keys), seed: 1 }, LARGE_BYTES);
     let times = at_rate(target, &requests, ORDINARY, LONG_TIMES * settings.time)?;
@@ -132,8 +133,8 @@ pub fn beside_compactions(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// The round trips between far members that a put, a get and a keepalive take, each at the leader and at a
-/// follower.
+/// The median latency of a put, a get and a keepalive, each at the leader and then at a follower, in multiples of the
+/// simulated round-trip time between members.
 pub fn round_trips(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let leader = cluster.leader()?;

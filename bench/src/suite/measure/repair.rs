@@ -40,8 +40,8 @@ fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// The time until a corrupt follower serves all keys again, and the CPU of all members until then. A server
-/// without etchd's revision files cannot repair itself, so its member is replaced.
+/// Corrupts a follower's `.records` file, and measures the time until it serves all keys again and the CPU time of all
+/// members until then. A server without such files cannot repair itself, so its member is replaced instead.
 pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, KEYS)?;
     let (count, cluster) = (lists(ListKind::Count, subject.keys, 0), &mut subject.cluster);
@@ -68,8 +68,8 @@ pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![took.as_secs_f64() * 1e6, cpu * 1e6])
 }
 
-/// The p99 of puts during a requested pass of etchd's scrubber, divided by that just before the pass.
-/// It is the median of several passes.
+/// The p99 of puts during a pass of etchd's scrubber, started by `Defragment`, divided by the p99 just before it.
+/// Returns the median of several passes, or NaN for a server without a scrubber.
 pub fn beside_scrubber(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, SCRUB_KEYS)?;
     let target = subject.leader()?;

@@ -24,14 +24,14 @@ fn memory_per_key(subject: &ServerUnderTest<'_>) -> f64 {
     bytes.saturating_sub(subject.empty_bytes) as f64 / subject.keys as f64
 }
 
-/// Bytes of memory and of files for each key.
+/// The resident memory and the disk space per key, in bytes.
 pub fn size(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let memory = memory_per_key(subject);
     let blocks: u64 = subject.cluster.directory.files().iter().map(|(_, about)| about.blocks()).sum();
     Ok(vec![memory, (blocks * BLOCK_BYTES) as f64 / subject.keys as f64])
 }
 
-/// Bytes of memory and of files for each key, after a compaction and a defragmentation.
+/// The resident memory and the disk space per key, in bytes, after a compaction and a defragmentation.
 pub fn defragmented(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // Write first, because servers reject a second compaction at the same revision.
     subject.fill(0..1)?;
@@ -50,7 +50,7 @@ pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![took.as_secs_f64() * 1e6, memory])
 }
 
-/// The CPU time of a single member and a new one until the new one serves, and until both are idle.
+/// Adds a learner to a single member. Returns the CPU time of both until the learner serves, and until both are idle.
 pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
     if subject.keys < JOIN_KEYS {
         subject.send(&puts(KeyOrder::From(0), JOIN_VALUE_BYTES), MANY, LoadEnd::Count(JOIN_KEYS))?;
