@@ -70,7 +70,7 @@ fn bench_puts(criterion: &mut Criterion) {
 }
 
 /// Runs a range query over `keys` keys from number `start`, and returns the total bytes of the records found.
-fn walk(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> usize {
+fn run_range_query(view: &KvView, limit: i64, count_only: bool, start: u64, keys: u64) -> usize {
     let mut walk = RangeWalk::new(RangeQuery {
         limit,
         count_only,
@@ -103,13 +103,13 @@ fn bench_reads(criterion: &mut Criterion) {
             start.elapsed()
         });
     });
-    group.bench_function("count of all", |bencher| bencher.iter(|| walk(&view, 0, true, 0, KEYS)));
+    group.bench_function("count of all", |bencher| bencher.iter(|| run_range_query(&view, 0, true, 0, KEYS)));
     group.throughput(Throughput::Elements(500));
     group.bench_function("page of 500 with count", |bencher| {
-        bencher.iter(|| walk(&view, 500, false, 0, KEYS))
+        bencher.iter(|| run_range_query(&view, 500, false, 0, KEYS))
     });
     group.throughput(Throughput::Elements(10_000));
-    group.bench_function("range of 10 k", |bencher| bencher.iter(|| walk(&view, 0, false, 500_000, 10_000)));
+    group.bench_function("range of 10 k", |bencher| bencher.iter(|| run_range_query(&view, 0, false, 500_000, 10_000)));
     group.finish();
 }
 

@@ -64,7 +64,7 @@ fn codec(criterion: &mut Criterion) {
 /// Measures puts and gets from request to response, with 16 requests from each of 64 connections per loop iteration.
 /// Excluding the kernel, the budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the WAL, 0.4 to
 /// apply it, and 0.2 for the response). A get has no budget of its own.
-fn whole(criterion: &mut Criterion) {
+fn end_to_end(criterion: &mut Criterion) {
     const CONNECTIONS: usize = 64;
     let mut group = criterion.benchmark_group("whole");
     group.throughput(Throughput::Elements((CONNECTIONS * TOGETHER) as u64));
@@ -140,6 +140,6 @@ fn whole(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20).measurement_time(Duration::from_secs(4));
-    targets = codec, whole
+    targets = codec, end_to_end
 }
 criterion_main!(benches);

@@ -153,7 +153,7 @@ impl ServerReports {
 }
 
 /// Runs a scenario against each server in turn, `rounds` times. After an interrupt, only completed rounds count.
-/// `look` receives the round, the server's name and the report of each run.
+/// `on_report` receives the round, the server's name and the report of each run.
 ///
 /// # Errors
 /// Fails if a run fails, or if an interrupt leaves too few rounds.
@@ -163,7 +163,7 @@ pub fn compare(
     contenders: &[ComparedServer],
     rounds: u32,
     events: &Sender<RunEvent>,
-    mut look: impl FnMut(u32, &str, &ScenarioReport),
+    mut on_report: impl FnMut(u32, &str, &ScenarioReport),
 ) -> Result<Vec<ServerReports>, String> {
     let mut scenario = scenario.clone();
     let mut measured: Vec<ServerReports> =
@@ -176,7 +176,7 @@ pub fn compare(
                 break 'rounds;
             }
             let report = report.map_err(|why| format!("{}: {why}", contender.name))?;
-            look(round, &contender.name, &report);
+            on_report(round, &contender.name, &report);
             runs.reports.push(report);
         }
         // The keys exist now, so later rounds skip the fill.
@@ -262,11 +262,11 @@ pub struct MeasuredRatio {
 impl MeasuredRatio {
     /// The geometric mean of the per-round ratios `numerators[i] / denominators[i]`, with its confidence interval.
     /// `None` unless there are values and all are finite and positive.
-    pub fn of(above: &[f64], below: &[f64]) -> Option<MeasuredRatio> {
-        if above.is_empty() || !above.iter().chain(below).all(|value| value.is_finite() && *value > 0.0) {
+    pub fn of(numerators: &[f64], denominators: &[f64]) -> Option<MeasuredRatio> {
+        if numerators.is_empty() || !numerators.iter().chain(denominators).all(|value| value.is_finite() && *value > 0.0) {
             return None;
         }
-        let logs: Vec<f64> = above.iter().zip(below).map(|(above, below)| (above / below).ln()).collect();
+        let logs: Vec<f64> = numerators.iter().zip(denominators).map(|(above, below)| (above / below).ln()).collect();
         let count = logs.len() as f64;
         let mean = logs.iter().sum::<f64>() / count;
         let between = (logs.len() >= ROUNDS_MIN as usize).then(|| {

@@ -179,7 +179,7 @@ fn without_passwords<'a>(words: impl Iterator<Item = &'a str>) -> String {
 fn process_usage(pid: u32) -> Option<ProcessUsage> {
     let read = |name: &str| std::fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     Some(ProcessUsage {
-        cpu_seconds: crate::system::cpu_of(pid)?,
+        cpu_seconds: crate::system::process_cpu_seconds(pid)?,
         memory_bytes: number_after(&read("status")?, "VmRSS:")? * 1_024,
         written_bytes: read("io").and_then(|text| number_after(&text, "\nwrite_bytes:")),
         syncs: None,

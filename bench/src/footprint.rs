@@ -29,7 +29,7 @@ fn written_prefixes(scenario: &Scenario) -> impl Iterator<Item = &str> {
 
 /// True if a scenario could have written this key, so that leftovers of earlier runs do not count as foreign. Such
 /// a key ends in a number, which in a lock's key is followed by a slash and a lease ID.
-fn is_of_a_scenario(key: &[u8]) -> bool {
+fn is_scenario_key(key: &[u8]) -> bool {
     let is_numbered =
         |key: &[u8]| key.last_chunk::<DIGITS_MIN>().is_some_and(|end| end.iter().all(u8::is_ascii_digit));
     let is_of_a_lock =
@@ -48,7 +48,7 @@ pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
     let mut control = ControlConnection::open(endpoint, &target.access)?;
     // The user may be allowed to read only the scenario's keys.
     for prefix in [KUBERNETES].iter().chain(&risky) {
-        if let Some(key) = control.find_key(prefix, |key| !is_of_a_scenario(key))? {
+        if let Some(key) = control.find_key(prefix, |key| !is_scenario_key(key))? {
             return Err(format!(
                 "the scenario writes under {}, and {} holds foreign keys under {KUBERNETES}, such as \
                  {}. A Kubernetes cluster that uses them would no longer be able to list its objects. \
@@ -67,7 +67,7 @@ pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
 ///
 /// # Errors
 /// The server can't be queried.
-pub fn spare_history(scenario: &mut Scenario, target: &RunTarget) -> Result<Option<String>, String> {
+pub fn drop_compactions_if_foreign_keys(scenario: &mut Scenario, target: &RunTarget) -> Result<Option<String>, String> {
     if scenario.compact.is_empty() {
         return Ok(None);
     }

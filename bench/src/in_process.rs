@@ -240,8 +240,8 @@ impl InProcessServer {
         let mut more = true;
         while more {
             more = self.node.turn(self.now);
-            self.carry_out();
-            while let Some(write) = self.log_write() {
+            self.perform_effects();
+            while let Some(write) = self.next_wal_write() {
                 self.node.handle_log_written(write.token, write.bytes, self.now);
                 more = true;
             }
@@ -262,14 +262,14 @@ impl InProcessServer {
     }
 
     /// The next WAL write, skipping any wait for more entries.
-    fn log_write(&mut self) -> Option<WriteBatch> {
+    fn next_wal_write(&mut self) -> Option<WriteBatch> {
         let later = self.now + Duration::from_millis(2);
         let write = self.node.poll_log_write(&mut self.memory, self.now);
         write.or_else(|| self.node.poll_log_write(&mut self.memory, later))
     }
 
     /// Performs the node's effects. File operations succeed without any I/O.
-    fn carry_out(&mut self) {
+    fn perform_effects(&mut self) {
         while let Some(effect) = self.node.poll_effect() {
             match effect {
                 NodeEffect::File(token, _) => self.node.handle_file_done(token, Ok(()), self.now),

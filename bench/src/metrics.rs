@@ -9,7 +9,7 @@ use etchd_protocol::wire::h2::frame::{
 };
 
 use crate::control::{ClientCredentials, ServerEndpoint};
-use crate::wire::get_block;
+use crate::wire::get_request_header_block;
 
 const PATH: &str = "/metrics";
 /// The timeout for connecting and for each read.
@@ -28,8 +28,8 @@ pub fn read(endpoint: &ServerEndpoint, access: &ClientCredentials) -> io::Result
     socket.set_read_timeout(Some(TIMEOUT))?;
     // Without TLS, etcd treats all HTTP/2 as gRPC. With TLS, the tool's sessions negotiate only HTTP/2.
     let text = match access.session(endpoint).map_err(io::Error::other)? {
-        Some(session) => by_http2(rustls::StreamOwned::new(session, socket), &endpoint.authority)?,
-        None => by_http1(socket, &endpoint.authority)?,
+        Some(session) => fetch_over_http2(rustls::StreamOwned::new(session, socket), &endpoint.authority)?,
+        None => fetch_over_http1(socket, &endpoint.authority)?,
     };
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
@@ -42,7 +42,7 @@ pub fn product(endpoint: &ServerEndpoint, access: &ClientCredentials) -> &'stati
 }
 
 /// Fetches the metrics over HTTP/1.1. Returns the raw response, including its status line and headers.
-fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
+fn fetch_over_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
     write!(socket, "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n")?;
     let mut text = Vec::new();
     socket.take(RESPONSE_BYTES_MAX.into()).read_to_end(&mut text)?;
@@ -50,11 +50,11 @@ fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Fetches the metrics over HTTP/2. Returns the response body, whatever the status.
-fn by_http2(mut stream: impl Read + Write, authority: &str) -> io::Result<Vec<u8>> {
+fn fetch_over_http2(mut stream: impl Read + Write, authority: &str) -> io::Result<Vec<u8>> {
     let mut request = PREFACE.to_vec();
     frame::write_settings(&mut request, &[(setting::INITIAL_WINDOW_SIZE, RESPONSE_BYTES_MAX)]);
     frame::write_window_update(&mut request, 0, RESPONSE_BYTES_MAX - INITIAL_WINDOW);
-    frame::write_headers(&mut request, STREAM, &get_block(authority, PATH), true);
+    frame::write_headers(&mut request, STREAM, &get_request_header_block(authority, PATH), true);
     stream.write_all(&request).and_then(|()| stream.flush())?;
     let (mut response, mut text) = (stream.take(RESPONSE_BYTES_MAX.into()), Vec::new());
     loop {

@@ -161,7 +161,7 @@ fn run_until(
     let (mut after, mut verdict) = (BaselinesByPrefix::new(), ConsistencyVerdict::default());
     // The latencies are worth reporting even if no server is left to check.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
-    let are_ends_checked = scenario.watch.is_empty() || have_responses(&done);
+    let are_ends_checked = scenario.watch.is_empty() || all_requests_completed(&done);
     let (loads, watches) = merge_thread_records(done, &after);
     let records: Vec<(&str, &LoadStats)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
     let seconds = (due_until - begin).div_ceil(1_000) as f64 / 1e6;
@@ -182,7 +182,7 @@ fn run_until(
             .collect(),
         watches: Vec::new(),
         verdict,
-        cost: story.used.and_then(|used| cost_of(used, responded)),
+        cost: story.used.and_then(|used| usage_report(used, responded)),
         memory: story.memory,
         disturbances: disturbances(&faults, &ran, &story.window, &records),
         disk: None,
@@ -203,7 +203,7 @@ fn run_until(
     }
     report.warnings = warnings(&report);
     if report.interrupted {
-        report.warnings.insert(0, interruption(seconds, planned, scenario.fault.len() - ran.len()));
+        report.warnings.insert(0, interruption_warning(seconds, planned, scenario.fault.len() - ran.len()));
     }
     if let Err(why) = checked {
         let why = printable(&why);
@@ -229,7 +229,7 @@ struct RunObservations {
 
 impl RunContext<'_> {
     /// The headers and role of each connection that a thread will open. `make` builds the headers for an endpoint.
-    fn links<H>(
+    fn connection_specs<H>(
         &self,
         share: ThreadShare,
         roles: Vec<ConnectionUse>,
@@ -283,7 +283,7 @@ impl RunContext<'_> {
     fn fill(&self, keys: &KeySet) -> Result<(), String> {
         let workers = self.shares.iter().map(|share| {
             let roles = vec![ConnectionUse::Shared; share.of(self.scenario.connections) as usize];
-            plan::filler(keys, *share, self.links(*share, roles, |endpoint| self.headers(endpoint)))
+            plan::filler(keys, *share, self.connection_specs(*share, roles, |endpoint| self.headers(endpoint)))
         });
         let (orders, _) = self.thread_settings(Duration::ZERO, FILL_TIME, FILL_TIME);
         // An interrupted fill need not wait for its last responses.
@@ -311,7 +311,7 @@ impl RunContext<'_> {
         let Scenario { warmup, duration, fault, .. } = self.scenario;
         let workers = self.shares.iter().map(|share| {
             let links =
-                self.links(*share, plan::roles(self.scenario, *share), |endpoint| self.protocol(endpoint));
+                self.connection_specs(*share, plan::roles(self.scenario, *share), |endpoint| self.protocol(endpoint));
             plan::worker(self.scenario, *share, links, before)
         });
         let (mut orders, begun) = self.thread_settings(warmup.0, duration.0, interval);
@@ -338,7 +338,7 @@ impl RunContext<'_> {
                     .spawn(move || timeline::run(fault, begin, window.end, self.clock, self.is_interrupted));
                 timeline::wait_until(window.begin, self.clock, self.is_interrupted);
                 let at_begin = UsageSample::take(&processes, &self.target.access);
-                let memory = self.watch_memory(processes, members, window, has_failed);
+                let memory = self.sample_server_memory(processes, members, window, has_failed);
                 Some((window, at_begin, memory, ran.join().expect("the timeline's thread panicked")))
             });
             let done = threads::run(workers.collect(), self.clock, &orders, &ticks);
@@ -354,7 +354,7 @@ impl RunContext<'_> {
 
     /// The resident bytes of the servers on this machine at the end of each interval, until the loads end or
     /// `has_failed` is set. An interval in which a process's memory can't be read yields 0.
-    fn watch_memory(
+    fn sample_server_memory(
         &self,
         mut found: MemberProcesses,
         members: &[ServerEndpoint],
@@ -452,7 +452,7 @@ impl RunContext<'_> {
 }
 
 /// The servers' usage, in total and per request; `None` if no request succeeded.
-fn cost_of(used: UsageDelta, requests: u64) -> Option<ResourceUsage> {
+fn usage_report(used: UsageDelta, requests: u64) -> Option<ResourceUsage> {
     let each = |all: f64| rounded(all / requests as f64);
     (requests > 0).then(|| ResourceUsage {
         processes: used.processes,
@@ -465,7 +465,7 @@ fn cost_of(used: UsageDelta, requests: u64) -> Option<ResourceUsage> {
 }
 
 /// True if no thread timed out waiting for responses.
-fn have_responses(done: &[ThreadResult]) -> bool {
+fn all_requests_completed(done: &[ThreadResult]) -> bool {
     done.iter().all(|done| done.worker.is_done(done.end, 0))
 }
 
@@ -476,7 +476,7 @@ fn merge_thread_records(
     after: &BaselinesByPrefix,
 ) -> (Vec<LoadStats>, Vec<(LoadStats, WatchViolations)>) {
     // A write without a response may have been applied after the watchers stopped, so its event is not missing.
-    let after = if have_responses(&done) { after } else { &BaselinesByPrefix::new() };
+    let after = if all_requests_completed(&done) { after } else { &BaselinesByPrefix::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
     let (mut loads, mut watches) = (first.loads, first.watches);
@@ -536,7 +536,7 @@ fn request_report(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64
 
 /// The warning that a run was interrupted after `seconds`. It counts the `left_out` fault commands that never ran,
 /// because one may have been meant to undo a fault.
-fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
+fn interruption_warning(seconds: f64, planned: Duration, left_out: usize) -> String {
     let commands =
         if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };
     format!(

@@ -74,7 +74,7 @@ pub fn search(
     target: &RunTarget,
     promise: &LatencyTarget,
     events: &Sender<RunEvent>,
-    mut look: impl FnMut(&SearchStep),
+    mut on_step: impl FnMut(&SearchStep),
 ) -> Result<Option<f64>, String> {
     let mut scenario = scenario.clone();
     let rate =
@@ -90,7 +90,7 @@ pub fn search(
         // The keys exist now, so later runs skip the fill.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
         let step = evaluate(&report, promise, rate)?;
-        look(&step);
+        on_step(&step);
         Ok(step)
     };
     highest_passing_rate(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
@@ -120,11 +120,11 @@ fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Resu
 /// `begin`, it doubles or quarters the rate until it has both bounds, and then bisects.
 fn highest_passing_rate(
     begin: f64,
-    mut keeps: impl FnMut(f64) -> Result<bool, String>,
+    mut meets_target: impl FnMut(f64) -> Result<bool, String>,
 ) -> Result<Option<f64>, String> {
     let (mut kept, mut broken, mut rate) = (None, None, begin);
     for _ in 0..STEPS_MAX {
-        if keeps(rate)? {
+        if meets_target(rate)? {
             kept = Some(rate)
         } else {
             broken = Some(rate)

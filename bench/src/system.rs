@@ -24,13 +24,13 @@ fn clock_seconds(clock: libc::clockid_t) -> Option<f64> {
 }
 
 /// Seconds of CPU time of the calling thread.
-pub fn own_cpu() -> f64 {
+pub fn thread_cpu_seconds() -> f64 {
     clock_seconds(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock")
 }
 
 /// A process's CPU time in seconds, including exited threads; `None` if it is gone. `/proc` has only 10 ms
 /// resolution.
-pub fn cpu_of(pid: u32) -> Option<f64> {
+pub fn process_cpu_seconds(pid: u32) -> Option<f64> {
     let mut clock = 0;
     // SAFETY: `clock` is valid for the call.
     let result = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
@@ -38,7 +38,7 @@ pub fn cpu_of(pid: u32) -> Option<f64> {
 }
 
 /// Seconds of CPU time of all child processes that have ended and were waited for.
-pub fn children_cpu() -> f64 {
+pub fn children_cpu_seconds() -> f64 {
     // SAFETY: the structure has only numbers.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: the structure is valid for the call.
@@ -47,7 +47,7 @@ pub fn children_cpu() -> f64 {
 }
 
 /// Has the kernel kill the child when the thread that spawns it exits, so that no server outlives the tool.
-pub fn end_with_this_thread(command: &mut Command) {
+pub fn kill_on_thread_exit(command: &mut Command) {
     let request = || {
         // SAFETY: the call takes no pointers.
         let result = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
@@ -84,7 +84,7 @@ pub fn lower_priority() -> io::Result<()> {
 ///
 /// # Errors
 /// The system call fails.
-pub fn wake_promptly() -> io::Result<()> {
+pub fn request_short_time_slice() -> io::Result<()> {
     const KEEP_POLICY: u64 = 0x08;
     // SAFETY: the structure has only numbers, and the call takes no pointers.
     let (mut attributes, nice): (libc::sched_attr, _) =
@@ -122,7 +122,7 @@ pub fn look_names_up_without_modules() {
 }
 
 /// Raises the open file limit to the hard limit. A failure is ignored, and surfaces when descriptors run out.
-pub fn allow_many_files() {
+pub fn raise_open_file_limit() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the limit is valid for both calls.
     unsafe {

@@ -63,8 +63,8 @@ pub fn run(
     })
 }
 
-/// Runs a command in the shell, and waits for it for as long as `is_awaited` returns true.
-fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> CommandRun {
+/// Runs a command in the shell, and waits for it for as long as `keep_waiting` returns true.
+fn run_one(command: &str, keep_waiting: impl Fn() -> bool, clock: RunClock) -> CommandRun {
     let began = clock.now();
     // The table goes to stdout, so send the command's output to stderr with the progress.
     let child = Command::new("/bin/sh")
@@ -75,7 +75,7 @@ fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> Com
         .stderr(Stdio::inherit())
         .spawn();
     let result = match child {
-        Ok(child) => wait(child, is_awaited),
+        Ok(child) => wait(child, keep_waiting),
         Err(error) => format!("not started: {error}"),
     };
     CommandRun { began, ended: clock.now(), result }
@@ -83,11 +83,11 @@ fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: RunClock) -> Com
 
 /// Polls the child until it exits, and returns its status as text. Once `keep_waiting` returns false, returns "still
 /// running" and leaves the child running.
-fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
+fn wait(mut child: Child, keep_waiting: impl Fn() -> bool) -> String {
     loop {
         match child.try_wait() {
             Ok(Some(status)) => return status.to_string(),
-            Ok(None) if is_awaited() => std::thread::sleep(LOOK),
+            Ok(None) if keep_waiting() => std::thread::sleep(LOOK),
             Ok(None) => return "still running".to_owned(),
             Err(error) => return error.to_string(),
         }

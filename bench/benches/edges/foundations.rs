@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use etchd_bench::suite::directory::TempDirectory;
-use etchd_bench::system::{cpu_of, own_cpu};
+use etchd_bench::system::{process_cpu_seconds, thread_cpu_seconds};
 use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
 use etchd_platform::io::{Completion, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
@@ -87,7 +87,7 @@ fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> Variant
         };
         // Warm up, so that connection setup and helper thread startup are not measured.
         (0..10).for_each(&mut exchange);
-        let others = || cpu_of(std::process::id()).expect("this process is there") - own_cpu();
+        let others = || process_cpu_seconds(std::process::id()).expect("this process is there") - thread_cpu_seconds();
         let (cpu, start) = (others(), Instant::now());
         (0..TIMES).for_each(&mut exchange);
         let unit = 1e9 / (TIMES * CONNECTIONS) as f64;
@@ -96,7 +96,7 @@ fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> Variant
 }
 
 /// Runs the echo server on one of etchd's I/O backends, until all clients have disconnected.
-fn on_our_edge<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
+fn on_etchd_backend<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
     let data = job.directory.map(|directory| {
         let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: SyncPolicy::On };
         let data = DataDirectory::open(&options).expect("opens");
@@ -327,8 +327,8 @@ pub fn foundations() {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),
             &[
-                ("our reactor", &|| echo_cost(|job| on_our_edge(ring_all, &job), directory)),
-                ("our epoll edge", &|| echo_cost(|job| on_our_edge(epoll, &job), directory)),
+                ("our reactor", &|| echo_cost(|job| on_etchd_backend(ring_all, &job), directory)),
+                ("our epoll edge", &|| echo_cost(|job| on_etchd_backend(epoll, &job), directory)),
                 ("monoio", &|| echo_cost(on_monoio, directory)),
                 ("glommio", &|| echo_cost(on_glommio, directory)),
                 ("tokio", &|| echo_cost(on_tokio, directory)),

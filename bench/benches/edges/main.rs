@@ -241,7 +241,7 @@ struct WalWriteMode<'a> {
 }
 
 /// Measures the cost of a durable one-block WAL write. The CPU time covers all threads.
-fn log_cost<I: HostIo + FaultInjection>(
+fn wal_write_cost<I: HostIo + FaultInjection>(
     make: impl Fn(HostOptions) -> I,
     disk: WalWriteMode<'_>,
 ) -> VariantCost {
@@ -293,13 +293,13 @@ fn compare_log_writes() {
     compare(
         "log: durable writes of 4 KiB, one at a time, all threads",
         &[
-            ("ring: O_DIRECT + RWF_DSYNC", &|| log_cost(ring_all, disk)),
-            ("ring: page cache + RWF_DSYNC", &|| log_cost(ring_all, cached)),
-            ("ring: O_DIRECT, then fdatasync", &|| log_cost(ring_all, synced)),
-            ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| log_cost(epoll, disk)),
-            ("epoll: page cache + RWF_DSYNC", &|| log_cost(epoll, cached)),
+            ("ring: O_DIRECT + RWF_DSYNC", &|| wal_write_cost(ring_all, disk)),
+            ("ring: page cache + RWF_DSYNC", &|| wal_write_cost(ring_all, cached)),
+            ("ring: O_DIRECT, then fdatasync", &|| wal_write_cost(ring_all, synced)),
+            ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| wal_write_cost(epoll, disk)),
+            ("epoll: page cache + RWF_DSYNC", &|| wal_write_cost(epoll, cached)),
             ("epoll: page cache, then fdatasync", &|| {
-                log_cost(epoll, WalWriteMode { flag: false, ..cached })
+                wal_write_cost(epoll, WalWriteMode { flag: false, ..cached })
             }),
         ],
     );

@@ -132,12 +132,12 @@ impl StmLoad {
             StmStep::Enter => {
                 running.owner = [WAITING, format!("{:x}", running.lease).as_bytes()].concat();
                 let (mut put, mut get, mut first) = (Vec::new(), Vec::new(), Vec::new());
-                compare(1, 0, &running.owner, 0, message);
+                write_comparison(1, 0, &running.owner, 0, message);
                 put_bytes_field(&mut put, 1, &running.owner);
                 put_int_field(&mut put, 3, running.lease);
                 put_bytes_field(&mut get, 1, &running.owner);
                 // The oldest key belongs to the lock holder.
-                read_created(1, 0, &mut first);
+                write_waiter_range(1, 0, &mut first);
                 add_operation(2, 2, &put, message);
                 add_operation(2, 1, &first, message);
                 add_operation(3, 1, &get, message);
@@ -145,7 +145,7 @@ impl StmLoad {
                 path::TXN
             }
             StmStep::Look => {
-                read_created(2, running.created - 1, message);
+                write_waiter_range(2, running.created - 1, message);
                 path::RANGE
             }
             StmStep::Wait => {
@@ -168,7 +168,7 @@ impl StmLoad {
                 path::TXN
             }
             StmStep::Commit => {
-                commit(self.settings, running, &mut self.random, message);
+                write_commit_txn(self.settings, running, &mut self.random, message);
                 path::TXN
             }
             StmStep::Unlock if self.settings.locker == StmLock::Service => {
@@ -198,7 +198,7 @@ impl StmTransaction {
 
 /// Appends a comparison. `target` is 1 for the create revision and 2 for the mod revision. `result` is 0 for equal
 /// and 2 for less.
-fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mut Vec<u8>) {
+fn write_comparison(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mut Vec<u8>) {
     let mut compare = Vec::new();
     put_uint_field(&mut compare, 1, result);
     put_uint_field(&mut compare, 2, target);
@@ -209,28 +209,28 @@ fn compare(target: u64, result: u64, key: &[u8], revision: i64, transaction: &mu
 
 /// Appends a range request for one of the lock's waiters, by create revision: the oldest if `order` is 1, the newest
 /// if it is 2. A `max_create_revision` of 0 means no limit.
-fn read_created(order: u64, latest: i64, message: &mut Vec<u8>) {
+fn write_waiter_range(order: u64, max_create_revision: i64, message: &mut Vec<u8>) {
     put_bytes_field(message, 1, WAITING);
     put_bytes_field(message, 2, &range_end(WAITING));
     put_uint_field(message, 3, 1);
     put_uint_field(message, 5, order);
     // Sort by create revision.
     put_uint_field(message, 6, 2);
-    put_int_field(message, 13, latest);
+    put_int_field(message, 13, max_create_revision);
 }
 
 /// Appends the commit transaction, which writes only if the keys it depends on are unchanged.
-fn commit(settings: StmSettings, running: &StmTransaction, random: &mut Prng, message: &mut Vec<u8>) {
+fn write_commit_txn(settings: StmSettings, running: &StmTransaction, random: &mut Prng, message: &mut Vec<u8>) {
     let writes = running.keys.len() as u64 * settings.write_percent / 100;
     if settings.isolation != IsolationLevel::ReadCommitted {
         for (key, (changed, _)) in &running.reads {
-            compare(2, 0, key, *changed, message);
+            write_comparison(2, 0, key, *changed, message);
         }
     }
     if settings.isolation == IsolationLevel::SerializableSnapshot {
         let first = running.reads.values().map(|(_, seen)| *seen).min().unwrap_or(0);
         for key in &running.keys[..writes as usize] {
-            compare(2, 2, key, first + 1, message);
+            write_comparison(2, 2, key, first + 1, message);
         }
     }
     for key in &running.keys[..writes as usize] {
@@ -250,7 +250,7 @@ fn commit(settings: StmSettings, running: &StmTransaction, random: &mut Prng, me
 }
 
 /// The responses to a transaction's operations, unwrapped from their `ResponseOp`s.
-fn operations(response: &[u8]) -> Vec<&[u8]> {
+fn operation_responses(response: &[u8]) -> Vec<&[u8]> {
     let mut found = Vec::new();
     for_each_field(response, |number, value| {
         if let (3, FieldValue::Bytes(operation)) = (number, value) {
@@ -301,7 +301,7 @@ impl RequestKind for StmLoad {
                 // The first response is the put of this client's key or, if the key existed, its read. The second
                 // is the oldest waiter.
                 let has_made = int_field(message, 2) != 0;
-                let responses = operations(message);
+                let responses = operation_responses(message);
                 let own = responses.first().map(|response| bytes_field(response, 2)).unwrap_or_default();
                 running.created = if has_made { revision(message) } else { int_field(own, 2) };
                 let first = responses.get(1).map(|response| bytes_field(response, 2)).unwrap_or_default();
@@ -322,7 +322,7 @@ impl RequestKind for StmLoad {
                 }
             }),
             StmStep::Read => {
-                let responses = operations(message);
+                let responses = operation_responses(message);
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key)).cloned();
                 if let (Some(key), Some(response)) = (next, responses.first()) {
                     running.note_read(key, response);
@@ -337,7 +337,7 @@ impl RequestKind for StmLoad {
                 running.base = 0;
                 // The failure branch has read the keys again, in the same order.
                 if !running.has_succeeded && self.settings.isolation.is_serializable() {
-                    for (key, response) in known.into_iter().zip(operations(message)) {
+                    for (key, response) in known.into_iter().zip(operation_responses(message)) {
                         running.note_read(key, response);
                     }
                 }

@@ -26,7 +26,7 @@ type Subcommand = (Command, fn(&ArgMatches) -> Result<(), String>);
 
 /// Runs the subcommand that the arguments select.
 pub fn main() -> ExitCode {
-    crate::system::allow_many_files();
+    crate::system::raise_open_file_limit();
     if benchmark::is_invoked(
         &std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect::<Vec<_>>(),
     ) {

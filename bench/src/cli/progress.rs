@@ -78,8 +78,8 @@ struct ProgressFormatter {
 impl ProgressFormatter {
     /// Returns the line to print for an event, if any. Every event but a `Tick` starts a new step of the run, and
     /// restarts the timer of `remind`.
-    fn handle_event(&mut self, events: RunEvent, now: Duration) -> Option<String> {
-        let (step, since, is_shown) = match events {
+    fn handle_event(&mut self, event: RunEvent, now: Duration) -> Option<String> {
+        let (step, since, is_shown) = match event {
             RunEvent::Tick(tick) => return Some(self.interval_line(&tick)),
             RunEvent::Connecting => ("waiting for the servers".to_owned(), now, false),
             RunEvent::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),

@@ -72,7 +72,7 @@ pub fn admit<'a>(
     if !arguments.get_flag(footprint::ALLOWANCE) {
         for target in targets {
             footprint::check(scenario, target)?;
-            if let Some(warning) = footprint::spare_history(scenario, target)? {
+            if let Some(warning) = footprint::drop_compactions_if_foreign_keys(scenario, target)? {
                 eprintln!("warning: {warning}");
             }
         }

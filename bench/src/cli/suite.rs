@@ -195,7 +195,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     // Fail now rather than after the run.
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     if let Some(file) = file("headlines") {
-        page::around_marks(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
+        page::split_around_markers(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
     }
     files::check(arguments, &["json", "markdown", "svg", "headlines"])?;
     let (servers, machine) = describe(&programs, &settings.directory)?;

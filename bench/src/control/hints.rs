@@ -3,7 +3,7 @@
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// The hint for a connection that closed before any valid response. `is_secure` is whether the client used TLS.
-pub fn for_early_end(is_secure: bool) -> &'static str {
+pub fn for_early_close(is_secure: bool) -> &'static str {
     match is_secure {
         true => "If this port does not use TLS, replace https:// with http://",
         false => "If this port uses TLS, prefix the endpoint with https://",
@@ -15,7 +15,7 @@ pub fn for_error(error: &Error) -> Option<&'static str> {
     use AlertDescription::{BadCertificate, CertificateRequired, DecryptError, UnknownCA};
     use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
     Some(match error {
-        Error::InvalidMessage(_) => for_early_end(true),
+        Error::InvalidMessage(_) => for_early_close(true),
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "Set --cacert to the CA that signed the server's certificate"
         }

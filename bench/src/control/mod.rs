@@ -316,8 +316,8 @@ impl ControlConnection {
     }
 
     /// Limits each stream's flow-control window to 64 KiB.
-    pub fn narrow_streams(&mut self) {
-        self.grpc().narrow_streams();
+    pub fn limit_stream_windows(&mut self) {
+        self.grpc().limit_stream_windows();
     }
 
     /// Switches an unused plaintext connection to JSON over HTTP/1.1.
@@ -365,7 +365,7 @@ impl ControlConnection {
         if self.has_responded {
             format!("{}: {why}", self.authority)
         } else {
-            format!("{}: {why}. {}", self.authority, hints::for_early_end(self.is_secure))
+            format!("{}: {why}. {}", self.authority, hints::for_early_close(self.is_secure))
         }
     }
 
@@ -444,9 +444,9 @@ impl ControlConnection {
     ///
     /// # Errors
     /// The server does not respond, or closes the stream.
-    pub fn watch(&mut self, creates: &[Vec<u8>], is_new: bool) -> Result<(), String> {
+    pub fn watch(&mut self, creates: &[Vec<u8>], on_new_stream: bool) -> Result<(), String> {
         let mut rest = creates.iter().map(Vec::as_slice);
-        if is_new && let Some(first) = rest.next() {
+        if on_new_stream && let Some(first) = rest.next() {
             self.begin(path::WATCH, first);
         }
         if rest.len() > 0 {
@@ -495,11 +495,11 @@ impl ControlConnection {
         &mut self,
         path: &'static str,
         message: &[u8],
-        mut look: impl FnMut(&[u8]),
+        mut on_message: impl FnMut(&[u8]),
     ) -> Result<(), String> {
         self.connection.call(path, message, true, ());
         let mut look = |message: &[u8]| {
-            look(message);
+            on_message(message);
             false
         };
         let end = self
@@ -582,22 +582,22 @@ impl ControlConnection {
         Ok(urls)
     }
 
-    /// The first key under `prefix` that satisfies `fits`. Finds nothing if the user may not read the whole prefix.
-    /// Switches to the long read timeout.
+    /// The first key under `prefix` that satisfies `predicate`. Finds nothing if the user may not read the whole
+    /// prefix. Switches to the long read timeout.
     ///
     /// # Errors
     /// The server does not respond, or rejects the call for another reason.
     pub fn find_key(
         &mut self,
         prefix: &str,
-        fits: impl Fn(&[u8]) -> bool,
+        predicate: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Vec<u8>>, String> {
         self.set_timeout(LONG_TIMEOUT)?;
         // Servers reject an empty start key, and no key is empty.
         let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
         loop {
             let response =
-                match self.try_call(path::RANGE, &request_page(prefix, &from, PAGE_KEYS, 0, true))? {
+                match self.try_call(path::RANGE, &page_request(prefix, &from, PAGE_KEYS, 0, true))? {
                     Ok(response) => response,
                     Err(rejection) if rejection.text == PERMISSION_DENIED.message => return Ok(None),
                     Err(rejection) => return Err(format!("{}: {}", self.authority, rejection.text)),
@@ -605,7 +605,7 @@ impl ControlConnection {
             let mut found = None;
             let next = read_page(&response, |kv| {
                 let key = bytes_field(kv, 1);
-                if found.is_none() && fits(key) {
+                if found.is_none() && predicate(key) {
                     found = Some(key.to_vec());
                 }
             });
@@ -626,7 +626,7 @@ impl ControlConnection {
         &mut self,
         prefix: &str,
         value_bytes: Option<usize>,
-        mut look: impl FnMut(FinalKeyState<'_>),
+        mut on_key: impl FnMut(FinalKeyState<'_>),
     ) -> Result<WatchBaseline, String> {
         self.set_timeout(LONG_TIMEOUT)?;
         let (mut baseline, mut from) = (WatchBaseline::default(), prefix.as_bytes().to_vec());
@@ -634,7 +634,7 @@ impl ControlConnection {
             (PAGE_BYTES / (bytes + prefix.len() + KEY_OVERHEAD_BYTES)).clamp(1, PAGE_KEYS)
         });
         loop {
-            let request = request_page(prefix, &from, page, baseline.revision, value_bytes.is_none());
+            let request = page_request(prefix, &from, page, baseline.revision, value_bytes.is_none());
             let response = self.call(path::RANGE, &request)?;
             if baseline.revision == 0 {
                 baseline.revision = revision(&response);
@@ -643,7 +643,7 @@ impl ControlConnection {
                 if let Some(key) = key_number(prefix, bytes_field(kv, 1)) {
                     let version = int_field(kv, 4);
                     baseline.versions.insert(key, version);
-                    look(FinalKeyState {
+                    on_key(FinalKeyState {
                         key,
                         revision: int_field(kv, 3),
                         version,
@@ -660,7 +660,7 @@ impl ControlConnection {
 }
 
 /// The request for up to `count` keys with a prefix, beginning at `from`. The revision 0 is the newest.
-fn request_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only: bool) -> Vec<u8> {
+fn page_request(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only: bool) -> Vec<u8> {
     let mut request = Vec::new();
     put_bytes_field(&mut request, 1, from);
     put_bytes_field(&mut request, 2, &range_end(prefix.as_bytes()));
@@ -670,13 +670,13 @@ fn request_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_
     request
 }
 
-/// Passes each key-value pair of a page to `look`, and returns the start key of the next page, if any.
-fn read_page(response: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
+/// Passes each key-value pair of a page to `on_kv`, and returns the start key of the next page, if any.
+fn read_page(response: &[u8], mut on_kv: impl FnMut(&[u8])) -> Option<Vec<u8>> {
     let (mut has_more, mut next) = (false, None);
     for_each_field(response, |number, value| match (number, value) {
         (2, FieldValue::Bytes(kv)) => {
             next = Some([bytes_field(kv, 1), &[0]].concat());
-            look(kv);
+            on_kv(kv);
         }
         (3, FieldValue::Varint(more)) => has_more = more != 0,
         _ => {}

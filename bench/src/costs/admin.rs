@@ -15,25 +15,25 @@ use crate::suite::servers::reserve_port;
 const ROOT_HASH: &str = "$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq";
 
 /// An operation that times `count` calls of `rpc`, all with the same request.
-fn fixed(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
+fn fixed_request(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, rpc, count, move |_, _| request.clone())
 }
 
-/// Like `fixed`, for an RPC that only etchd has, and only over gRPC.
+/// Like `fixed_request`, for an RPC that only etchd has, and only over gRPC.
 fn etchd_only(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
-    TimedOperation { is_own: true, ..fixed(name, rpc, count, request).only_in(CostSetup::GRPC) }
+    TimedOperation { is_own: true, ..fixed_request(name, rpc, count, request).only_in(CostSetup::GRPC) }
 }
 
 /// The read-only maintenance and cluster operations, such as status, hashes and snapshots.
 pub fn status_operations() -> Vec<TimedOperation> {
     vec![
-        fixed("status", "Status", 500, Vec::new()),
-        fixed("member-list", "MemberList", 500, Vec::new()),
-        fixed("member-list-linearizable", "MemberList", 500, message! { 1: 1 }),
-        fixed("alarm-list", "Alarm", 100, Vec::new()),
-        fixed("downgrade-validate", "Downgrade", 300, message! { 2: "3.6.0" }),
-        fixed("hash", "Hash", 5, Vec::new()),
-        fixed("hash-kv", "HashKV", 5, Vec::new()),
+        fixed_request("status", "Status", 500, Vec::new()),
+        fixed_request("member-list", "MemberList", 500, Vec::new()),
+        fixed_request("member-list-linearizable", "MemberList", 500, message! { 1: 1 }),
+        fixed_request("alarm-list", "Alarm", 100, Vec::new()),
+        fixed_request("downgrade-validate", "Downgrade", 300, message! { 2: "3.6.0" }),
+        fixed_request("hash", "Hash", 5, Vec::new()),
+        fixed_request("hash-kv", "HashKV", 5, Vec::new()),
         TimedOperation::unary("hash-kv-old", "HashKV", 5, |session, _| message! { 1: session.old_revision }),
         TimedOperation::new("snapshot", "Snapshot", |session| {
             session.time(1, |session, _| session.download("Snapshot", &[], |_| ()))
@@ -98,7 +98,7 @@ pub fn maintenance_operations() -> Vec<TimedOperation> {
 fn with_users(
     name: &'static str,
     rpcs: &'static str,
-    turn: impl Fn(&mut CostSession) -> Result<OperationCost, String> + 'static,
+    measure: impl Fn(&mut CostSession) -> Result<OperationCost, String> + 'static,
 ) -> TimedOperation {
     TimedOperation::new(name, rpcs, move |session| {
         if !std::mem::replace(&mut session.has_users, true) {
@@ -112,7 +112,7 @@ fn with_users(
             session
                 .call_untimed("UserChangePassword", &message! { 1: "root", 3: STANDARD.encode(ROOT_HASH) })?;
         }
-        turn(session)
+        measure(session)
     })
 }
 
@@ -153,7 +153,7 @@ pub fn auth_operations() -> Vec<TimedOperation> {
     let (app, new) = (|| message! { 1: "app" }, || message! { 1: "new" });
     let (role, permission) = (|| message! { 1: "root", 2: "app" }, message! { 2: "/a" });
     vec![
-        fixed("auth-status", "AuthStatus", 100, Vec::new()),
+        fixed_request("auth-status", "AuthStatus", 100, Vec::new()),
         auth_calls("user-add-delete", "UserAdd UserDelete", 1, [message! { 1: "new", 2: "secret" }, new()]),
         auth_calls(
             "user-no-password",
@@ -192,17 +192,17 @@ pub fn auth_operations() -> Vec<TimedOperation> {
 fn with_new_member(
     name: &'static str,
     rpcs: &'static str,
-    turn: fn(&mut CostSession) -> Result<OperationCost, String>,
+    measure: fn(&mut CostSession) -> Result<OperationCost, String>,
 ) -> TimedOperation {
-    let turn = move |session: &mut CostSession| {
+    let measure = move |session: &mut CostSession| {
         let new = session.cluster.start_another(session.cluster.directory.path())?;
         let own = std::mem::replace(&mut session.cluster, new);
         session.note_untimed_work();
-        let cost = turn(session);
+        let cost = measure(session);
         session.cluster = own;
         cost
     };
-    TimedOperation::new(name, rpcs, turn).only_in(&[CostSetup::Single])
+    TimedOperation::new(name, rpcs, measure).only_in(&[CostSetup::Single])
 }
 
 /// Times the start of the killed member, until it serves a linearizable read.

@@ -42,7 +42,7 @@ fn run(command: &mut Command) -> Result<(), String> {
 }
 
 /// Times `count` runs of a client command against the server.
-fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
+fn time_client_command(name: &'static str, count: u64, arguments: String) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = client_command(session, &arguments)?;
         session.time(count, |_, _| run(&mut command))
@@ -51,7 +51,7 @@ fn online(name: &'static str, count: u64, arguments: String) -> TimedOperation {
 }
 
 /// Times a command that needs no server.
-fn offline(name: &'static str, arguments: &'static str) -> TimedOperation {
+fn time_offline_command(name: &'static str, arguments: &'static str) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = command(session, "etcdctl")?;
         command.args(arguments.split(' '));
@@ -70,13 +70,13 @@ fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf,
 
 /// Times a command that reads a snapshot. `subcommands` holds etchd's and then `etcdutl`'s. With `needs_data_dir`, the
 /// command also gets a new `--data-dir`.
-fn with_snapshot(name: &'static str, words: [&'static str; 2], has_target: bool) -> TimedOperation {
+fn with_snapshot(name: &'static str, subcommands: [&'static str; 2], needs_data_dir: bool) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let directory = TempDirectory::new(session.cluster.directory.path())?;
         let (file, target) = (save_snapshot(session, directory.path())?, directory.path().join("data"));
         let mut command = command(session, "etcdutl")?;
-        command.args(words[usize::from(!session.is_etchd)].split(' ')).arg(file);
-        command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| has_target));
+        command.args(subcommands[usize::from(!session.is_etchd)].split(' ')).arg(file);
+        command.args([OsStr::new("--data-dir"), target.as_os_str()].into_iter().filter(|_| needs_data_dir));
         session.time(1, |_, _| run(&mut command))
     })
     .only_in(&[CostSetup::Single])
@@ -96,15 +96,15 @@ fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
 
 pub fn operations() -> Vec<TimedOperation> {
     vec![
-        online("cli-get", 5, format!("get {}", key(SETTINGS, 0))),
-        online("cli-get-all", 1, format!("get --prefix {PODS}")),
-        online("cli-get-keys-only", 1, format!("get --prefix --keys-only {PODS}")),
+        time_client_command("cli-get", 5, format!("get {}", key(SETTINGS, 0))),
+        time_client_command("cli-get-all", 1, format!("get --prefix {PODS}")),
+        time_client_command("cli-get-keys-only", 1, format!("get --prefix --keys-only {PODS}")),
         TimedOperation::new("cli-watch", "", |session| session.time(1, watch)).only_in(CostSetup::GRPC),
-        online("cli-put", 5, "put /cli value".to_owned()),
-        online("cli-del", 5, "del /cli".to_owned()),
-        online("cli-endpoint-health", 5, "endpoint health".to_owned()),
-        offline("cli-version", "version"),
-        offline("cli-completion", "completion bash"),
+        time_client_command("cli-put", 5, "put /cli value".to_owned()),
+        time_client_command("cli-del", 5, "del /cli".to_owned()),
+        time_client_command("cli-endpoint-health", 5, "endpoint health".to_owned()),
+        time_offline_command("cli-version", "version"),
+        time_offline_command("cli-completion", "completion bash"),
         with_snapshot("cli-inspect", ["inspect", "snapshot status"], false),
         with_snapshot("cli-import", ["import", "snapshot restore"], true),
     ]

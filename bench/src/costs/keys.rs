@@ -27,13 +27,13 @@ fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
 }
 
 /// Times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
-fn stream(name: &'static str, count: u64, request: Vec<u8>, keys: fn(&CostSession) -> u64) -> TimedOperation {
+fn stream(name: &'static str, count: u64, request: Vec<u8>, expected_keys: fn(&CostSession) -> u64) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         session.time(count, |session, _| {
             let mut found = 0;
             session
                 .download("RangeStream", &request, |part| found += count_fields(bytes_field(part, 1), 2))?;
-            (found == keys(session)).then_some(()).ok_or(format!("the stream had {found} keys"))
+            (found == expected_keys(session)).then_some(()).ok_or(format!("the stream had {found} keys"))
         })
     };
     TimedOperation::new(name, "RangeStream", turn).only_in(CostSetup::GRPC)

@@ -196,7 +196,7 @@ pub struct CostSettings<'a> {
     pub directory: &'a Path,
 }
 
-/// Measures operations in one setup, and passes each row to `look` as soon as it is complete. If an operation
+/// Measures operations in one setup, and passes each row to `on_row` as soon as it is complete. If an operation
 /// fails, its row holds the error, and the next one starts with new servers.
 ///
 /// # Errors
@@ -206,7 +206,7 @@ pub fn run(
     operations: &[TimedOperation],
     setup: CostSetup,
     settings: &CostSettings<'_>,
-    mut look: impl FnMut(CostRow),
+    mut on_row: impl FnMut(CostRow),
 ) -> Result<(), String> {
     let start = |program: &ServerProgram| {
         CostSession::start(program, setup, settings).map_err(|why| format!("{}: {why}", program.name))
@@ -216,7 +216,7 @@ pub fn run(
         if sessions.is_empty() {
             sessions = programs.iter().map(start).collect::<Result<_, _>>()?;
         }
-        let taken = in_turns(operation, programs, &mut sessions, settings.rounds);
+        let taken = measure_rounds(operation, programs, &mut sessions, settings.rounds);
         if system::is_interrupted() {
             return Err("interrupted".to_owned());
         }
@@ -228,14 +228,14 @@ pub fn run(
         let values =
             |of: fn(&OperationCost) -> f64| costs.each_ref().map(|rounds| rounds.iter().map(of).collect());
         let (cpu_us, wall_us) = (values(|cost| cost.cpu_us), values(|cost| cost.wall_us));
-        look(CostRow { name: operation.name, setup, cpu_us, wall_us, error });
+        on_row(CostRow { name: operation.name, setup, cpu_us, wall_us, error });
     }
     Ok(())
 }
 
 /// Measures an operation `rounds` times on both servers, alternating which goes first. Skips a server that lacks
 /// the operation, and fails if the sizes of their responses differ.
-fn in_turns(
+fn measure_rounds(
     operation: &TimedOperation,
     programs: &[ServerProgram; 2],
     sessions: &mut [CostSession],
@@ -244,7 +244,7 @@ fn in_turns(
     let mut costs = [Vec::new(), Vec::new()];
     for at in (0..rounds as usize).flat_map(|round| [round % 2, 1 - round % 2]) {
         if sessions[at].is_etchd || !operation.is_own {
-            let cost = sessions[at].take_turn(operation);
+            let cost = sessions[at].measure_round(operation);
             costs[at].push(cost.map_err(|why| format!("{}: {why}", programs[at].name))?);
         }
     }

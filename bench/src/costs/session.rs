@@ -171,20 +171,20 @@ impl CostSession {
         Ok(response)
     }
 
-    /// Makes a timed call, and passes each response message to `look`.
+    /// Makes a timed call, and passes each response message to `on_message`.
     pub fn download(
         &mut self,
         rpc: &'static str,
         request: &[u8],
-        look: impl FnMut(&[u8]),
+        on_message: impl FnMut(&[u8]),
     ) -> Result<(), String> {
         let path = self.note_timed_rpc(rpc);
-        self.client.download(path, request, look)
+        self.client.download(path, request, on_message)
     }
 
     /// Measures one round of an operation. Fails if a member has exited, and panics unless the round timed exactly
     /// the RPCs that the operation lists.
-    pub fn take_turn(&mut self, operation: &TimedOperation) -> Result<OperationCost, String> {
+    pub fn measure_round(&mut self, operation: &TimedOperation) -> Result<OperationCost, String> {
         self.timed_rpcs.clear();
         let cost = (operation.turn)(self);
         self.turn += 1;
@@ -206,12 +206,12 @@ impl CostSession {
         }
         self.response_bytes = 0;
         let (before, commands, began) =
-            (UsageSample::of(&self.cluster.pids()), system::children_cpu(), Instant::now());
+            (UsageSample::of(&self.cluster.pids()), system::children_cpu_seconds(), Instant::now());
         (0..count).try_for_each(|number| operation(self, number).map(drop))?;
         let wall = began.elapsed();
         self.wait_until_quiet()?;
         let members = self.cpu_since(&before)? - self.idle_cores * began.elapsed().as_secs_f64();
-        let cpu = members.max(0.0) + system::children_cpu() - commands;
+        let cpu = members.max(0.0) + system::children_cpu_seconds() - commands;
         if cpu <= 0.0 {
             return Err("the CPU time was too small to measure".to_owned());
         }

@@ -35,7 +35,7 @@ fn open_watchers(
 
 /// Times `count` puts of `bytes` bytes, each until all `watchers` have its event. `options` holds extra encoded fields
 /// of the watch create request.
-fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
+fn time_live_events(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
     TimedOperation::new(name, "Put Watch", move |session| {
         let mut control = open_watchers(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
         session.time(count, |session, _| {
@@ -46,7 +46,7 @@ fn live(name: &'static str, count: u64, watchers: usize, bytes: usize, options: 
 }
 
 /// Times a new connection that watches from revision 1, until it has received `events` events.
-fn history(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64) -> TimedOperation {
+fn time_history_replay(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64) -> TimedOperation {
     TimedOperation::new(name, "Watch", move |session| {
         session.time(2, |session, _| {
             let mut control = session.connect()?;
@@ -61,10 +61,10 @@ fn history(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64)
 
 pub fn operations() -> Vec<TimedOperation> {
     vec![
-        history("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
-        history("watch-history-all", prefix(PODS), |session| 2 * session.keys),
-        history("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
-        history(
+        time_history_replay("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
+        time_history_replay("watch-history-all", prefix(PODS), |session| 2 * session.keys),
+        time_history_replay("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
+        time_history_replay(
             "watch-history-fragment",
             [prefix(LARGE), message! { 8: 1 }].concat(),
             CostSession::large_keys,
@@ -100,8 +100,8 @@ pub fn operations() -> Vec<TimedOperation> {
             })
         })
         .only_in(CostSetup::GRPC),
-        live("watch-event", 100, 1, SMALL_BYTES, Vec::new()),
-        live("watch-event-5k-prev-kv", 100, 1, LARGE_BYTES, message! { 5: 1, 6: 1 }),
-        live("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only_in(CostSetup::GRPC),
+        time_live_events("watch-event", 100, 1, SMALL_BYTES, Vec::new()),
+        time_live_events("watch-event-5k-prev-kv", 100, 1, LARGE_BYTES, message! { 5: 1, 6: 1 }),
+        time_live_events("watch-event-1000", 20, 1_000, SMALL_BYTES, Vec::new()).only_in(CostSetup::GRPC),
     ]
 }

@@ -410,7 +410,7 @@ impl LoadWorker {
                 && let Some(due) = load.source.pace.due().filter(|due| *due <= now)
             {
                 load.source.pace.begin();
-                load.record.never_responded(&window, due, now, 1);
+                load.record.note_no_response(&window, due, now, 1);
             }
         }
         WorkerOutcome {
@@ -438,8 +438,8 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
     }
 
-    /// Queues the operation's next call. If there is none, records the outcome and notifies the schedule that the request
-    /// has completed.
+    /// Queues the operation's next call. If there is none, records the outcome and notifies the schedule that the
+    /// request has completed.
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,
@@ -454,7 +454,7 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
         let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
         if self.is_over {
-            return running.record.never_responded(&self.window, due, self.now, 1);
+            return running.record.note_no_response(&self.window, due, self.now, 1);
         }
         if let Err(rejection) = &result {
             running.source.kind.rejected(note, rejection);

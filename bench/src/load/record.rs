@@ -91,9 +91,9 @@ impl LoadStats {
 
     /// Records how late the tool built a request: the time from `earliest`, when it could first have done so, to
     /// `now`. Does nothing if `earliest` precedes the window.
-    pub fn note_built(&mut self, window: &MeasuredWindow, possible: Nanos, now: Nanos) {
-        if possible >= window.begin {
-            self.own_delay.saturating_record(now.saturating_sub(possible));
+    pub fn note_built(&mut self, window: &MeasuredWindow, earliest: Nanos, now: Nanos) {
+        if earliest >= window.begin {
+            self.own_delay.saturating_record(now.saturating_sub(earliest));
         }
     }
 
@@ -115,7 +115,7 @@ impl LoadStats {
 
     /// Records `count` requests without a response, or unread events, with a latency from `due` until `now`. Does
     /// nothing if they were due before the window.
-    pub fn never_responded(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
+    pub fn note_no_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);
             self.add_times(window, due, now, count);

@@ -41,7 +41,7 @@ impl ValueGenerator {
 }
 
 /// Reads the due time from the stamp at the start of `value`; `None` if it has no stamp of this `run`.
-pub fn due_of(run: u64, value: &[u8]) -> Option<Nanos> {
+pub fn stamped_due_time(run: u64, value: &[u8]) -> Option<Nanos> {
     let (head, rest) = value.split_first_chunk::<8>()?;
     let due = rest.first_chunk::<8>()?;
     (u64::from_le_bytes(*head) == run).then(|| u64::from_le_bytes(*due))

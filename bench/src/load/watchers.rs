@@ -9,7 +9,7 @@ use super::keys::{key_number, range_end, write_key};
 use super::kinds::for_each_field;
 use super::order::{EventOrderChecker, WatchBaseline, WatchViolations};
 use super::record::{LoadStats, MeasuredWindow};
-use super::stamp::due_of;
+use super::stamp::stamped_due_time;
 use super::{GrpcError, Nanos, UNAVAILABLE};
 use crate::checks::ObservationLog;
 
@@ -118,7 +118,7 @@ impl ThreadWatchers {
                 if let Some(key) = key_number(prefix, event.key) {
                     order.check_event(key, event.version, event.revision);
                 }
-                if let Some(due) = due_of(self.run, event.value) {
+                if let Some(due) = stamped_due_time(self.run, event.value) {
                     record.note_response(window, due, now);
                 }
             }
@@ -165,7 +165,7 @@ impl ThreadWatchers {
             for event in log.events() {
                 if let Some(revisions) = next.get(&Some(event.key)).or_else(|| next.get(&None)) {
                     let behind = revisions.partition_point(|next| *next <= event.revision);
-                    record.never_responded(window, event.due, now, behind as u32);
+                    record.note_no_response(window, event.due, now, behind as u32);
                 }
             }
         }

@@ -40,7 +40,7 @@ impl ChartAxis {
             let decades = from.log10().floor() as i32..=to.log10().ceil() as i32;
             let ticks = decades.flat_map(|decade| steps.iter().map(move |step| step * 10_f64.powi(decade)));
             let ticks = ticks.filter(|tick| (from..=to).contains(tick));
-            let ticks: Vec<_> = ticks.map(|tick| (tick, round_time(tick))).collect();
+            let ticks: Vec<_> = ticks.map(|tick| (tick, time_tick_label(tick))).collect();
             if ticks.len() >= 2 {
                 return ChartAxis { from, to, is_log: true, ticks };
             }
@@ -63,11 +63,11 @@ impl ChartAxis {
         ChartAxis { from: 0.0, to: to.max(1e-3) * 1.04, is_log: false, ticks: ticks.collect() }
     }
 
-    /// A quantile axis that extends to the slowest of `count` requests. Positions come from [`quantile_place`].
+    /// A quantile axis that extends to the slowest of `count` requests. Positions come from [`quantile_position`].
     pub fn quantiles(count: u64) -> ChartAxis {
         let to = (count.max(10) as f64).log10();
         let names = ["50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %", "99.9999 %"];
-        let places = [quantile_place(0.5), 1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
+        let places = [quantile_position(0.5), 1.0, 2.0, 3.0, 4.0, 5.0, 6.0];
         let all = places.into_iter().zip(names.map(str::to_owned));
         // The last label needs space on its right.
         let ticks = all.filter(|(place, _)| *place <= to * 0.97).collect();
@@ -86,12 +86,12 @@ impl ChartAxis {
 }
 
 /// The position of a quantile (0 to 1) on a [`ChartAxis::quantiles`] axis.
-pub fn quantile_place(quantile: f64) -> f64 {
+pub fn quantile_position(quantile: f64) -> f64 {
     -(1.0 - quantile).log10()
 }
 
 /// Formats a tick's time, which has one significant digit.
-fn round_time(microseconds: f64) -> String {
+fn time_tick_label(microseconds: f64) -> String {
     match microseconds {
         ..0.999 => format!("{:.0} ns", microseconds * 1e3),
         ..999.0 => format!("{microseconds:.0} us"),

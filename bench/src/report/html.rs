@@ -67,12 +67,12 @@ pub fn html(report: &ScenarioReport) -> String {
         format!(
             "<section class=\"large\"><h2>Latency by percentile</h2>{}<p class=\"note\">Each line ends with its \
              slowest request.</p></section>",
-            by_percentile(parts.iter().map(|part| (part.name, part.times)))
+            percentile_chart(parts.iter().map(|part| (part.name, part.times)))
         ),
-        format!("<h2>Over time</h2>{}", over_time(report, &parts)),
+        format!("<h2>Over time</h2>{}", time_series_charts(report, &parts)),
         disturbances(report),
-        faults(report),
-        checks(report),
+        errors_section(report),
+        checks_section(report),
         generator_overhead(report),
         setup_section("Setup", report),
     ];
@@ -111,7 +111,7 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
             LatencyDistribution::sum(&rounds.collect::<Vec<_>>())
         };
         let times: Vec<LatencyDistribution> = measured.iter().map(of_all_rounds).collect();
-        let chart = by_percentile(measured.iter().map(|runs| runs.name.as_str()).zip(&times));
+        let chart = percentile_chart(measured.iter().map(|runs| runs.name.as_str()).zip(&times));
         format!(
             "<figure><figcaption>{} <small>{}</small></figcaption>{chart}</figure>",
             escape(part.name),
@@ -200,7 +200,7 @@ fn latency_table(parts: &[ReportSection<'_>]) -> String {
 }
 
 /// A chart with a line for each named distribution, and its legend.
-fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistribution)>) -> String {
+fn percentile_chart<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistribution)>) -> String {
     let (names, all): (Vec<&str>, Vec<&LatencyDistribution>) =
         named.filter(|(_, times)| times.count() > 0).unzip();
     let x = ChartAxis::quantiles(all.iter().map(|times| times.count()).max().unwrap_or(0));
@@ -218,7 +218,7 @@ fn by_percentile<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistributi
 
 /// Charts of the latency and rate per interval of each load and watcher group, and of the servers' memory if it was
 /// sampled.
-fn over_time(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
+fn time_series_charts(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();
     let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
     let begin = |at: usize| at as f64 * report.interval_seconds;
@@ -311,7 +311,7 @@ fn disturbances(report: &ScenarioReport) -> String {
 }
 
 /// The section with the results of the consistency checks.
-fn checks(report: &ScenarioReport) -> String {
+fn checks_section(report: &ScenarioReport) -> String {
     let verdict = &report.verdict;
     let locks = match verdict.shared_locks {
         0 => String::new(),
@@ -331,7 +331,7 @@ fn checks(report: &ScenarioReport) -> String {
 }
 
 /// The section that lists errors, missing responses and watch violations.
-fn faults(report: &ScenarioReport) -> String {
+fn errors_section(report: &ScenarioReport) -> String {
     let mut rows = Vec::new();
     let mut add = |name: &str, count: u64, what: String| {
         if count > 0 {

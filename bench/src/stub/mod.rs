@@ -203,12 +203,12 @@ impl StubServer {
         keys.filter_map(|(key, entry)| Some((key_number(prefix, key)?, entry.version))).collect()
     }
 
-    /// Calls `look` for each numbered key under `prefix`.
-    pub fn for_each_key(&self, prefix: &str, mut look: impl FnMut(FinalKeyState<'_>)) {
+    /// Calls `visit` for each numbered key under `prefix`.
+    pub fn for_each_key(&self, prefix: &str, mut visit: impl FnMut(FinalKeyState<'_>)) {
         for (name, entry) in &self.keys {
             if let Some(key) = key_number(prefix, name) {
                 let StubEntry { modified, version, value, .. } = entry;
-                look(FinalKeyState { key, revision: *modified, version: *version, value });
+                visit(FinalKeyState { key, revision: *modified, version: *version, value });
             }
         }
     }
@@ -227,7 +227,7 @@ impl StubServer {
             RANGE_STREAM => {
                 let mut response = Vec::new();
                 put_bytes_field(&mut response, 1, &self.range(&message));
-                return self.send_only(link, stream, &response);
+                return self.send_and_close(link, stream, &response);
             }
             GRANT => {
                 let mut granted = self.response_with_header();
@@ -239,7 +239,7 @@ impl StubServer {
                 let mut kept = self.response_with_header();
                 put_int_field(&mut kept, 2, int_field(&message, 1));
                 put_int_field(&mut kept, 3, 60);
-                return self.send_only(link, stream, &kept);
+                return self.send_and_close(link, stream, &kept);
             }
             LOCK => {
                 let name = bytes_field(&message, 1);
@@ -284,7 +284,7 @@ impl StubServer {
     }
 
     /// Sends `message`, and ends the stream with the status OK.
-    fn send_only(&mut self, link: usize, stream: StreamId, message: &[u8]) {
+    fn send_and_close(&mut self, link: usize, stream: StreamId, message: &[u8]) {
         self.sessions[link].send_message(stream, message);
         self.sessions[link].send_status(stream, Code::Ok, "");
     }

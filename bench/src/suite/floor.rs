@@ -56,7 +56,7 @@ pub fn with_floor<T>(
             let (own, file) = (own.map_err(failed)?, file.map_err(failed)?);
             followers.push(accept(&listener).map_err(failed)?);
             // The thread ends when its connection closes. The leader reports any failure.
-            scope.spawn(move || follow(own, file));
+            scope.spawn(move || run_follower(own, file));
         }
         let (file, clients, calls) =
             (DirectFile::new(directory).map_err(failed)?, Vec::new(), VecDeque::new());
@@ -74,7 +74,7 @@ fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
 }
 
 /// Runs a follower: writes each batch from the leader durably, and then acknowledges it by number.
-fn follow(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
+fn run_follower(socket: TcpStream, mut file: DirectFile) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let mut reader = io::BufReader::with_capacity(1 << 20, &socket);
     let mut bytes = 0;
@@ -143,10 +143,10 @@ impl FloorLeader {
     }
 
     /// Reads from the client in `slot`, and adds its calls to the next batch. Returns the total size of its puts.
-    fn receive(&mut self, place: usize, buffer: &mut [u8]) -> usize {
-        let Some((socket, session)) = &mut self.clients[place] else { return 0 };
+    fn receive(&mut self, slot: usize, buffer: &mut [u8]) -> usize {
+        let Some((socket, session)) = &mut self.clients[slot] else { return 0 };
         let Ok(count @ 1..) = socket.read(buffer) else {
-            self.clients[place] = None;
+            self.clients[slot] = None;
             return 0;
         };
         session.handle_bytes(Monotonic(0), &buffer[..count]);
@@ -154,7 +154,7 @@ impl FloorLeader {
         while let Some(event) = session.poll_event() {
             if let SessionEvent::Call { stream, route, message, .. } = event {
                 bytes += if route == WRITE { message.len() } else { 0 };
-                self.calls.push_back((self.batches + 1, place, stream));
+                self.calls.push_back((self.batches + 1, slot, stream));
             }
         }
         bytes

@@ -38,11 +38,11 @@ impl Machine {
         std::thread::sleep(std::time::Duration::from_millis(500));
         let after = idle_and_total_ticks();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let memory_kib = setting("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
+        let memory_kib = proc_field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
         let kernel = read("/proc/sys/kernel/osrelease");
         Ok(Machine {
             date: crate::report::html::date(now.as_secs())[..10].to_owned(),
-            processor: setting("/proc/cpuinfo", "model name"),
+            processor: proc_field("/proc/cpuinfo", "model name"),
             processors: std::thread::available_parallelism().map_or(1, usize::from),
             memory_gib: memory_kib / 1_048_576.0,
             kernel: kernel.trim().split('-').next().unwrap_or_default().to_owned(),
@@ -57,7 +57,7 @@ fn read(file: &str) -> String {
 }
 
 /// The value of the first `name: value` line in a file.
-fn setting(file: &str, name: &str) -> String {
+fn proc_field(file: &str, name: &str) -> String {
     let text = read(file);
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     lines.find(|(own, _)| own.trim() == name).map_or("", |(_, value)| value.trim()).to_owned()

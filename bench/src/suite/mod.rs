@@ -50,7 +50,7 @@ pub struct SuiteSettings {
     pub benchmark: Option<PathBuf>,
 }
 
-/// Measures the selected rows, and passes each to `look` as soon as it is complete.
+/// Measures the selected rows, and passes each to `on_row` as soon as it is complete.
 ///
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
@@ -58,7 +58,7 @@ pub fn run(
     programs: &[ServerProgram],
     selection: &RowSelection,
     settings: &SuiteSettings,
-    mut look: impl FnMut(RowResult),
+    mut on_row: impl FnMut(RowResult),
 ) -> Result<(), String> {
     for group in GROUPS {
         let mut subjects = Vec::new();
@@ -70,7 +70,7 @@ pub fn run(
                 subjects =
                     programs.iter().map(|one| start(one, group, settings)).collect::<Result<_, _>>()?;
             }
-            let taken = in_turns(group, measurement, programs, &mut subjects, settings);
+            let taken = measure_rounds(group, measurement, programs, &mut subjects, settings);
             check_interrupt()?;
             if taken.is_err() {
                 // The servers' state is now unknown, so the next measurement starts new ones.
@@ -89,7 +89,7 @@ pub fn run(
                     floor: taken.iter().flat_map(|taken| of_row(&taken.floor)).collect(),
                     error: taken.as_ref().err().cloned(),
                 };
-                look(figure);
+                on_row(figure);
             }
         }
     }
@@ -125,7 +125,7 @@ struct MeasurementResult {
 
 /// Runs every round of a measurement on each server, rotating which goes first. If the measurement has a load for the
 /// minimal floor server, each round ends with that. Stops at the first failure.
-fn in_turns(
+fn measure_rounds(
     group: &MeasurementGroup,
     measurement: &Measurement,
     programs: &[ServerProgram],

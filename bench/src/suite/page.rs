@@ -51,16 +51,16 @@ fn table_row(cells: impl IntoIterator<Item = String>) -> String {
 }
 
 /// A Markdown table of result rows. With `is_detailed`, it adds the row names and the gains' confidence intervals.
-fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> String {
+fn table(results: &SuiteResults, figures: &[&RowResult], is_detailed: bool) -> String {
     let (count, names) = (results.servers.len(), results.servers.iter().map(|server| escape(&server.name)));
-    let mut heads: Vec<String> = is_full.then(|| "row".to_owned()).into_iter().collect();
+    let mut heads: Vec<String> = is_detailed.then(|| "row".to_owned()).into_iter().collect();
     heads.push("measurement".to_owned());
     let has_floor = figures.iter().any(|figure| !figure.floor.is_empty());
     heads.extend(names.clone().chain(has_floor.then(|| "floor".to_owned())));
     heads.extend(names.skip(1).map(|name| format!("{name} gain")));
     let mut text = table_row(heads.clone()) + &"|---".repeat(heads.len()) + "|\n";
     for figure in figures {
-        let mut cells: Vec<String> = is_full.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
+        let mut cells: Vec<String> = is_detailed.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
         cells.push(match &figure.error {
             None => figure.meaning.clone(),
             Some(why) => format!("{}. **Failed:** {}", figure.meaning, escape(why)),
@@ -69,7 +69,7 @@ fn table(results: &SuiteResults, figures: &[&RowResult], is_full: bool) -> Strin
         let rounds = rounds.chain(has_floor.then_some(&figure.floor[..]));
         cells.extend(rounds.map(|rounds| value(figure.row.unit, rounds)));
         let gains = (1..count).map(|server| Gain::of(figure, server));
-        cells.extend(gains.map(|gain| gain.map_or("-".to_owned(), |gain| gain.text(is_full))));
+        cells.extend(gains.map(|gain| gain.map_or("-".to_owned(), |gain| gain.text(is_detailed))));
         text += &table_row(cells);
     }
     text
@@ -154,7 +154,7 @@ pub fn page(results: &SuiteResults, picture: Option<&str>) -> String {
 ///
 /// # Errors
 /// The markers are missing.
-pub fn around_marks(document: &str) -> Result<(&str, &str), String> {
+pub fn split_around_markers(document: &str) -> Result<(&str, &str), String> {
     let parts =
         document.split_once(MARKS[0]).and_then(|(head, rest)| Some((head, rest.split_once(MARKS[1])?.1)));
     parts.ok_or_else(|| format!("the lines `{}` and `{}` are missing", MARKS[0], MARKS[1]))
@@ -165,7 +165,7 @@ pub fn around_marks(document: &str) -> Result<(&str, &str), String> {
 /// # Errors
 /// The markers are missing.
 pub fn with_headlines(document: &str, results: &SuiteResults) -> Result<String, String> {
-    let (head, tail) = around_marks(document)?;
+    let (head, tail) = split_around_markers(document)?;
     Ok(format!("{head}{}\n\n{}\n{}{tail}", MARKS[0], table(results, &headlines(results), false), MARKS[1]))
 }
 

@@ -13,7 +13,7 @@ use crate::report::table::number;
 const SPREAD_MAX: f64 = 2.0;
 
 /// Rounds a positive number to `digits` significant digits with `round`.
-fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
+fn round_to_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
     if value <= 0.0 {
         return value;
     }
@@ -24,7 +24,7 @@ fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
 
 /// The median of `rounds` in a display unit, rounded to two significant digits, then that unit's size and name. For
 /// example, 1,234 microseconds give `(1.2, 1e3, "ms")`.
-fn scaled(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
+fn median_in_display_unit(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {
         (RowUnit::Microseconds, 0.0..0.995) => (1e-3, "ns"),
@@ -39,12 +39,12 @@ fn scaled(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
         (RowUnit::Multiple, _) => (1.0, "x"),
         (RowUnit::RoundTrips, _) => (1.0, "RTT"),
     };
-    (with_digits(value / size, 2, f64::round), size, name)
+    (round_to_digits(value / size, 2, f64::round), size, name)
 }
 
 /// The median of the rounds with its unit, or a dash if there is none.
 pub fn value(unit: RowUnit, rounds: &[f64]) -> String {
-    match scaled(unit, rounds) {
+    match median_in_display_unit(unit, rounds) {
         (value, _, name) if value.is_finite() => format!("{} {name}", number(value)),
         _ => "-".to_owned(),
     }
@@ -66,7 +66,7 @@ impl Gain {
     pub fn of(figure: &RowResult, server: usize) -> Option<Gain> {
         let (ratio, unit) = (figure.gain(server, 0)?, figure.row.unit);
         let [first, own] =
-            [0, server].map(|at| scaled(unit, &figure.values[at])).map(|(value, size, _)| value * size);
+            [0, server].map(|at| median_in_display_unit(unit, &figure.values[at])).map(|(value, size, _)| value * size);
         let quotient = if unit == RowUnit::PerSecond { own / first } else { first / own };
         Some(Gain {
             quotient,
@@ -76,10 +76,10 @@ impl Gain {
         })
     }
 
-    /// Formats the gain. With `has_bounds`, the confidence interval follows in parentheses. An uncertain gain is
+    /// Formats the gain. With `show_interval`, the confidence interval follows in parentheses. An uncertain gain is
     /// prefixed with `about`, and from 2 up is rounded down to one digit.
-    pub fn text(&self, has_bounds: bool) -> String {
-        let two_digits = |value| number(with_digits(value, 2, f64::round));
+    pub fn text(&self, show_interval: bool) -> String {
+        let two_digits = |value| number(round_to_digits(value, 2, f64::round));
         // One digit would turn 1.9 into 1, and hide a real difference.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
         let (shown, words) =
@@ -88,10 +88,10 @@ impl Gain {
             factor if is_exact => two_digits(factor),
             // Rounding down would understate a loss.
             factor if self.quotient < 2.0 => format!("about {}", two_digits(factor)),
-            factor => format!("about {}", number(with_digits(factor, 1, f64::floor))),
+            factor => format!("about {}", number(round_to_digits(factor, 1, f64::floor))),
         } + &words;
         let bounds =
-            if has_bounds { shown.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
+            if show_interval { shown.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
         let notes: Vec<String> =
             bounds.into_iter().chain(self.is_noise.then(|| "noise".to_owned())).collect();
         if notes.is_empty() { gain } else { format!("{gain} ({})", notes.join(", ")) }

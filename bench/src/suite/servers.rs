@@ -67,7 +67,7 @@ impl ServerProgram {
         let (enter, name) =
             group.map_or(("", "sh".into()), |group| ("echo $$ > \"$0\" && ", group.procs_file()));
         shell.arg("-c").arg(format!("{enter}exec {} \"$@\"", self.command)).arg(name).stdin(Stdio::null());
-        system::end_with_this_thread(&mut shell);
+        system::kill_on_thread_exit(&mut shell);
         shell
     }
 
@@ -442,7 +442,7 @@ impl LocalCluster {
             let served = cluster.control(member).and_then(|mut control| serves(&mut control));
             served.inspect_err(|_| std::thread::sleep(JOIN_PAUSE))
         };
-        beside_puts(self.control(leader)?, || self.retry(attempt))?;
+        with_background_puts(self.control(leader)?, || self.retry(attempt))?;
         Ok(began.elapsed())
     }
 
@@ -489,10 +489,10 @@ impl LocalCluster {
     pub fn with_learner<T>(
         &mut self,
         serves: impl Fn(&mut ControlConnection) -> Result<(), String>,
-        look: impl FnOnce(Duration, &[u32]) -> T,
+        measure: impl FnOnce(Duration, &[u32]) -> T,
     ) -> Result<T, String> {
         let (learner, mut remove) = (self.add_learner(serves)?, Vec::new());
-        let seen = look(learner.took, &self.pids());
+        let seen = measure(learner.took, &self.pids());
         self.members.truncate(1);
         put_int_field(&mut remove, 1, learner.id);
         self.control(0)?.call("/etcdserverpb.Cluster/MemberRemove", &remove).map(|_| seen)
@@ -586,7 +586,7 @@ impl LocalCluster {
 
 /// Runs `join` while a background thread puts a key periodically. After a snapshot, etcd does not publish its member
 /// name until it has applied another entry, so it would never serve in a cluster without writes.
-fn beside_puts(
+fn with_background_puts(
     mut control: ControlConnection,
     join: impl FnOnce() -> Result<(), String>,
 ) -> Result<(), String> {

@@ -23,7 +23,7 @@ use monoio::{FusionRuntime, IoUringDriver, LegacyDriver, RuntimeBuilder};
 
 use crate::control::{ClientCredentials, ServerEndpoint};
 use crate::load::{ConnectionUse, IntervalStats, LoadWorker, MeasuredWindow, Nanos};
-use crate::system::own_cpu;
+use crate::system::thread_cpu_seconds;
 use socket::{ConnectOptions, SocketReader, SocketWriter, SplitSocket};
 use system::AsyncTimer;
 
@@ -106,7 +106,7 @@ pub struct ThreadResult {
 pub fn run(
     workers: Vec<LoadWorker>,
     clock: RunClock,
-    orders: &ThreadSettings,
+    settings: &ThreadSettings,
     ticks: &Sender<IntervalStats>,
 ) -> Result<Vec<ThreadResult>, String> {
     let gate = StartBarrier::new(workers.len());
@@ -115,7 +115,7 @@ pub fn run(
             .map(|(number, worker)| {
                 let (gate, ticks) = (&gate, ticks.clone());
                 scope.spawn(move || {
-                    let done = run_thread(worker, number, clock, orders, gate, ticks);
+                    let done = run_thread(worker, number, clock, settings, gate, ticks);
                     if done.is_err() {
                         gate.fail();
                     }
@@ -209,7 +209,7 @@ impl ThreadState {
 
     /// Shuts down the connections and waits until their tasks have dropped them, because the runtime would keep
     /// them open.
-    async fn close(self: &Rc<ThreadState>, alarm: &AsyncTimer) {
+    async fn close(self: &Rc<ThreadState>, timer: &AsyncTimer) {
         for end in self.ends.borrow().iter().flatten() {
             // The server may have closed it already.
             drop(end.shutdown(Shutdown::Both));
@@ -219,7 +219,7 @@ impl ThreadState {
             if Rc::strong_count(self) == 1 {
                 return;
             }
-            alarm.sleep(LOOK).await;
+            timer.sleep(LOOK).await;
         }
     }
 
@@ -299,8 +299,8 @@ fn run_thread(
     worker: LoadWorker,
     number: usize,
     clock: RunClock,
-    orders: &ThreadSettings,
-    gate: &StartBarrier,
+    settings: &ThreadSettings,
+    barrier: &StartBarrier,
     ticks: Sender<IntervalStats>,
 ) -> Result<ThreadResult, String> {
     let mut runtime = runtime()?;
@@ -313,8 +313,8 @@ fn run_thread(
         is_uring,
         has_lost: Cell::new(false),
         due: Cell::new(None),
-        endpoints: orders.endpoints.clone(),
-        access: orders.access.clone(),
+        endpoints: settings.endpoints.clone(),
+        access: settings.access.clone(),
         roles,
         signals: RefCell::new((0..links).map(|_| Rc::default()).collect()),
         ends: RefCell::new((0..links).map(|_| None).collect()),
@@ -335,16 +335,16 @@ fn run_thread(
         let alarm = AsyncTimer::new().map_err(|error| format!("timer error: {error}"))?;
         shared.worker(LoadWorker::create_watchers);
         shared.wake_senders();
-        let late = clock.now() + orders.grace.as_nanos() as Nanos;
+        let late = clock.now() + settings.grace.as_nanos() as Nanos;
         while !shared.worker(|worker| worker.is_ready()) {
             if clock.now() > late {
                 return Err("timed out waiting for the server to create all watchers".to_owned());
             }
             alarm.sleep(LOOK).await;
         }
-        let begin = gate.pass(clock, &orders.begun).ok_or(OTHER_FAILED)?;
-        let (cpu, (due_until, end)) = (own_cpu(), pace(&shared, &alarm, begin, orders, &ticks).await);
-        let busy = (own_cpu() - cpu) * 1e9 / (end - begin).max(1) as f64;
+        let begin = barrier.pass(clock, &settings.begun).ok_or(OTHER_FAILED)?;
+        let (cpu, (due_until, end)) = (thread_cpu_seconds(), pace(&shared, &alarm, begin, settings, &ticks).await);
+        let busy = (thread_cpu_seconds() - cpu) * 1e9 / (end - begin).max(1) as f64;
         let worker = shared.worker.take().expect("only the end takes it");
         shared.close(&alarm).await;
         Ok(ThreadResult { worker, due_until, end, busy, is_uring })
@@ -356,23 +356,23 @@ fn run_thread(
 /// interrupt ends the loads early. With `stops_at_loss`, a lost connection ends the loop.
 async fn pace(
     shared: &ThreadState,
-    alarm: &AsyncTimer,
+    timer: &AsyncTimer,
     begin: Nanos,
-    orders: &ThreadSettings,
+    settings: &ThreadSettings,
     ticks: &Sender<IntervalStats>,
 ) -> (Nanos, Nanos) {
     let nanos = |duration: Duration| duration.as_nanos() as Nanos;
-    let interval = nanos(orders.interval);
+    let interval = nanos(settings.interval);
     let mut window = MeasuredWindow {
-        begin: begin + nanos(orders.warmup),
-        end: begin.saturating_add(nanos(orders.duration)),
+        begin: begin + nanos(settings.warmup),
+        end: begin.saturating_add(nanos(settings.duration)),
         interval,
     };
     shared.worker(|worker| worker.start(begin, window));
     let mut shown = 0;
     loop {
         let now = shared.clock.now();
-        if now < window.end && (orders.is_interrupted)() {
+        if now < window.end && (settings.is_interrupted)() {
             window.end = now;
             shared.worker(|worker| worker.end_at(now));
         }
@@ -384,13 +384,13 @@ async fn pace(
             drop(ticks.send(shared.worker(|worker| worker.interval_stats(shown))));
             shown += 1;
         }
-        let late = window.end.saturating_add(nanos(orders.grace));
-        let is_given_up = orders.stops_at_loss && shared.has_lost.get();
+        let late = window.end.saturating_add(nanos(settings.grace));
+        let is_given_up = settings.stops_at_loss && shared.has_lost.get();
         if now >= late || is_given_up || due.is_none() && shared.worker(|worker| worker.is_done(now, QUIET)) {
             return (window.end, now);
         }
         let next = due.map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(shared.clock.now())));
-        alarm.sleep(next.min(SLEEP_MAX)).await;
+        timer.sleep(next.min(SLEEP_MAX)).await;
     }
 }
 

@@ -79,7 +79,7 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<SplitSocket> {
     let reader = SocketReader { received, session: session.clone(), plain: Vec::new(), is_early: false };
     let mut connected =
         SplitSocket { reader, writer: SocketWriter { socket: writer, session, encrypted: Vec::new() }, end };
-    connected.shake_hands().await?;
+    connected.tls_handshake().await?;
     if bytes_per_second.is_some() {
         connected.reader.received.pause = Some(AsyncTimer::new()?);
     }
@@ -88,7 +88,7 @@ pub async fn connect(options: ConnectOptions<'_>) -> io::Result<SplitSocket> {
 
 impl SplitSocket {
     /// Performs the TLS handshake, if the connection uses TLS.
-    async fn shake_hands(&mut self) -> io::Result<()> {
+    async fn tls_handshake(&mut self) -> io::Result<()> {
         let Some(session) = self.reader.session.clone() else { return Ok(()) };
         loop {
             // Flush the session's pending handshake records.

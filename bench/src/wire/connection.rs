@@ -168,7 +168,7 @@ impl<T: Copy> GrpcConnection<T> {
     }
 
     /// Limits each stream's window to HTTP/2's initial 64 KiB, to simulate a client that never reads.
-    pub fn narrow_streams(&mut self) {
+    pub fn limit_stream_windows(&mut self) {
         frame::write_settings(&mut self.output, &[(setting::INITIAL_WINDOW_SIZE, INITIAL_WINDOW)]);
     }
 
@@ -259,10 +259,10 @@ impl<T: Copy> GrpcConnection<T> {
         self.blocked.clear();
         self.is_leaving = false;
         self.write_preface();
-        self.start_waiting();
+        self.start_queued_calls();
     }
 
-    fn start_waiting(&mut self) {
+    fn start_queued_calls(&mut self) {
         while !self.is_leaving && self.streams.len() < self.streams_max && self.next_stream <= STREAM_LAST {
             let Some(next) = self.waiting.pop_front() else { break };
             self.call(next.path, &next.message, next.is_whole, next.call);
@@ -361,7 +361,7 @@ impl<T: Copy> GrpcConnection<T> {
                     self.handle_setting(u16::from_be_bytes([one[0], one[1]]), number(&one[2..])?);
                 }
                 frame::write_settings_ack(&mut self.output);
-                self.start_waiting();
+                self.start_queued_calls();
                 self.send_blocked();
             }
             kind::PING if !head.has(flag::ACK) => {
@@ -531,7 +531,7 @@ impl<T: Copy> GrpcConnection<T> {
                 );
             }
             receiver.end(stream.call, result.map_err(|(code, text)| GrpcError { code, text }));
-            self.start_waiting();
+            self.start_queued_calls();
         }
     }
 }

@@ -77,10 +77,10 @@ impl<T: Copy> GatewayConnection<T> {
             body.len()
         );
         self.waiting.push_back((call, rpc, request));
-        self.start_waiting();
+        self.start_queued_calls();
     }
 
-    fn start_waiting(&mut self) {
+    fn start_queued_calls(&mut self) {
         if self.current.is_none()
             && let Some((call, rpc, request)) = self.waiting.pop_front()
         {
@@ -115,7 +115,7 @@ impl<T: Copy> GatewayConnection<T> {
         self.input.clear();
         self.output.clear();
         self.begun = None;
-        self.start_waiting();
+        self.start_queued_calls();
     }
 
     /// Handles received bytes. Passes complete messages to `receiver`. At the end of a response, ends its call and
@@ -155,7 +155,7 @@ impl<T: Copy> GatewayConnection<T> {
             if !is_kept {
                 return Err("the server is closing the connection");
             }
-            self.start_waiting();
+            self.start_queued_calls();
         }
         Ok(())
     }

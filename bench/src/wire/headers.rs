@@ -120,7 +120,7 @@ impl HeaderEncoder {
 }
 
 /// The header block of a GET over TLS, which does not change the dynamic table.
-pub fn get_block(authority: &str, path: &str) -> Vec<u8> {
+pub fn get_request_header_block(authority: &str, path: &str) -> Vec<u8> {
     // `:method: GET` and `:scheme: https`.
     let mut block = vec![0x82, 0x87];
     for (name_index, value) in [(1, authority), (4, path)] {

@@ -13,6 +13,6 @@ mod protocol;
 
 pub use connection::{CallFollowUp, ConnectionError, GrpcConnection, ResponseHandler, UNAVAILABLE};
 pub use etchd_protocol::wire::client::GrpcError;
-pub use headers::{HeaderEncoder, get_block};
+pub use headers::{HeaderEncoder, get_request_header_block};
 pub use json::rpc;
 pub use protocol::{AnyConnection, WireProtocol};

@@ -38,13 +38,13 @@ enum RegistrationStep {
 }
 
 impl LeaseLoad {
-    /// Creates a load whose leases have a TTL of `ttl_seconds`. `is_kept` turns on keepalives. Each new lease
+    /// Creates a load whose leases have a TTL of `ttl_seconds`. `keep_alive` turns on keepalives. Each new lease
     /// serves `keys_per_lease` puts, which must be at least 1.
-    pub fn new(put: PutLoad, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> LeaseLoad {
+    pub fn new(put: PutLoad, ttl_seconds: u64, keep_alive: bool, keys_per_lease: u32) -> LeaseLoad {
         LeaseLoad {
             put,
             ttl_seconds,
-            kept: is_kept.then(HashMap::default),
+            kept: keep_alive.then(HashMap::default),
             keys_per_lease,
             shared: (0, 0),
             calls: OperationSlots::default(),
@@ -57,7 +57,7 @@ impl LeaseLoad {
     }
 
     /// Appends the put of key number `key` with `lease`. `due` determines the value.
-    fn put_with(
+    fn put_with_lease(
         &self,
         lease: i64,
         (key, due): (u64, Nanos),
@@ -78,7 +78,7 @@ impl RequestKind for LeaseLoad {
         if let (lease, left @ 1..) = self.shared {
             self.shared.1 = left - 1;
             let note = self.calls.add(LeaseRegistration { key, due, lease, step: RegistrationStep::Put });
-            return self.put_with(lease, (key, due), note, message);
+            return self.put_with_lease(lease, (key, due), note, message);
         }
         let kept = self.kept.as_ref().and_then(|kept| kept.get(&key)).copied();
         let step = if kept.is_some() { RegistrationStep::KeepAlive } else { RegistrationStep::Grant };
@@ -113,7 +113,7 @@ impl RequestKind for LeaseLoad {
             RegistrationStep::Grant if is_ok => {
                 self.calls.get(note).step = RegistrationStep::Put;
                 self.shared = (lease, self.keys_per_lease - 1);
-                return Some(self.put_with(lease, (key, due), note, message));
+                return Some(self.put_with_lease(lease, (key, due), note, message));
             }
             RegistrationStep::KeepAlive if is_ok && lease == 0 => {
                 self.calls.get(note).step = RegistrationStep::Grant;

@@ -6,7 +6,7 @@ use super::{CallTimes, PendingCall, RequestKind, bytes_field, for_each_field, in
 use crate::checks::ObservationLog;
 use crate::load::Nanos;
 use crate::load::keys::{KeyPicker, key_len, write_key};
-use crate::load::stamp::{ValueGenerator, due_of};
+use crate::load::stamp::{ValueGenerator, stamped_due_time};
 
 /// Puts one key.
 pub struct PutLoad {
@@ -67,9 +67,9 @@ pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut
 
 /// The mod revision of the key in a range response, and the due time stamped in its value. Both are 0 if the key does
 /// not exist, and the time is also 0 if `run` did not write the value.
-pub fn read_get(run: u64, response: &[u8]) -> (i64, Nanos) {
+pub fn parse_get_response(run: u64, response: &[u8]) -> (i64, Nanos) {
     let kv = bytes_field(response, 2);
-    (int_field(kv, 3), due_of(run, bytes_field(kv, 5)).unwrap_or(0))
+    (int_field(kv, 3), stamped_due_time(run, bytes_field(kv, 5)).unwrap_or(0))
 }
 
 impl RequestKind for GetLoad {
@@ -82,7 +82,7 @@ impl RequestKind for GetLoad {
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         // A serializable read may be stale, so it is not checked.
         if !self.is_serializable && self.log.is_sampled(note) {
-            let (revision, stamp) = read_get(self.run, message);
+            let (revision, stamp) = parse_get_response(self.run, message);
             self.log.record_read(note, times, revision, stamp);
         }
     }

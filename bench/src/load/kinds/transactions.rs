@@ -2,7 +2,7 @@
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
-use super::single::{has_succeeded, read_get, write_get, write_operation};
+use super::single::{has_succeeded, parse_get_response, write_get, write_operation};
 use super::slots::OperationSlots;
 use super::{CallTimes, PendingCall, PutLoad, RequestKind, path, revision};
 use crate::checks::ObservationLog;
@@ -124,7 +124,7 @@ impl RequestKind for UpdateLoad {
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let update = self.updates.get(note);
         if !update.has_read {
-            let (revision, stamp) = read_get(self.run, message);
+            let (revision, stamp) = parse_get_response(self.run, message);
             update.revision = revision;
             update.has_read = true;
             self.put.log.record_read(update.key, times, revision, stamp);

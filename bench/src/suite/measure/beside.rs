@@ -38,7 +38,7 @@ pub(super) fn calls_during<T>(
         let client = scope.spawn(|| -> RowValues {
             if every.is_some() {
                 // If the kernel rejects this, the figure includes more of the client's scheduling delay.
-                let _ = system::wake_promptly();
+                let _ = system::request_short_time_slice();
             }
             let (mut took, mut due) = (Vec::new(), Instant::now());
             while took.is_empty() || !is_over.load(Ordering::Relaxed) {
@@ -163,21 +163,21 @@ pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The p50 of puts with `STALLED` watchers that never read, spread over `connections`, as a ratio to the p50 without
 /// them. With `small_windows`, their streams have 64 KiB flow-control windows.
-fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, are_narrow: bool) -> RowValues {
+fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, small_windows: bool) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     drive::sample_when_idle(&subject.cluster.pids());
     let quiet = lone_client_latencies(subject, &requests)?;
     let mut stalled = Vec::new();
     for _ in 0..connections {
         let mut control = subject.cluster.control(0)?;
-        if are_narrow {
-            control.narrow_streams();
+        if small_windows {
+            control.limit_stream_windows();
         }
         (0..STALLED / connections).try_for_each(|_| control.watch(&[requests::watch(0)], true))?;
         stalled.push(control);
     }
     // The first events only fill the buffers.
-    if are_narrow {
+    if small_windows {
         subject.send(&requests, MANY, LoadEnd::Count(STALLING_PUTS))?;
     }
     lone_client_latencies(subject, &requests)?;

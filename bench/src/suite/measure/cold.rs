@@ -26,13 +26,13 @@ const LISTED_NAMESPACES: u64 = 48;
 const READERS: LoadConcurrency = LoadConcurrency { connections: 16, streams: 4 };
 
 /// The number of keys for a value of `--keys`. The default gives 8 GiB of values.
-pub fn keys(set: u64) -> u64 {
-    (set << 21) / 500_000
+pub fn keys(keys_flag: u64) -> u64 {
+    (keys_flag << 21) / 500_000
 }
 
 /// The memory limit for a value of `--keys`. It is never less than an empty server needs.
-pub fn memory_bytes(set: u64) -> u64 {
-    (keys(set) * COLD_VALUE_BYTES as u64 / 8).max(256 << 20)
+pub fn memory_bytes(keys_flag: u64) -> u64 {
+    (keys(keys_flag) * COLD_VALUE_BYTES as u64 / 8).max(256 << 20)
 }
 
 /// Runs `act`, and retries it with more memory whenever the server is OOM-killed.
@@ -99,7 +99,7 @@ pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// Lists `LISTED_NAMESPACES` namespaces from number `first` on, and returns the total time in microseconds.
-fn list_some(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
+fn time_namespace_lists(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64, String> {
     let (mut control, requests) = (subject.cluster.control(0)?, lists(ListKind::Namespace, subject.keys, 0));
     let began = Instant::now();
     (first..first + LISTED_NAMESPACES)
@@ -113,12 +113,12 @@ pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         // Each list reads namespaces that no recent list has brought into memory.
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
-        let mut times = vec![list_some(subject, first(0))?];
+        let mut times = vec![time_namespace_lists(subject, first(0))?];
         let mut tails = Vec::new();
         for (nth, requests) in [(1, puts(KeyOrder::Hot, VALUE_BYTES)), (2, gets(KeyOrder::Hot))] {
             let quiet = lone_client_latencies(subject, &requests)?;
             let (took, loud) = calls_during(&mut warm_client(subject, &requests)?, &requests, None, || {
-                list_some(subject, first(nth))
+                time_namespace_lists(subject, first(nth))
             })?;
             times.push(took);
             tails.extend([quiet, loud].map(|took| quantile(&took, 0.99)));

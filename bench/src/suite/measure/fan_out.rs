@@ -65,12 +65,12 @@ impl FanOutClients {
     }
 
     /// Like [`FanOutClients::put`], but also returns the latency of the slowest concurrent get, in microseconds.
-    fn put_beside(&mut self, reader: &mut ControlConnection) -> Result<(f64, f64), String> {
+    fn put_during_gets(&mut self, reader: &mut ControlConnection) -> Result<(f64, f64), String> {
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {
             let client = scope.spawn(move || -> Result<f64, String> {
                 // If the kernel rejects this, the figure includes more of the client's scheduling delay.
-                let _ = system::wake_promptly();
+                let _ = system::request_short_time_slice();
                 let (requests, mut slowest) = (gets(KeyOrder::Hot), 0_f64);
                 while ended.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
                     slowest = slowest.max(drive::call(reader, &requests, 0)?);
@@ -110,7 +110,7 @@ pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
             .since(&before)
             .ok_or("the server is no longer running")?
             .cpu_seconds;
-        let (event, get) = audience.put_beside(&mut reader)?;
+        let (event, get) = audience.put_during_gets(&mut reader)?;
         audience.check()?;
         last.push(event);
         slowest.push(get);

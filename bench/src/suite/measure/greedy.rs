@@ -86,7 +86,7 @@ fn wait_for_disk(pids: &[u32]) {
 }
 
 /// Sets the calling thread to nice 19, so that a greedy client's own CPU use does not delay the measured clients.
-fn give_way() -> Result<(), String> {
+fn lower_client_priority() -> Result<(), String> {
     system::lower_priority().map_err(|error| format!("nice 19: {error}"))
 }
 
@@ -133,14 +133,14 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
         LoadConcurrency { connections: 1, streams: 1 },
     );
     let load = |target, requests, shape| -> Result<_, String> {
-        give_way()?;
+        lower_client_priority()?;
         let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, LoadEnd::Time(time))?;
         Ok(Some(responded as f64 / seconds))
     };
     let greedy: [LoadThread<'_, Option<f64>>; 3] = [
         Box::new(|| Ok(load(&lister, &list, one)?.map(|lists| lists * keys as f64))),
         Box::new(|| load(&writer, &put, MANY)),
-        Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
+        Box::new(|| lower_client_priority().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
     ];
     let mut rates = Vec::new();
     let loud =
@@ -159,7 +159,7 @@ pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
         let shape = if is_greedy { MANY } else { MODEST_WRITER };
         Ok(Box::new(move || {
             if is_greedy {
-                give_way()?;
+                lower_client_priority()?;
             }
             Ok(drive::exchange(&target, &[], put, shape, until)?.0)
         }))

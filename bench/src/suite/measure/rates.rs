@@ -63,7 +63,7 @@ pub fn large_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
 /// The p50 and p99 latency of gets at 1,000 per second. Values are not checked, because the floor server, which also
 /// runs this load, stores none.
 pub fn get(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
-    p50_and_p99(target, settings, &gets(KeyOrder::Hot).of_any_value(), ORDINARY)
+    p50_and_p99(target, settings, &gets(KeyOrder::Hot).accepting_any_value(), ORDINARY)
 }
 
 /// p50 and p99 of linearizable gets at a follower, and their ratio. Arrivals are random, because evenly spaced
