@@ -105,7 +105,8 @@ fn print(report: &str) -> i32 {
     }
 }
 
-/// Saves the data as a snapshot. Returns the exit code: 0, 3 if some data is lost, or 1 if nothing was saved.
+/// Exports the data as the snapshot `file`. `log` is the WAL directory, if it is separate. Returns the exit code: 0, 3
+/// if some data is lost, or 1 if nothing was saved.
 fn save(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &RecoverySafeguards) -> i32 {
     match rescue::export(directory, log, file, safeguards) {
         Ok(ExportResult { report, is_whole: true }) => print(&report),

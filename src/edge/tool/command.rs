@@ -94,7 +94,7 @@ pub fn value_separator(word: &str, value: &str) -> &'static str {
 }
 
 impl Command {
-    /// True if etcdctl has a command of this name, which can do more.
+    /// True if etcdctl also has this command.
     pub fn is_of_etcdctl(&self) -> bool {
         self.rows.contains(&SEE_ETCDCTL)
     }
@@ -104,7 +104,7 @@ impl Command {
         self.help_with(program, |_, help| help.to_owned())
     }
 
-    /// Like [`Command::help`], but `meaning` maps each word and its description in the table to the text to show.
+    /// Like [`Command::help`], but each description is the result of `meaning(name, description)`.
     pub fn help_with(&self, program: &str, meaning: fn(&str, &str) -> String) -> String {
         let call = format!("{program} {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), wrap_indented(self.summary, 4));

@@ -52,7 +52,7 @@ pub fn setting(line: &CommandLine, flag: &str) -> Result<String, String> {
     setting_in(line, flag, &env_var_lossy)
 }
 
-/// Like [`setting`], with `variable` to look up environment variables.
+/// Like [`setting`], but reads environment variables through the function `variable`.
 fn setting_in(
     line: &CommandLine,
     flag: &str,
@@ -171,7 +171,8 @@ pub struct RemoteServers {
 }
 
 impl RemoteServers {
-    /// The servers that the arguments name. Prompts for the password if only a user is given.
+    /// Reads the endpoints and connection settings from the flags and the environment. Prompts for the password if
+    /// only a user is given. `usual_timeout` is the default of `--command-timeout`.
     ///
     /// # Errors
     /// An argument, or a file that one names, is invalid.
@@ -190,8 +191,8 @@ impl RemoteServers {
         self.access.request_timeout
     }
 
-    /// Connects to the servers lazily and in order. If one does not respond within `HEAD_START`, the next is tried
-    /// in parallel. Only connecting and logging in overlap, so the caller alone decides where a request goes.
+    /// Lazily connects to each server in order, and yields the results as they arrive. If one takes longer than
+    /// `HEAD_START`, the next is tried in parallel. Only connecting and logging in overlap: no request is sent.
     pub fn attempts(&self) -> impl Iterator<Item = ConnectAttempt> {
         let (sender, results) = mpsc::sync_channel(self.endpoints.len());
         let mut untried = self.endpoints.iter().cloned();
@@ -213,7 +214,8 @@ impl RemoteServers {
         std::iter::from_fn(next).take(self.endpoints.len())
     }
 
-    /// If any endpoint uses TLS, credentials may be sent in plaintext only to addresses that the user specified.
+    /// Fails if credentials would go in plaintext to an address that is not in `--endpoints`, although one of the
+    /// given endpoints uses TLS.
     fn check_credentials_allowed(&self, endpoint: &str) -> Result<(), String> {
         let uses_tls = self.endpoints.iter().any(|given| self.access.encrypts(given));
         let is_given = self.endpoints.iter().any(|given| given == endpoint);
@@ -241,7 +243,7 @@ impl RemoteServers {
         Ok(connection)
     }
 
-    /// Connects to one server, and logs in. A learner gets the token of a login at another endpoint.
+    /// Connects to one server, and logs in. A learner rejects logins, so its token comes from another endpoint.
     ///
     /// # Errors
     /// Why connecting failed, as text that is safe to print in a terminal.
@@ -275,8 +277,8 @@ impl RemoteServers {
     }
 }
 
-/// The URLs of a member to try: those that match `is_secure`, or all if none does. The flags were chosen for one
-/// kind of URL, and a TLS failure must not send the password to a plaintext one.
+/// The member's TLS URLs if `is_secure`, and otherwise its plaintext URLs, or all if it has none of that kind. The
+/// flags were chosen for one kind, and a TLS failure must not send the password to a plaintext URL.
 pub fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
     let is_alike = |url: &&String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
     let has_alike = urls.iter().any(|url| is_alike(&url));
@@ -358,7 +360,7 @@ pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     (if prefix.is_empty() { vec![0] } else { prefix }, end)
 }
 
-/// Prefixes the error about an unusable TLS file with the flags that name the file.
+/// Prefixes the error about an unusable TLS file with `--cacert`, or with `--cert and --key`.
 fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
     let is_about = |path: &PathBuf| why.contains(&format!(" {}:", path.display()));
     let flags = if security.ca_file.as_ref().is_some_and(is_about) { "--cacert" } else { "--cert and --key" };

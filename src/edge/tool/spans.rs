@@ -60,7 +60,7 @@ pub fn above_zero(flag: &str, text: &str) -> Result<Duration, String> {
         .map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
 
-/// The product of a decimal number, which may have a fraction, and a unit. It is rounded down.
+/// Multiplies a decimal such as `1.5` by `scale`, rounding down. `None` if it is not a valid number.
 pub fn scaled(number: &str, scale: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {

@@ -77,7 +77,7 @@ fn check_with_retries(servers: &RemoteServers, endpoint: &str) -> Result<Duratio
     }
 }
 
-/// The read's latency, if the server is healthy. An active alarm makes it unhealthy.
+/// Sends a linearizable read and lists the alarms. Returns the read's latency, and fails if an alarm is active.
 fn check(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let began = Clock.now();

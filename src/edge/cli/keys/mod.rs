@@ -93,7 +93,7 @@ fn read_value() -> Result<Vec<u8>, String> {
     }
 }
 
-/// The first key and the end of the range that the arguments name, as etcd's API takes them.
+/// Returns the `key` and `range_end` that the key argument and `--prefix` select.
 fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
     let key = match line.words()[..] {
         [key] => key.as_bytes().to_vec(),
@@ -120,7 +120,7 @@ fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
     number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: expected a non-negative integer"))
 }
 
-/// Keys and values as lines for the standard output. They are escaped only for a terminal.
+/// Formats keys and values for stdout, one per line. They are escaped only for a terminal.
 fn shown<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let (is_terminal, mut output) = (stdout().is_terminal(), Vec::new());
     for line in lines {

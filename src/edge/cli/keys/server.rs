@@ -32,7 +32,7 @@ pub(super) enum RequestFailure {
     Final(String),
 }
 
-/// Makes one call, and prints its response. Returns the exit code.
+/// Sends one request to the servers that `line` names. `show` prints the response and returns the exit code.
 ///
 /// # Errors
 /// The arguments are invalid.
@@ -65,7 +65,7 @@ pub(super) struct CommandClient {
 }
 
 impl CommandClient {
-    /// Reads the flags and variables.
+    /// Builds a client from etcdctl's flags and environment variables.
     ///
     /// # Errors
     /// They are invalid, or request a feature that only etcdctl has.
@@ -98,8 +98,8 @@ impl CommandClient {
         Ok(CommandClient { servers: RemoteServers::of(&joined, TIMEOUT)?, response_bytes_max })
     }
 
-    /// Makes one call, and prints its response. Returns the exit code. After a failure with an unknown outcome,
-    /// only a read is tried on the next server.
+    /// Sends one request, and returns the exit code. `show` prints the response. After a failure with an unknown
+    /// outcome, only a read is retried on the next server.
     pub(super) fn send_request<A: Message + Default>(
         &self,
         rpc: Rpc,

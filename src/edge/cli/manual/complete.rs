@@ -30,7 +30,7 @@ impl fmt::Display for Completions {
 }
 
 impl ValueHint {
-    /// The completions of a value that starts with `begun`.
+    /// The completions for a value of which the user has typed `begun`.
     fn complete(&self, begun: &str) -> Completions {
         let beginning = |words: &[String], before: &str| {
             let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));

@@ -95,7 +95,7 @@ impl ManPage {
         self.0.text([roman(text)]);
     }
 
-    /// A subsection in no-fill mode, so that `man` does not wrap or hyphenate the commands.
+    /// Adds the "Examples" subsection, in no-fill mode so that `man` does not wrap or hyphenate the commands.
     fn examples(&mut self, prefix: &str, examples: &[&str]) {
         self.0.control("SS", ["Examples"]);
         self.0.control("nf", []);
@@ -105,14 +105,14 @@ impl ManPage {
         self.0.control("fi", []);
     }
 
-    /// A paragraph with a heading.
+    /// Adds an indented paragraph with a heading.
     fn item(&mut self, heading: impl Into<Vec<Inline>>, text: impl Into<Vec<Inline>>) {
         self.0.control("TP", []);
         self.0.text(heading);
         self.0.text(text);
     }
 
-    /// An item for a flag or setting, headed by its name and its value's placeholder.
+    /// Adds the entry for a flag or setting, headed by its name and its value's placeholder.
     fn word(&mut self, name: &str, value: &ValueHint, help: Vec<Inline>) {
         let value = value.shown();
         let sign = value_separator(name, &value);

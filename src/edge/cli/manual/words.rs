@@ -39,7 +39,7 @@ impl ValueHint {
         }
     }
 
-    /// The value of a flag of the server.
+    /// The values that a server flag accepts.
     pub(super) fn of(flag: &Flag) -> ValueHint {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         // These flags validate their own values, so their `FlagKind` does not list them.

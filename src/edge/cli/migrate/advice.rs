@@ -112,6 +112,7 @@ impl MigrationAdvice {
         advice
     }
 
+    /// Advice for this stage, without obstacles or warnings.
     fn at(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
         MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
@@ -126,8 +127,8 @@ impl MigrationAdvice {
     }
 }
 
-/// The voter to replace next, among those that run etchd if `is_etchd`, and otherwise among the rest. The leader
-/// comes last, so that leadership changes only once.
+/// The next voter to replace: an etchd voter if `is_etchd`, and otherwise any other. The leader comes last, so that
+/// leadership changes only once.
 fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> {
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
@@ -136,7 +137,8 @@ fn learner_wait_reason(learner: &SurveyedMember) -> Option<String> {
     Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
 }
 
-/// Returns the advice for migrating to etchd, and the learner that this step expects but is not yet a shadow.
+/// Returns the advice for migrating to etchd, and the learner, if any, that has not started yet and is taken to be the
+/// new shadow.
 fn advise_migration<'a>(
     facts: &'a ClusterSurvey,
     options: &MigrateOptions,
@@ -180,7 +182,8 @@ fn advise_migration<'a>(
     (advice, None)
 }
 
-/// Returns the reason to wait if the shadow's comparisons are not yet conclusive.
+/// Why the operator must still wait for the shadow's comparisons. `None` once they are recent and have been equal for
+/// `trial`. `now` is the Unix time in seconds.
 fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
@@ -204,7 +207,7 @@ fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String
     }
 }
 
-/// Returns the advice for rolling back to etcd, and the learner that replaces a voter.
+/// Returns the advice for rolling back to etcd, and the learner, if any, that is taking a removed voter's place.
 fn advise_rollback<'a>(
     facts: &'a ClusterSurvey,
     options: &MigrateOptions,

@@ -66,16 +66,17 @@ impl SurveyedMember {
         self.response.as_ref().ok().map(|response| &response.status)
     }
 
+    /// Its response to the `ShadowReport` RPC. `None` if it runs etcd or did not respond.
     pub(crate) fn report(&self) -> Option<&ShadowReport> {
         self.response.as_ref().ok()?.report.as_ref()
     }
 
-    /// False also if it did not respond.
+    /// True if it responded to the survey and runs etchd.
     pub(crate) fn is_etchd(&self) -> bool {
         self.report().is_some()
     }
 
-    /// The verdict, if it was started as a shadow.
+    /// The results of its data comparisons, if it runs with `--shadow`.
     pub(crate) fn verdict(&self) -> Option<ShadowVerdict> {
         self.report()?.verdict
     }
@@ -84,10 +85,12 @@ impl SurveyedMember {
         self.listed.is_learner && self.verdict().is_some()
     }
 
+    /// Why this voter failed the survey's login and read, if it did.
     pub(crate) fn rejection(&self) -> Option<&str> {
         self.response.as_ref().ok()?.rejection.as_deref()
     }
 
+    /// True if it responded, but has not applied all entries that were committed when the survey began.
     pub(crate) fn is_behind(&self) -> bool {
         self.response.as_ref().is_ok_and(|response| response.is_behind)
     }
@@ -103,7 +106,7 @@ impl ClusterSurvey {
         self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
     }
 
-    /// The shadow. If there are several, one that has found a difference is preferred.
+    /// The shadow member and its comparison results. Of several, the one with the most differences is chosen.
     pub(crate) fn shadow(&self) -> Option<(&SurveyedMember, ShadowVerdict)> {
         let shadows = self.members.iter().filter(|member| member.is_shadow());
         shadows

@@ -23,7 +23,8 @@ pub(super) fn needs_user(why: &str) -> bool {
     [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
 }
 
-/// The problems to fix first, each with its remedy. `awaited` is a learner that the current step has added.
+/// The problems to fix first, each with its remedy. `awaited` is a learner that the current step has added, which need
+/// not have started yet. `goes_back` is true for a rollback to etcd.
 pub(super) fn obstacles(
     facts: &ClusterSurvey,
     awaited: Option<&SurveyedMember>,
@@ -99,7 +100,7 @@ fn of_alarms(facts: &ClusterSurvey) -> Vec<String> {
     remedies.into_iter().filter_map(of_alarm).collect()
 }
 
-/// A message for each URL at which etcd members and clients could not reach this member if it ran etchd.
+/// An obstacle for each of the member's URLs whose host etchd would reject as a TLS server name.
 fn of_urls(member: &SurveyedMember) -> impl Iterator<Item = String> {
     let update =
         format!("with `etcdctl member update {:x}` and --initial-advertise-peer-urls", member.listed.id);
@@ -144,7 +145,7 @@ fn rising_version(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     })
 }
 
-/// The obstacles that one member causes. With `may_learn`, being a learner is not one.
+/// The obstacles that one member causes. A learner that is not a shadow is one, unless `may_learn`.
 fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
@@ -238,7 +239,7 @@ fn of_shadow(facts: &ClusterSurvey) -> Vec<String> {
     found
 }
 
-/// Warnings for this stage, which do not block the next step.
+/// Warnings for this stage, which do not block the next step. `goes_back` is true for a rollback to etcd.
 pub(super) fn warnings(facts: &ClusterSurvey, stage: MigrationStage, goes_back: bool) -> Vec<String> {
     let mut found = Vec::new();
     let is_replacing = matches!(stage, MigrationStage::Ready | MigrationStage::Mixed);

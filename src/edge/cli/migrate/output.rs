@@ -18,8 +18,8 @@ const INDENT: usize = 11;
 /// Disk space for the WAL and the reserve, with headroom for the WAL to grow.
 const LOG_SPACE_BYTES: u64 = 128 << 20;
 
-/// The bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. Keys are
-/// included only once an etchd member has reported their number.
+/// Returns the bytes of memory needed to keep all values in RAM, and the bytes of free disk space needed. The memory
+/// includes the per-key overhead only once an etchd member has reported the key count.
 fn memory_and_disk_needed(facts: &ClusterSurvey) -> (u64, u64) {
     let keys =
         facts.members.iter().filter_map(SurveyedMember::report).map(|report| report.keys).max().unwrap_or(0);
@@ -62,7 +62,7 @@ pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
 }
 
-/// What the members run, and for etchd how to roll back and what the cluster version means for that.
+/// The message for a finished migration or rollback. After a migration, it also explains how to roll back.
 fn completion_text(facts: &ClusterSurvey) -> &'static str {
     match facts
         .voters()

@@ -69,12 +69,12 @@ fn version_of(member: &SurveyedMember) -> Option<&str> {
     member.status().filter(|_| !member.is_etchd()).map(|status| status.version.as_str())
 }
 
-/// The earliest releases that apply this cluster's requests as etchd does.
+/// Lists, as text, the earliest etcd releases that apply this cluster's requests as etchd does.
 pub(super) fn earliest_compatible(facts: &ClusterSurvey) -> String {
     releases::first_compatible_releases(facts.has_users)
 }
 
-/// Describes any requests that an etcd member would apply but etchd rejects.
+/// A warning if a member runs an etcd release that applies requests which etchd rejects.
 pub(super) fn other_rules(facts: &ClusterSurvey) -> Option<String> {
     releases::divergence_warning(
         &facts.members.iter().filter_map(version_of).collect::<Vec<_>>(),

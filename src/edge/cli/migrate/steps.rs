@@ -70,8 +70,8 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// `learner` is the shadow's entry in the member list, if it has been added. `urls` are its shell-quoted peer
-    /// URLs.
+    /// The action that starts the shadow. `learner` is its entry in the member list, if it has been added. `urls` are
+    /// its shell-quoted peer URLs.
     fn start_shadow_action(&self, learner: Option<&SurveyedMember>, urls: &[String]) -> StepAction {
         let mut command = words("etchd $FLAGS --shadow --name=shadow --data-dir=shadow.etcd");
         command.extend(
@@ -92,7 +92,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// Stops a voter's etcd, checks its data, and starts etchd on it.
+    /// The step that stops a voter's etcd, checks its data, and starts etchd on it.
     pub(crate) fn take_over(&self, voter: &SurveyedMember) -> MigrationStep {
         // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
@@ -114,7 +114,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// Stops a voter's etchd, converts its data in place, and starts etcd on it.
+    /// The step that stops a voter's etchd, converts its data in place, and starts etcd on it.
     pub(crate) fn roll_back(&self, voter: &SurveyedMember) -> MigrationStep {
         // With authentication, the command needs the patch release.
         let version = self
@@ -141,7 +141,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// Removes a voter, and adds it again as a learner that runs etcd with an empty data directory.
+    /// The step that removes a voter, and adds it again as a learner that runs etcd with an empty data directory.
     pub(crate) fn replace_by_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), quoted_peer_urls(voter));
         let mut actions = actions_on(voter, [ActionKind::Stop, ActionKind::Run(words(MOVE_DATA_AWAY))]);
@@ -182,7 +182,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// Promotes a learner, after a restart if its etcd release needs one.
+    /// The step that promotes a learner, after a restart if its etcd release needs one.
     pub(crate) fn promote(&self, learner: &SurveyedMember) -> MigrationStep {
         let mut step = MigrationStep {
             text: format!(
@@ -210,7 +210,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
-    /// Rolls back the only voter by saving a snapshot and restoring it with etcdutl.
+    /// The step that rolls back the only voter by saving a snapshot and restoring it with etcdutl.
     pub(crate) fn restore_etcd(&self, voter: &SurveyedMember) -> MigrationStep {
         let (name, urls) = (quoted(&voter.listed.name), quoted_peer_urls(voter));
         // The index in the name keeps a failed save from restoring the file of an earlier attempt.
@@ -277,6 +277,7 @@ impl<'a> StepBuilder<'a> {
         vec!["--initial-cluster-state=existing".to_owned(), format!("--initial-cluster={}", all.join(","))]
     }
 
+    /// An action that runs etcdctl on this machine. It never connects to `leaving`, a voter that is being removed.
     fn etcdctl(&self, leaving: Option<&SurveyedMember>, command: &str) -> StepAction {
         StepAction { machine: None, what: ActionKind::Run(self.etcdctl_words(leaving, command)) }
     }
@@ -301,7 +302,7 @@ impl<'a> StepBuilder<'a> {
 /// Only `member` is moved, because the data directory may be a mount point.
 const MOVE_DATA_AWAY: &str = "mv -T --backup=numbered \"$DATA_DIR/member\" \"$DATA_DIR/member.old\"";
 
-/// Actions on a member's machine, which is identified by its peer URLs if the member has never run.
+/// Turns `whats` into actions on the member's machine. A member that has never run is named by its peer URLs.
 fn actions_on(member: &SurveyedMember, whats: impl IntoIterator<Item = ActionKind>) -> Vec<StepAction> {
     let name = || if member.has_run() { member.name() } else { visible(member.listed.peer_urls.join(",")) };
     whats.into_iter().map(|what| StepAction { machine: Some(name()), what }).collect()

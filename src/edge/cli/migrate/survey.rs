@@ -178,15 +178,15 @@ fn query_shadow_report(connection: &mut AuthenticatedConnection) -> Result<Shado
     call(connection, Rpc::ShadowReport, &[])
 }
 
-/// False also if the read fails.
+/// True if a serializable read succeeds and finds `key`.
 fn has_key(connection: &mut AuthenticatedConnection, key: &'static str) -> bool {
     let request =
         RangeRequest { key: key.into(), serializable: true, keys_only: true, ..RangeRequest::default() };
     call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
 }
 
-/// Compares two numbers that can't be read atomically. They count as different only if both stay constant over all
-/// attempts.
+/// Compares two numbers that can't be read atomically, by calling `read` up to `ATTEMPTS` times. One match means
+/// `Equal`. `Different` needs the same pair every time, and anything else is `Unknown`.
 pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> ComparisonResult {
     let mut pairs = Vec::new();
     while pairs.len() < ATTEMPTS {

@@ -171,6 +171,7 @@ fn endpoint(member: &SurveyedMember) -> Result<&String, &String> {
     member.response.as_ref().map(|response| &response.endpoint)
 }
 
+/// Prints a line, and returns the exit code: 1 if stdout failed, and otherwise 0.
 fn say(line: &str) -> i32 {
     print(&format!("{line}\n"))
 }
@@ -241,7 +242,7 @@ impl Replacer<'_> {
     }
 }
 
-/// Decides whether a failed request is worth another survey.
+/// Classifies a failed membership request: fatal, transient, or waiting for the learner to catch up.
 fn classify(error: &CallError) -> ReplaceBlocker {
     let CallError::Rejected(rejection) = error else { return ReplaceBlocker::Transient(error.to_string()) };
     if rejection.text == status::LEARNER_NOT_READY.message {

@@ -54,8 +54,8 @@ fn fatal<T>(text: String) -> Result<T, ReplaceBlocker> {
     Err(ReplaceBlocker::Fatal(text))
 }
 
-/// Begins, resumes or finishes a replacement, depending on how far the member list shows it to be. `saved` is the
-/// latest replacement in the state file.
+/// Chooses the step that begins, resumes or finishes a replacement, from the member list. `saved` is the latest
+/// replacement in the state file.
 pub(super) fn next_step(
     facts: &ClusterSurvey,
     saved: Option<&MemberReplacement>,
@@ -157,8 +157,8 @@ fn find_voter<'a>(
     }
 }
 
-/// Every voter that stays must be healthy, so that the cluster has as much redundancy as is possible without
-/// the old member.
+/// Checks a member that stays: it must have started, and a voter must also respond, have a leader and be caught up.
+/// The cluster then has as much redundancy as is possible without the old member.
 fn check_remaining_member(member: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let name = member.name();
     if !member.has_run() {
@@ -193,7 +193,8 @@ fn check_urls_are_free<'a>(
     }
 }
 
-/// Fails, and requests `--id`, if the old member is running or the cluster already has a learner.
+/// Fails with a message that requests `--id` as confirmation if the old member is running or the cluster already has a
+/// learner.
 fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let mut reasons = Vec::new();
     // It may be the result of a replacement that this machine has no record of.
@@ -215,7 +216,8 @@ fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> R
     fatal(format!("{} To confirm the replacement, add --id={:x}", reasons.join(" "), old.listed.id))
 }
 
-/// Continues after the removal. Nothing here removes a member.
+/// Chooses the step after the old member's removal: add, await or promote the learner. `new` is that learner, if it
+/// has been added. It never chooses a removal.
 fn resume(
     facts: &ClusterSurvey,
     saved: &MemberReplacement,
@@ -249,8 +251,8 @@ fn resume(
     }
 }
 
-/// Handles a repeated command whose replacement is done. It fails if the new member is down or has other URLs,
-/// because replacing that one has to be requested explicitly.
+/// Returns the `Finish` step once the new member is a voter. Fails if that member is down or `--peer-urls` has
+/// changed, because replacing it again has to be requested explicitly.
 fn finish(
     saved: &MemberReplacement,
     new: &SurveyedMember,

@@ -17,6 +17,7 @@ pub(super) struct MeasuredDatabase<'a> {
 }
 
 impl MeasuredDatabase<'_> {
+    /// Computes the size of the etcd database for `view`, without writing it.
     pub(super) fn measure(view: &View) -> MeasuredDatabase<'_> {
         let mut parts = SnapshotParts::new(SnapshotGenerator::new(view), SNAPSHOT_BLOB_BYTES);
         loop {

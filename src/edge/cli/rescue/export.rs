@@ -86,7 +86,7 @@ fn already_exists_error(file: &Path) -> String {
     format!("{} already exists and will not be overwritten", file.display())
 }
 
-/// One line for each repair, loss and note. Long lists are cut short.
+/// Formats the export report: one line for each repair, loss and note, up to `LISTED_MAX` of each kind.
 fn describe(contents: &OfflineState, notes: &[String]) -> String {
     let mut report = String::new();
     let mut list = |what: &str, texts: &[String]| {

@@ -86,7 +86,8 @@ impl OfflineDataDir {
     }
 }
 
-/// Takes a shared lock on `directory`, which errors call `shown`. Without a lock file, it cannot be in use.
+/// Takes a shared lock on `directory`, so that no server can start on it. Returns `None` if it has no lock file, and
+/// so cannot be in use. `shown` is the path to name in errors.
 fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, String> {
     let Ok(lock) = File::open(directory.join("LOCK")) else { return Ok(None) };
     match share_lock(&lock) {

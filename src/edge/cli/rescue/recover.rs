@@ -192,7 +192,8 @@ fn summarize_member(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
     Ok(MemberSummary { survivor, change, auth, is_outdated_copy: contents.is_outdated_copy })
 }
 
-/// Returns the first record of a revision, unless a compaction may have removed some of them.
+/// Returns the stored bytes of a revision's first record. `None` if there is none, or if a compaction may have removed
+/// some of the revision's records.
 fn change_at(contents: &mut OfflineState, revision: Revision) -> Option<Vec<u8>> {
     let view = contents.state.store_mut().view();
     let record = view.next_record(&mut LogCursor::at(revision));
@@ -211,7 +212,8 @@ fn describe(survivor: &Survivor) -> String {
     )
 }
 
-/// Describes which acknowledged writes the newest data may lack.
+/// Describes which acknowledged writes the newest data may lack. `has_outdated_copy` is true if one of the directories
+/// is a copy whose original had later writes.
 fn losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
     if has_outdated_copy && verdict.is_complete {
         return "A copy lacks the last writes of its original, which would be lost. If you still have the \
@@ -235,7 +237,8 @@ fn losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
     )
 }
 
-/// Removes all other members and applies `plan`, in one atomic step.
+/// Removes `others` from the membership stored in `directory` and applies `plan`, in one atomic step. `log` is the WAL
+/// directory, and `own` is the member that stays.
 fn leave_others(
     directory: &Path,
     log: &Path,
@@ -292,7 +295,8 @@ fn wrong_owner(directory: &Path, log: &Path) -> Option<String> {
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
 }
 
-/// The operator's next steps. The machine that will run the directory is unknown, so they cover every member's.
+/// The operator's instructions after a recovery. They cover every member's machine, because it is unknown which one
+/// will run the directory. `chown` is a command to run first, if any.
 fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
     let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };

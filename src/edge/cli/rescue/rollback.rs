@@ -112,8 +112,8 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
     Ok(rows.iter().map(|(label, text)| format!("{label:<12} {text}\n")).collect())
 }
 
-/// Reads etcd's files back. An earlier run may have written them with other flags. Fails if they are unreadable, or
-/// if their cluster version is newer than `target`.
+/// Checks the converted etcd files, which an earlier run may have written with other flags. Fails if their cluster
+/// version is newer than `target`, or if they are unreadable and no server is using them.
 fn verify(
     DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout,
     target: MinorVersion,
@@ -129,7 +129,7 @@ fn verify(
     }
 }
 
-/// False if the path exists or cannot be accessed.
+/// True only if the path is known not to exist. An access error gives false.
 fn is_missing(path: &Path) -> bool {
     matches!(path.try_exists(), Ok(false))
 }
@@ -162,7 +162,8 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
     }
 }
 
-/// Reads the data as strictly as a server does. Salvaged data must not rejoin its cluster.
+/// Reads the member's identity, checkpointed state and Raft log as strictly as a server does. It never salvages,
+/// because salvaged data must not rejoin its cluster.
 fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState), String> {
     data.reject_outdated_log()
         .map_err(data_error)
@@ -241,7 +242,8 @@ fn convert(
     ])
 }
 
-/// Rejects an etcd release that would diverge from the other members.
+/// Fails if the target etcd release could apply requests differently from the other members, unless
+/// `--allow-older-etcd` is set.
 fn check_rules(
     RollbackData { identity, view, .. }: &RollbackData,
     successor: &TargetRelease<'_>,
@@ -315,6 +317,7 @@ fn explain_rejection(rejection: RollbackError, target: MinorVersion) -> String {
     format!("cannot roll back to etcd {target}: {reason}. Nothing was changed.\n{next_step}")
 }
 
+/// Formats a disk error, with a remedy if it is a failed file operation.
 fn disk_problem(problem: DiskError) -> String {
     let DiskError::Failed { action, path, error } = &problem else { return problem.to_string() };
     let next_step = match error.kind() {

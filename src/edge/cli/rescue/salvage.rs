@@ -81,7 +81,7 @@ pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Resu
     Ok(findings.replay_wal(data, checkpoint, &log))
 }
 
-/// The state before the first entry.
+/// An applier with the empty state of a new cluster, before any WAL entry.
 pub(super) fn empty_applier() -> Applier {
     let marks =
         StoreMetadata { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
@@ -116,7 +116,7 @@ impl SalvageFindings {
         Ok(decoded.map(|decoded| (name.number(), decoded)))
     }
 
-    /// Reads the files that a manifest lists.
+    /// Salvages the record segments that the manifest lists, and the state file of checkpoint `number`.
     fn salvage_with_manifest(
         &mut self,
         data: &DataDirectory,
@@ -153,7 +153,7 @@ impl SalvageFindings {
         Ok(SalvagedCheckpoint { state, applied: Some(applied), start, lacks_state })
     }
 
-    /// Reads the files of a checkpoint without its manifest.
+    /// Salvages the record segments and the newest state file among `names`, when the manifest is lost.
     fn salvage_without_manifest(
         &mut self,
         data: &DataDirectory,
@@ -200,7 +200,8 @@ impl SalvageFindings {
         Ok(SalvagedCheckpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_state })
     }
 
-    /// Returns `None`, and records the loss, if the file is missing or beyond repair.
+    /// Decodes the state file of checkpoint `number`. Returns `None`, and records the loss, if it is missing or beyond
+    /// repair.
     fn salvage_state_file(
         &mut self,
         data: &DataDirectory,
@@ -345,7 +346,8 @@ fn read_readable_blocks(path: &Path) -> Result<Option<Vec<u8>>, String> {
     content.map(Some).map_err(|error| format!("{} can't be read: {error}", path.display()))
 }
 
-/// Replaces an intact segment's memory with a mapping of its file, if the data may not all fit in memory.
+/// Memory-maps a segment's file in place of its heap copy, if the segment is intact and over a quarter of the memory
+/// budget is in use.
 fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
     let memory = memory::measure();
     if let Some((checked, _)) = &salvaged.segment

@@ -27,7 +27,7 @@ pub(super) enum StatsFailure {
 }
 
 impl StatsFailure {
-    /// False if the server has no statistics to return.
+    /// False for the expected cases: the server is etcd, or the member has not started.
     pub(super) fn is_error(&self) -> bool {
         !matches!(self, StatsFailure::IsEtcd | StatsFailure::NotStarted)
     }

@@ -72,7 +72,8 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
     }
 }
 
-/// Polls a member periodically, and immediately when the user selects another time window.
+/// Sends a sample of the member at index `member` to `events` every `REFRESH`, and immediately when another time
+/// window arrives on `requested`.
 fn poll(
     mut probe: MemberPoller<'_>,
     member: usize,

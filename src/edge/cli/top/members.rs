@@ -27,7 +27,7 @@ impl TargetMember {
             .collect()
     }
 
-    /// A placeholder sample for when it has not responded.
+    /// A sample without statistics, which shows `failure` for this member.
     pub(super) fn placeholder(&self, failure: StatsFailure) -> MemberSample {
         self.with_listed_identity(MemberSample::new(
             self.endpoints.first().map_or("", String::as_str),
@@ -78,7 +78,8 @@ fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<List
     }
 }
 
-/// The members, sorted by name. Member `own` responded at `endpoint`, over TLS if `is_secure`.
+/// Turns a member list into targets, sorted by name. The list came from member `own` at `endpoint`, over TLS if
+/// `is_secure`.
 fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<TargetMember> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {
@@ -104,7 +105,7 @@ pub(super) struct MemberSample {
 }
 
 impl MemberSample {
-    /// `status` is the fallback for whatever `figures` lacks.
+    /// Builds a sample from a member's statistics. If they lack its ID or state, those come from `status`.
     pub(super) fn new(
         endpoint: &str,
         figures: Result<TopResponse, StatsFailure>,

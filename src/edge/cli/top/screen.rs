@@ -80,6 +80,8 @@ pub(super) fn table(summary: &TopSummary<'_>, (width, height): (usize, usize)) -
     lines
 }
 
+/// Formats one row of the client or prefix table. `width` is that of the name column, and `open` is the cell for open
+/// watches.
 fn row_line(
     name: &str,
     width: usize,

@@ -41,7 +41,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(1)
 }
 
-/// The rows in depth-first order with the largest sibling first, each with its full prefix and its depth.
+/// Orders the rows depth-first, largest sibling first, and returns (full prefix, depth, row) for each.
 fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
     // An empty prefix, or `/` at the top level, stands for keys without a further level, so it has no children.
     let includes = |outer: &SizeRow, inner: &SizeRow| {

@@ -66,7 +66,7 @@ pub(super) fn pad(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
 }
 
-/// The length in bytes of the leading characters that fit in `width` columns.
+/// The UTF-8 length in bytes of as many of `letters` as fit in `width` columns.
 fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
     let lengths = letters.scan(width, |left, letter| {
         *left = left.checked_sub(letter.width().unwrap_or(0))?;

@@ -17,8 +17,8 @@ pub(super) struct DeadlineHeap {
 const SLACK: usize = 64;
 
 impl DeadlineHeap {
-    /// Adds a deadline. `live` is the number of requests in progress, and `is_live` checks whether an older
-    /// entry's request is one of them.
+    /// Adds a deadline. `live` is the number of requests in progress. If the heap is far larger than that, the entries
+    /// whose stream fails `is_live` are dropped first.
     pub(super) fn push(
         &mut self,
         at: Monotonic,
@@ -47,7 +47,7 @@ impl DeadlineHeap {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Takes a deadline that has passed.
+    /// Removes the earliest deadline if it has passed, and returns its stream.
     pub(super) fn pop_due(&mut self, now: Monotonic) -> Option<StreamId> {
         let Reverse((at, stream)) = *self.heap.peek()?;
         if at > now {

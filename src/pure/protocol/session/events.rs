@@ -66,7 +66,8 @@ impl PendingEvent {
         2 * size_of::<PendingEvent>() + 16 + self.message.len()
     }
 
-    /// False if the application gets the event even after the end of its call.
+    /// True if the event is dropped once its stream has ended. Only `Cancelled` and `DeadlineExceeded` are still
+    /// delivered.
     pub(super) fn needs_call(&self) -> bool {
         !matches!(self.what, EventKind::Cancelled | EventKind::DeadlineExceeded)
     }

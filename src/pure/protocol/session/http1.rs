@@ -63,7 +63,8 @@ struct ResponseState {
 /// The path is empty if it is not known.
 pub type RejectionHook = fn(path: &str, status: u16) -> (u16, &'static str, String);
 
-/// Rejects a request with a plain text body.
+/// The default `RejectionHook`: the same status, the content type for plain text, and a body such as
+/// `400 Bad Request`.
 pub fn reject_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
     (status, "text/plain; charset=utf-8", format!("{status} {}", reason(status)))
 }
@@ -161,8 +162,8 @@ impl Http1Session {
         }
     }
 
-    /// Ends an RPC that is past its deadline, and starts the next request. Closes a connection that has been too
-    /// long in its headers, in a rejected body, or idle during shutdown.
+    /// Ends an RPC that is past its deadline, and starts the next request. Closes the connection if the headers or a
+    /// rejected body took too long to arrive, or if it stayed idle during shutdown.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         self.check_deadline(now);
         self.resume(now);
@@ -194,8 +195,8 @@ impl Http1Session {
         self.poll_json().or_else(|| self.ready.take().map(|request| SessionEvent::Http { stream, request }))
     }
 
-    /// True while a request is being read. During a response, only while little input is buffered or a WebSocket
-    /// needs more, and the output is below its limit.
+    /// True if the socket should be read: always while a request is arriving. During a response, the output must be
+    /// below its limit, and the buffered input must be short or an incomplete WebSocket frame.
     pub(super) fn wants_read(&self) -> bool {
         match &self.phase {
             Http1Phase::Head { .. } | Http1Phase::Body { .. } | Http1Phase::Rejected { .. } => true,
@@ -220,7 +221,7 @@ impl Http1Session {
         self.written_bytes() + self.json.as_ref().map_or(0, |json| json.unwritten_bytes())
     }
 
-    /// The bytes to send that are already in their final form.
+    /// The unsent bytes that are already encoded, as opposed to messages not yet converted to JSON.
     fn written_bytes(&self) -> usize {
         self.output.len() + self.tail.as_ref().map_or(0, Bytes::len)
     }
@@ -243,8 +244,8 @@ impl Http1Session {
         self.pressure.rejects(own, own)
     }
 
-    /// Returns `Ok(false)` if there is memory for an incomplete request to wait for its next bytes. Otherwise fails
-    /// with 429 for the client's own limit, or 503 for any other.
+    /// Checks the memory limits for an incomplete request. Returns `Ok(false)`, the parser's "needs more input", or
+    /// fails with 429 for the client's own limit and 503 for any other.
     fn wait_for_more(&self) -> Result<bool, Http1Error> {
         match self.lack_of_memory() {
             None => Ok(false),
@@ -270,7 +271,7 @@ impl Http1Session {
         matches!(self.phase, Http1Phase::Responding(_))
     }
 
-    /// True if a response of unknown length uses chunked encoding.
+    /// True if the current response can use chunked encoding: it is HTTP/1.1, not for HEAD, and not on a WebSocket.
     pub(super) fn has_chunks(&self) -> bool {
         self.socket.is_none()
             && matches!(
@@ -288,8 +289,8 @@ impl Http1Session {
         self.idle_until = Some(idle_until);
     }
 
-    /// Moves the output to `transmit`, and writes more JSON while that has space. A long line of a stream is
-    /// measured first, one slice per call.
+    /// Moves the output to `transmit`, and converts more messages to JSON while that has space. A long streamed
+    /// message first needs its chunk length, and each call computes only a slice of that.
     pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
         loop {
             transmit.take_copied(&mut self.output);
@@ -340,7 +341,7 @@ impl Http1Session {
         self.phase = Http1Phase::Closed;
     }
 
-    /// Copies the rest of the last response to the output, so that it is sent before what follows.
+    /// Copies the previous response's unsent body into `output`, so that it is sent before what follows.
     fn settle_tail(&mut self) {
         if let Some(tail) = self.tail.take() {
             self.output.extend_from_slice(&tail);
@@ -442,8 +443,8 @@ impl Http1Session {
         }
     }
 
-    /// Returns true if a request's headers, or empty lines before them, were taken from the input. A declared body
-    /// that is too long fails with 413, and `Expect: 100-continue` gets its interim response.
+    /// Parses a request's headers. Returns true if it consumed them or only empty lines, and false if it needs more
+    /// input. Fails with 413 if the declared body is too long, and responds to `Expect: 100-continue`.
     fn read_head(&mut self) -> Result<bool, Http1Error> {
         let Some((request, body)) = self.head.take(&mut self.input)? else {
             // Empty lines alone do not start a request.

@@ -189,6 +189,7 @@ impl JsonExchange {
         }
     }
 
+    /// The response headers: those of the call, followed by `more`.
     fn fields<'a>(&'a self, more: &[(&'static str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own = self.fields.iter().map(|(name, value)| (*name, &value[..]));
         own.chain(more.iter().copied()).collect()
@@ -222,7 +223,7 @@ impl JsonExchange {
         self.sizes.change(before, UnwrittenSizes::of(&**message));
     }
 
-    /// Ends the response after its messages. The events that were not taken are dropped.
+    /// Sets the status that ends the response after its queued messages. Pending events are dropped.
     pub(super) fn set_end(&mut self, code: Code, text: &str) {
         self.end = Some((code, text.to_owned()));
         self.events = VecDeque::new();
@@ -245,7 +246,8 @@ impl JsonExchange {
         event
     }
 
-    /// True if the application has taken all events, and accepts more.
+    /// True if the RPC is ready for its next request message: no event is pending, messages are not held, and the
+    /// response has not ended.
     pub(super) fn is_idle(&self) -> bool {
         self.events.is_empty() && !self.is_held && self.end.is_none()
     }
@@ -281,14 +283,15 @@ impl JsonExchange {
         self.messages.iter_mut().map(|message| message.pieces())
     }
 
-    /// True if the next thing to write is a message of a stream that takes several parts.
+    /// True if the next output is a streamed message that has not begun and is too long to be written at once.
     fn is_before_long_line(&self) -> bool {
         let is_long =
             self.messages.front().is_some_and(|first| first.unwritten() > CONNECTION_SEND_BYTES_MAX);
         is_long && !self.is_unary && !self.is_inside
     }
 
-    /// Measures the next part of that message. Once done, returns the length of its JSON line.
+    /// Converts one more slice of the first message, only to count its JSON bytes. Returns the length of its whole
+    /// line once that is known, and `None` until then.
     fn measure_line(&mut self) -> Option<usize> {
         let first = self.messages.front()?;
         let (copy, bytes) = self.measuring.get_or_insert_with(|| (first.duplicate(), 0));
@@ -410,8 +413,8 @@ impl Http1Session {
         self.json = Some(Box::new(JsonExchange::new(stream, call, events)));
     }
 
-    /// Returns a requested `Writable` once half of the send limit is free, and otherwise the next event unless
-    /// messages are held.
+    /// Returns the RPC's next event. A requested `Writable` comes first, once half of the send limit is free. The
+    /// others wait during `hold_messages`.
     pub(super) fn poll_json(&mut self) -> Option<SessionEvent> {
         let has_space = self.unsent_bytes() <= STREAM_SEND_BYTES_MAX / 2;
         let json = self.json.as_mut()?;
@@ -485,15 +488,15 @@ impl Http1Session {
         }
     }
 
-    /// True if the next message has to be measured before it is written. etcd sends each message as one
-    /// chunk, and etcd3gw stops watching at a chunk that is not complete JSON.
+    /// True while the JSON length of the next long streamed message is still being computed. It must be sent as one
+    /// HTTP chunk, as etcd does, because etcd3gw stops watching at a chunk that is not complete JSON.
     pub(super) fn is_measuring(&self) -> bool {
         self.long_chunk.is_none()
             && self.has_chunks()
             && self.json.as_ref().is_some_and(|json| json.is_before_long_line())
     }
 
-    /// Measures a part of that message. Once its length is known, it is set up as `long_chunk`.
+    /// Advances the computation of the next message's JSON length. Once that is known, it sets `long_chunk`.
     pub(super) fn measure_json(&mut self) {
         let bytes = self.json.as_mut().and_then(|json| json.measure_line());
         self.long_chunk = bytes.map(|bytes| 0..bytes);
@@ -514,8 +517,8 @@ impl Http1Session {
         }
     }
 
-    /// Handles the end of the client's input. A unary response is still sent, but a stream is cancelled, because
-    /// it has no reader any more. Returns true for a stream.
+    /// Cancels a streaming RPC after the client has disconnected, and returns true if there was one. A unary response
+    /// is still sent.
     pub(super) fn end_json_stream(&mut self) -> bool {
         let is_stream = self.json.as_ref().is_some_and(|json| !json.is_unary && json.end.is_none());
         if is_stream {

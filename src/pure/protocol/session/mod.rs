@@ -252,8 +252,8 @@ impl Session {
         }
     }
 
-    /// Stops the events for messages of this request, except for those that are already queued. The client
-    /// has to wait when the stream's window is used up.
+    /// Pauses the message events of this stream, except for those that are already queued. Flow control then blocks
+    /// the client once the stream's window is used up.
     pub fn hold_messages(&mut self, stream: StreamId) {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.hold_messages(stream),
@@ -262,7 +262,7 @@ impl Session {
         }
     }
 
-    /// Ends the effect of [`Session::hold_messages`]. Returns false if there was none.
+    /// Resumes the events that [`Session::hold_messages`] paused. Returns false if they were not paused.
     pub fn release_messages(&mut self, stream: StreamId) -> bool {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.release_messages(stream),
@@ -299,7 +299,7 @@ impl Session {
         }
     }
 
-    /// The time of the next call of `handle_timeout`.
+    /// When `handle_timeout` must be called next, if at all.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         match &self.protocol {
             SessionProtocol::Sniffing { deadline, drain, .. } => drain.map(|(until, _)| until).or(*deadline),
@@ -318,8 +318,7 @@ impl Session {
         }
     }
 
-    /// True if requests that were waiting for the client to read responses can continue. `poll_event` returns
-    /// them.
+    /// True if `poll_event` can now return calls that were deferred, for example by backpressure.
     pub fn has_calls(&self) -> bool {
         match &self.protocol {
             SessionProtocol::Http2(rpc) => rpc.has_calls(),
@@ -345,8 +344,8 @@ impl Session {
         }
     }
 
-    /// Returns the next event, skipping the calls that must keep their order. `may_overtake` gets the route,
-    /// metadata and message of a call, and is called once per call. The skipped calls stay for `poll_event`.
+    /// Like `poll_event`, but returns a call only if `may_overtake(route, metadata, message)` lets it pass the calls
+    /// before it. Each call is checked once, and the skipped ones stay queued for `poll_event`.
     pub fn poll_overtaking(
         &mut self,
         may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,
@@ -357,15 +356,15 @@ impl Session {
         }
     }
 
-    /// Lets the client keep sending short messages although waiting calls fill the connection's window. Call it
-    /// again after more calls have arrived.
+    /// Grants extra connection window while queued calls fill it, so that the client can still send short messages
+    /// such as lease keepalives. Call it again after more calls have arrived.
     pub fn extend_window(&mut self) {
         if let SessionProtocol::Http2(rpc) = &mut self.protocol {
             rpc.extend_window();
         }
     }
 
-    /// Previews what `poll_event` will probably return, so that the caller can decide whether it may go first.
+    /// Peeks at the event that `poll_event` will probably return next, so that the caller can prioritize it.
     pub fn upcoming(&self) -> UpcomingEvent {
         match &self.protocol {
             SessionProtocol::Http2(rpc) => rpc.upcoming(),
@@ -378,7 +377,7 @@ impl Session {
         }
     }
 
-    /// The streams and messages of the next calls of an RPC that `poll_event` will probably return.
+    /// Peeks at the first queued, uncompressed calls of the RPC `route`, and yields the stream and message of each.
     pub fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let rpc = match &self.protocol {
             SessionProtocol::Http2(rpc) => Some(rpc),
@@ -405,8 +404,8 @@ impl Session {
         }
     }
 
-    /// True if `poll_transmit` must be called again although it produced nothing, because it is measuring a long
-    /// message in slices.
+    /// True while the JSON length of a long HTTP/1 message is being computed in slices. `poll_transmit` must then be
+    /// called again even if it produced nothing.
     pub fn is_measuring(&self) -> bool {
         matches!(&self.protocol, SessionProtocol::Http1(http1) if http1.is_measuring())
     }
@@ -536,8 +535,7 @@ impl Session {
         }
     }
 
-    /// How many more bytes should be queued on a stream now, at most. This is not enforced. 0 for a stream that
-    /// has ended.
+    /// How many more bytes may be queued on a stream now, or 0 if it has ended. The limit is only advisory.
     pub fn stream_space(&mut self, stream: StreamId) -> usize {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.stream_space(stream),
@@ -555,7 +553,7 @@ impl Session {
         }
     }
 
-    /// The streams that may have unsent pieces. The time grows with the number of all streams.
+    /// The streams that may have unsent response data. This scans all streams.
     pub fn unsent_streams(&self) -> Vec<StreamId> {
         match &self.protocol {
             SessionProtocol::Http2(rpc) => rpc.unsent_streams(),
@@ -571,7 +569,8 @@ impl Session {
         rpc.stream_progress(stream)
     }
 
-    /// Passes the unsent pieces of a stream to `visit`, which may replace shared memory by a copy of itself.
+    /// Passes a stream's unsent pieces to `visit`, which may replace shared pieces with copies to release their
+    /// memory.
     pub fn visit_unsent(&mut self, stream: StreamId, visit: impl FnMut(&mut [ResponsePiece])) {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.visit_unsent(stream, visit),

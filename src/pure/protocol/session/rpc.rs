@@ -141,7 +141,7 @@ struct ColdFields {
 }
 
 impl StreamCall {
-    /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
+    /// The bytes that this request has charged to [`MemoryPurpose::Messages`], excluding its metadata.
     fn message_bytes(&self) -> usize {
         let cold = self.cold.as_ref().map_or(0, |cold| {
             cold.held_input.capacity() + cold.http.as_ref().map_or(0, |http| http.body_capacity())
@@ -149,7 +149,7 @@ impl StreamCall {
         self.assembler.kept_bytes() + cold
     }
 
-    /// The bytes that the request holds of [`MemoryPurpose::Requests`].
+    /// The bytes that this request has charged to [`MemoryPurpose::Requests`].
     fn request_bytes(&self) -> usize {
         self.cold.as_ref().map_or(0, |cold| {
             cold.subtype.len()
@@ -162,8 +162,8 @@ impl StreamCall {
         self.cold.as_ref().map_or(&[], |cold| &cold.subtype)
     }
 
-    /// True if the request is plain gRPC, and nothing has to be released with it once the application knows
-    /// it.
+    /// True if the request qualifies for the unary fast path: it is gRPC without a content subtype, and has no
+    /// metadata charge to release.
     fn is_plain(&self) -> bool {
         let is_plain =
             |cold: &ColdFields| cold.subtype.is_empty() && cold.http.is_none() && cold.taken_meta_bytes == 0;
@@ -174,10 +174,12 @@ impl StreamCall {
         self.cold.as_ref().is_some_and(|cold| cold.is_held)
     }
 
+    /// The admission state of the incoming message, if that is longer than the stream's window.
     fn long(&self) -> LongMessage {
         self.cold.as_ref().map_or(LongMessage::None, |cold| cold.long)
     }
 
+    /// The rarely used fields, which are allocated on first use.
     fn cold(&mut self) -> &mut ColdFields {
         self.cold.get_or_insert_default()
     }
@@ -221,7 +223,8 @@ impl RpcSession {
         }
     }
 
-    /// Parses one queued part. Returns false if there is none, or if reading is still paused.
+    /// Parses one buffer of the input that arrived while reading was paused. Returns false if there is none, or if
+    /// reading is still paused.
     pub(super) fn handle_unread(&mut self, now: Monotonic) -> bool {
         self.drop_dead_events();
         if self.unread.is_empty() || !self.wants_read() {
@@ -261,9 +264,9 @@ impl RpcSession {
         }
     }
 
-    /// Drops the events of ended streams, which the application would never get, once there are many. They would
-    /// otherwise throttle a client whose requests are all reset, and it would never hit the limit on such
-    /// requests. They are also dropped once they may hold much of the connection's window.
+    /// Drops the queued events of ended streams, once they are many or may hold much of the connection's window. Left
+    /// in the queue, they would throttle a client that resets all its requests, which would then never hit the reset
+    /// limit.
     fn drop_dead_events(&mut self) {
         let live = self.connection.streams_live();
         let are_many =
@@ -343,8 +346,8 @@ impl RpcSession {
         None
     }
 
-    /// Returns the next event, `Writable` first. The others wait while the connection is delayed. New calls move to
-    /// `held_calls` while the client is behind, and go first once it has caught up.
+    /// Returns the next event. `Writable` comes first, and the others wait while the client is throttled for too many
+    /// resets. Under backpressure new calls move to `held_calls`, and they go first once it ends.
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });
@@ -403,14 +406,14 @@ impl RpcSession {
         has_space || self.connection.is_closed()
     }
 
-    /// True if requests that had to wait can continue.
+    /// True if there are deferred calls in `held_calls`, and they can now be delivered.
     pub(super) fn has_calls(&self) -> bool {
         !self.held_calls.is_empty() && self.delayed_until.is_none() && self.takes_calls()
     }
 
-    /// Converts a dequeued event, releases its window and memory, and decompresses its message. If that fails, so
-    /// does the request, and the result is `Undone`. Returns `None` if the request ended before the application saw
-    /// it, so that no work is done for it. A request that the application knows gets all of its events.
+    /// Converts a dequeued event for the application, and releases its window and memory. If decompression fails, so
+    /// does the request, and the result is `Undone`. Returns `None` if the stream has ended or its request was never
+    /// delivered, except for `Cancelled` and `DeadlineExceeded`.
     #[inline(always)]
     fn take_event(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
@@ -514,8 +517,8 @@ impl RpcSession {
         self.connection.wants_transmit()
     }
 
-    /// Reading resumes when the driver has taken events and the socket accepts responses. Neither depends on a
-    /// frame from the client.
+    /// False while too much output or too many events are queued. Both drain without further frames from the client,
+    /// so pausing reads cannot deadlock.
     pub(super) fn wants_read(&self) -> bool {
         self.connection.wants_read() && self.events.len() < EVENTS_WAITING_MAX
     }
@@ -707,8 +710,8 @@ impl RpcSession {
         }
     }
 
-    /// Assembles messages from a part of a gRPC body, and gives back the window that no queued event holds. `owed`
-    /// is the number of its bytes that still have to be given back to the connection's window.
+    /// Assembles messages from a part of a gRPC body, and credits the flow-control windows with the bytes that no
+    /// queued event holds. `owed` is how many of `bytes` have not been credited to the connection window yet.
     fn take_data(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
         // The bytes whose memory is free again, minus those held by queued events.
@@ -813,8 +816,8 @@ impl RpcSession {
         self.release_long(call.long());
     }
 
-    /// Queues the event for a complete message. A server stream's only message waits for the end of the request,
-    /// and a second one fails it. Returns the number of bytes whose window is held by an event.
+    /// Queues the event for a complete message, and returns the window bytes that the event holds, or 0 if there is
+    /// none. A server-streaming RPC's message waits for the end of the request, and a second one fails the RPC.
     fn handle_message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
         if let Err(status) = check_flag(framed.flag, call.encoding) {
@@ -857,8 +860,8 @@ impl RpcSession {
         self.push_message(stream, EventKind::Call, framed);
     }
 
-    /// Handles the client's half-close: reports a server stream's call or `HalfClosed`, and fails a request whose
-    /// message is missing or incomplete. A held stream only records it.
+    /// Handles the client's half-close. Queues the `Call` of a server-streaming RPC or `HalfClosed`, and fails a
+    /// request whose message is missing or incomplete. During `hold_messages`, this is deferred.
     fn handle_end(&mut self, key: SlabKey) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app_mut(key).expect("alive");
@@ -952,6 +955,7 @@ impl RpcSession {
         }
     }
 
+    /// Queues an event that has no message.
     fn push(&mut self, stream: StreamId, what: EventKind) {
         self.push_message(stream, what, FramedMessage { flag: 0, bytes: Box::default() });
     }
@@ -977,7 +981,7 @@ impl RpcSession {
     }
 }
 
-/// Checks if a message may have this flag, like `checkRecvPayload` of grpc-go.
+/// Validates a message's compressed flag against the call's encoding, like `checkRecvPayload` of grpc-go.
 fn check_flag(flag: u8, encoding: MessageEncoding) -> Result<(), Status> {
     match (flag, encoding) {
         (0, _) | (1, MessageEncoding::Gzip) => Ok(()),

@@ -82,7 +82,8 @@ impl WebSocket {
         }
     }
 
-    /// Passes on the next request, or handles a text that is not one. Returns false if more text is needed.
+    /// Parses the next request from the buffered text and queues its event in `json`. Invalid text half-closes or ends
+    /// the RPC. Returns false if there is no complete request.
     fn pass_request(&mut self, json: &mut JsonExchange) -> bool {
         let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
             return false;
@@ -233,7 +234,7 @@ impl Http1Session {
         Ok(false)
     }
 
-    /// Writes a part of a message. With `is_last`, the message ends there.
+    /// Writes a part of a WebSocket text message as one frame. With `is_last`, the message ends there.
     pub(super) fn write_text(&mut self, part: &[u8], is_last: bool) {
         let Some(socket) = &mut self.socket else { return };
         let kind = if socket.is_writing { kind::CONTINUATION } else { kind::TEXT };

@@ -120,8 +120,8 @@ pub fn partial_success(response: &[u8]) -> Option<(u64, String)> {
     (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// The minimum delay before a rejected request is retried; `None` if it must not be. `details` is the error's
-/// `google.rpc.Status`, in which a `RetryInfo` may give that delay.
+/// The minimum delay before retrying an export that failed with `code`, or `None` if it must not be retried. `details`
+/// is the error's `google.rpc.Status`, in which a `RetryInfo` may give that delay.
 pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
     use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};
     let details = proto::RpcStatus::decode(details).unwrap_or_default().details;

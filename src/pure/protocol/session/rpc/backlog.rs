@@ -46,8 +46,8 @@ impl RpcSession {
         }
     }
 
-    /// Returns the window of events that have left the queues. The extension is taken back first. That may let
-    /// queued long messages be admitted.
+    /// Credits the connection window with the `bytes` that dequeued events held. They first repay what `extend_window`
+    /// granted, which may let waiting long messages be admitted.
     #[inline]
     pub(super) fn release_window(&mut self, bytes: usize) {
         let repaid = self.backlog.extension.min(bytes);
@@ -59,7 +59,8 @@ impl RpcSession {
         }
     }
 
-    /// True if expired and cancelled calls may hold enough of the window to be worth a scan.
+    /// True if queued events hold over half of the connection window, and enough streams have ended to make a scan for
+    /// their events worthwhile.
     pub(super) fn may_reclaim_window(&self) -> bool {
         self.backlog.bytes > HELD_BYTES_MAX
             && self.events.len() + self.held_calls.len() <= self.ended_streams * SEARCHED_EVENTS_PER_STREAM

@@ -51,12 +51,13 @@ impl HttpCall {
         self.request_bytes
     }
 
+    /// The purpose and the bytes for which its JSON exchange is charged in the memory account.
     pub(super) fn charged(&self) -> (MemoryPurpose, usize) {
         self.charged
     }
 
-    /// The body bytes that are still expected. `window` is what the client may send without a window update. If
-    /// the length is unknown, the body may need `bytes_max` bytes once the window is used up.
+    /// The body bytes that are still expected. Without a `content-length`, that is 0 while the stream's `window` fits
+    /// a full frame, and then the rest of `bytes_max`.
     pub(super) fn missing_bytes(&self, window: usize, bytes_max: usize) -> usize {
         match self.body_bytes {
             _ if self.request.is_none() => 0,
@@ -154,7 +155,7 @@ impl RpcSession {
         self.push_held(stream, EventKind::Http, body.into_boxed_slice());
     }
 
-    /// Queues an event that holds as much of the connection's window as its message is long.
+    /// Queues an event, and withholds its message's framed length from the connection window until it is taken.
     fn push_held(&mut self, stream: StreamId, what: EventKind, bytes: Box<[u8]>) {
         self.connection.credit(-((PREFIX_BYTES + bytes.len()) as i64));
         self.push_message(stream, what, FramedMessage { flag: 0, bytes });
@@ -203,8 +204,7 @@ impl RpcSession {
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
     }
 
-    /// Records that the application has given its final response, and releases the request's memory. Returns the
-    /// request's HTTP state.
+    /// Marks the request as responded to, and releases its memory. Detaches and returns its HTTP state, if any.
     fn settle_http(&mut self, key: SlabKey) -> Option<Box<HttpCall>> {
         let call = self.connection.app_mut(key)?;
         let http = call.cold().http.take();
@@ -311,8 +311,8 @@ impl RpcSession {
         http.charged = (purpose, charged);
     }
 
-    /// Continues a JSON response after the client has read part of it. Returns false if the application needs no
-    /// `Writable` event.
+    /// Writes more of a stream's JSON response, if it has one, now that there is queue space. Returns true if the
+    /// application should get a `Writable` event, which is always the case for a gRPC stream.
     pub(super) fn resume_json_response(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.connection.find(stream) else { return true };
         if self.connection.app(key).and_then(StreamCall::http).is_none() {

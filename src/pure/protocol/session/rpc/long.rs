@@ -58,16 +58,16 @@ impl LongMessages {
         (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
     }
 
-    /// How long admitted messages may make no progress before more bytes are admitted. It doubles with them, so that
-    /// a long round trip or a busy client causes few doublings.
+    /// How long admitted messages may make no progress before `bytes_max` doubles. This timeout doubles too, so that a
+    /// long round trip or a busy client causes few doublings.
     fn stall_timeout(&self) -> Duration {
         Duration::from_millis(LONG_MESSAGE_PAUSE_MILLISECONDS << self.doublings)
     }
 }
 
 impl RpcSession {
-    /// Queues a message that does not fit into its stream's window, and admits it if it may be. For an admitted
-    /// message, records its progress and lends more window if padding has used some.
+    /// If the incoming message exceeds its stream's window, queues it for a larger window, which may be granted at
+    /// once. If it already has one, records its progress and replaces any window that padding has used up.
     pub(super) fn request_long_window(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);
@@ -113,8 +113,8 @@ impl RpcSession {
         self.connection.app_mut(key).expect("called for a live stream").cold().long = long;
     }
 
-    /// Admits long messages in the order in which they began. None is admitted while the window is extended.
-    /// Admitting a message lends its stream the window that it lacks.
+    /// Extends the stream windows of waiting long messages, oldest first, while their total fits the limit. Does
+    /// nothing while the connection window is extended by `extend_window`.
     pub(super) fn admit_long(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
             if let Some(call) = self.connection.app(key).filter(|call| call.long() == LongMessage::Queued) {
@@ -135,7 +135,7 @@ impl RpcSession {
         self.long.check_at = None;
     }
 
-    /// Admits more at a time if the admitted messages have stalled while others wait.
+    /// Doubles the limit on admitted long messages if they have made no progress while others wait.
     pub(super) fn check_long_stall(&mut self, now: Monotonic) {
         if self.long.check_at.is_none_or(|at| at > now) {
             return;

@@ -5,8 +5,8 @@ use super::super::events::{EventKind, pop};
 use super::{MemoryPurpose, RpcSession, SessionEvent};
 
 impl RpcSession {
-    /// Returns the next event, and sets aside the calls that `may_overtake` does not accept. Under backpressure or
-    /// while requests are delayed, only `Writable` events are returned.
+    /// Returns the next event, leaving the calls that `may_overtake` rejects in `held_calls`. Under backpressure or
+    /// while the client is throttled for resets, only `Writable` events are returned.
     pub(crate) fn poll_overtaking(
         &mut self,
         may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,

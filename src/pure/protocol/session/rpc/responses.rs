@@ -169,9 +169,8 @@ impl RpcSession {
         }
     }
 
-    /// Aborts a response and drops its queued data. If part of a message was already sent, the stream is reset, as
-    /// in grpc-go, because trailers in the middle of a message would look like a server error. Otherwise the
-    /// status is sent.
+    /// Aborts a response and drops its queued data. If a message may be half sent, the stream is reset with `reset`,
+    /// as in grpc-go, because trailers there would look like a server error. Otherwise it ends with `code` and `text`.
     pub(super) fn cut_response(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
         let call = self.connection.app(key).expect("called for a live stream");
         if call.http().is_some() {
@@ -189,7 +188,8 @@ impl RpcSession {
         self.end_response(key, code, text);
     }
 
-    /// Ends a request that violated a rule of gRPC. The application gets an event if it knows the request.
+    /// Aborts a request with `status` because of a client error. If the application is already handling the request,
+    /// it gets `Cancelled`.
     pub(super) fn fail(&mut self, key: SlabKey, status: &Status) {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app(key).expect("alive");

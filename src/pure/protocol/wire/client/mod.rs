@@ -148,7 +148,7 @@ impl GrpcClient {
         self.response_bytes_max = bytes_max;
     }
 
-    /// Starts a call. The previous call must have completed.
+    /// Starts a unary call, whose result comes from `receive`. The previous call must have completed.
     ///
     /// # Errors
     /// The connection accepts no further calls, but a new connection will.
@@ -351,8 +351,8 @@ impl GrpcClient {
         Ok(None)
     }
 
-    /// Credits `bytes` to the receive window of the connection (0) or the stream. Updates are batched over many
-    /// frames.
+    /// Credits `bytes` to the receive window of `stream`, where 0 means the connection. A WINDOW_UPDATE is sent once a
+    /// quarter of the window has accumulated.
     fn credit_window(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;

@@ -62,8 +62,8 @@ fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     question.build_bytes_vec().ok()
 }
 
-/// Decodes a message received after the query with id `number` for `name`. `by_datagram` is true if the query can
-/// be repeated over TCP when the response is truncated.
+/// Decodes a message received after the query with id `number` for `name`. `by_datagram` is true if it came over UDP,
+/// where a truncated response gives `Truncated`.
 pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> DnsOutcome {
     let is_answer = header_buffer::id(message) == Ok(number)
         && header_buffer::has_flags(message, PacketFlag::RESPONSE) == Ok(true);

@@ -90,7 +90,7 @@ impl RequestMetadata {
         texts.token.as_ref().or(texts.authorization.as_ref())
     }
 
-    /// The number of bytes in all values.
+    /// The bytes of memory that the metadata values and the trace context take.
     pub fn text_bytes(&self) -> usize {
         let trace = self.trace.as_ref().map_or(0, |trace| size_of::<TraceContext>() + trace.state.len());
         let Some(texts) = &self.texts else { return trace };
@@ -426,7 +426,8 @@ impl HeadReader {
         self.path.extend_from_slice(path);
     }
 
-    /// `value` is the subtype if the content type is `valid`, and otherwise the whole value, for the error text.
+    /// Records `content-type`. If it is `valid` for gRPC, `value` is its subtype. Otherwise `value` is the whole field
+    /// value, for the error text.
     fn set_content_type(&mut self, valid: bool, value: &[u8]) {
         if valid {
             self.content_type_valid = true;
@@ -438,7 +439,7 @@ impl HeadReader {
         }
     }
 
-    /// `None` is an unsupported encoding, whose `name` is kept for the error text.
+    /// Records `grpc-encoding`. `None` is an unsupported encoding, whose `name` is kept for the error text.
     fn set_encoding(&mut self, encoding: Option<MessageEncoding>, name: &[u8]) {
         self.encoding = encoding;
         if encoding.is_none() {
@@ -630,7 +631,8 @@ fn unpack_rpc(tag: u32) -> PathTarget {
     PathTarget::Rpc { route: tag as u16, kind }
 }
 
-/// Keeps the first value of a field, sharing the previous request's allocation if they are equal.
+/// Stores `value` in `target`, unless an earlier field has set it. `last` caches the previous request's value, whose
+/// allocation is reused if they are equal.
 fn keep_first(target: &mut Option<Arc<[u8]>>, last: &mut Option<Arc<[u8]>>, value: &[u8]) {
     if target.is_some() {
         return;

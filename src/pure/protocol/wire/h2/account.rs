@@ -23,9 +23,9 @@ impl MemoryPressure {
     pub const CLIENT_TEXT: &str =
         "etchd: the member is buffering too many bytes for this client (--client-max-bytes)";
 
-    /// The limit, if any, that rejects an unfinished request which has just grown to `own` bytes. `unfinished` is
-    /// the total of its connection's unfinished requests. The per-client limit does not cap a single request, so
-    /// it applies only if the client is over it without this one.
+    /// The memory limit, if any, for which an unfinished request of `own` bytes must be rejected. `unfinished` is the
+    /// total of its connection's unfinished requests. The per-client limit does not cap a single request, so it
+    /// applies only if the client exceeds it even without this one.
     pub fn rejects(self, own: usize, unfinished: usize) -> Option<ClientLimit> {
         if self.is_shard_full {
             return Some(ClientLimit::Memory);

@@ -438,8 +438,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Charges a reset for work that was dropped because of the client, although it sent no RST_STREAM. Returns
-    /// false, and closes the connection, if that has happened too often.
+    /// Counts a request that was aborted through the client's fault against the limit on resets, like an RST_STREAM.
+    /// Returns false, and closes the connection, if that limit is exceeded.
     pub fn charge_reset(&mut self) -> bool {
         let admitted = self.resets.take(self.received_at);
         if !admitted {
@@ -448,7 +448,7 @@ impl<T: Default> H2Connection<T> {
         admitted
     }
 
-    /// The time until which new requests have to wait, because too many earlier ones ended early.
+    /// The time until which the client's requests are throttled for too many resets. `None` if they are not.
     pub fn delayed_until(&mut self, now: Monotonic) -> Option<Monotonic> {
         let delayed = self.resets.missing(now) > RESETS_UNDELAYED_MAX;
         delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
@@ -567,8 +567,8 @@ impl<T: Default> H2Connection<T> {
         self.streams.get(key).map_or(0, |stream| usize::try_from(stream.receive_window).unwrap_or(0))
     }
 
-    /// Extends a stream's window in advance. The bytes that then arrive are credited as usual, which repays the
-    /// loan.
+    /// Sends a WINDOW_UPDATE for `bytes` that the stream has not received yet. Later `credit_stream` calls repay them
+    /// before they open the window further.
     pub fn lend_window(&mut self, key: SlabKey, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if bytes > 0 && stream.state == StreamState::Open {
@@ -615,8 +615,8 @@ impl<T: Default> H2Connection<T> {
         Some(stream)
     }
 
-    /// Counts a stream that has become endless, and advertises more streams if too few are left for other
-    /// calls.
+    /// Counts a stream marked by `set_endless`, such as a watch. Raises MAX_CONCURRENT_STREAMS if such streams leave
+    /// too few for other calls.
     pub(super) fn count_endless(&mut self) {
         self.endless_streams += 1;
         let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);
@@ -626,7 +626,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Records that we rejected a stream before it became live. The client does not know that yet.
+    /// Records that we reset a stream before it became live, so that its frames still in flight are tolerated.
     fn remember_early(&mut self, id: u32) {
         self.streams.remember(id, FinishKind::Early);
         self.late_frames.stream_ended();

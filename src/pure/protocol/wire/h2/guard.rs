@@ -43,7 +43,7 @@ impl TokenBucket {
         self.tokens_max - self.tokens
     }
 
-    /// The time at which at most `missing` tokens will be missing, if none are taken or earned until then.
+    /// When the bucket will have refilled to within `missing` tokens of full, if none are taken or earned meanwhile.
     pub fn refilled_until(&self, missing: u32) -> Monotonic {
         let due = (self.tokens_max - self.tokens).saturating_sub(missing);
         self.refilled_at + self.per_token() * due
@@ -83,8 +83,8 @@ pub struct ResetExemption {
 }
 
 impl ResetExemption {
-    /// Records that input has arrived. The previous input arrived at `before`, and opened the streams up to
-    /// `stream_last`.
+    /// Updates which streams are old enough to be reset for free, when input arrives at `now`. The previous input
+    /// arrived at `before`, and `stream_last` is the highest stream id that it or earlier input opened.
     #[inline]
     pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
         let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
@@ -96,7 +96,7 @@ impl ResetExemption {
         }
     }
 
-    /// True if the stream has been open for `RESET_FREE_MILLISECONDS`.
+    /// True if the stream is known to have been open for `RESET_FREE_MILLISECONDS`.
     pub fn has_waited(&self, stream: u32) -> bool {
         stream <= self.old_up_to
     }
@@ -110,7 +110,7 @@ pub struct LateFrames {
 }
 
 impl LateFrames {
-    /// Notes that we ended a stream which the client may not have ended.
+    /// Raises the allowance for late frames, because we ended a stream on which the client may still be sending.
     pub fn stream_ended(&mut self) {
         self.expected = (self.expected + LATE_FRAMES_PER_STREAM).min(LATE_FRAMES_MAX);
     }
@@ -138,7 +138,7 @@ impl WindowExemption {
         self.bytes += bytes as u64;
     }
 
-    /// Counts a WINDOW_UPDATE. False if no sent bytes are left to justify it.
+    /// Charges a WINDOW_UPDATE against the bytes sent. False if too few are left to exempt it from the rate limit.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         let left = self.bytes.checked_sub(RETURNED_BYTES_PER_UPDATE);

@@ -114,7 +114,7 @@ impl<S: FieldSink> FieldSink for HeaderValidator<'_, S> {
     }
 }
 
-/// Finds the rule for one field.
+/// Classifies a header field as one of the `rule` constants: a pseudo-header, `content-length`, regular or forbidden.
 fn rule_of(name: &[u8], value: &[u8]) -> u8 {
     if !valid_value(value) {
         return rule::FORBIDDEN;

@@ -62,7 +62,7 @@ impl<T: Default> H2Connection<T> {
         self.queue_copied(key, true, write);
     }
 
-    /// With `begins_frame`, the bytes that `write` appends start a new DATA frame.
+    /// Queues the bytes that `write` appends to the stream's buffer. With `begins_frame`, they start a new DATA frame.
     #[inline]
     fn queue_copied(&mut self, key: SlabKey, begins_frame: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(length) = self.with_outbound(key, |out| {
@@ -104,6 +104,8 @@ impl<T: Default> H2Connection<T> {
         self.make_ready(key);
     }
 
+    /// Subtracts bytes that have left a stream's queue from the connection's totals. `is_endless` is that stream's
+    /// flag from `set_endless`.
     pub(super) fn note_unqueued(&mut self, is_endless: bool, length: usize) {
         self.queued_bytes -= length;
         self.endless_queued_bytes -= if is_endless { length } else { 0 };
@@ -173,7 +175,8 @@ impl<T: Default> H2Connection<T> {
         true
     }
 
-    /// Counts a DATA frame as sent if it may be appended to the output now, and returns the id of its stream.
+    /// Charges the send windows for a DATA frame that bypasses the stream's queue, and returns the stream's id.
+    /// Returns `None`, having done nothing, if the frame cannot be appended to the output now.
     #[inline]
     fn reserve_direct_frame(&mut self, key: SlabKey, length: usize) -> Option<u32> {
         let stream = self.streams.get_mut(key)?;
@@ -201,7 +204,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Ends a stream with RST_STREAM and drops everything that is queued on it.
+    /// Ends a stream with RST_STREAM and drops its queue. Returns its application data, or `None` if it was not live.
     pub fn reset(&mut self, key: SlabKey, code: H2ErrorCode) -> Option<T> {
         let stream = self.remove(key, FinishKind::Early)?;
         self.counters.resets_sent += 1;
@@ -238,7 +241,7 @@ impl<T: Default> H2Connection<T> {
         streams.filter(|stream| stream.out.is_some()).map(|stream| StreamId(stream.id))
     }
 
-    /// The pieces that are queued on a stream. Shared memory may be replaced by a copy of itself.
+    /// The pieces that are queued on a stream. The caller may replace shared pieces with copies.
     pub fn queued_pieces(&mut self, key: SlabKey) -> &mut [ResponsePiece] {
         let out = self.streams.get_mut(key).and_then(|stream| stream.out.as_mut());
         out.map(|out| out.queue.make_contiguous()).unwrap_or_default()
@@ -296,8 +299,9 @@ impl<T: Default> H2Connection<T> {
         self.output.len() + ready.map(H2Stream::queue_bytes).sum::<usize>() > ready_bytes_max
     }
 
-    /// True if streams that the client has paused may exceed the memory limit for responses. A client whose
-    /// initial window is smaller than one frame has not paused anything: it is not reading responses at all.
+    /// True if responses blocked on their stream's window may use the higher `stalled` limit. That needs no memory
+    /// pressure, and an initial window of at least one frame: with less, the client is not pausing streams but reading
+    /// nothing at all.
     fn has_memory_for_paused_streams(&self) -> bool {
         self.pressure == MemoryPressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
@@ -408,8 +412,8 @@ impl<T: Default> H2Connection<T> {
         true
     }
 
-    /// Charges sent DATA to the connection's window, and credits the rate limits for the frames that it may
-    /// provoke.
+    /// Charges sent DATA to the connection's window, and relaxes the rate limits for the PINGs and WINDOW_UPDATEs that
+    /// the client may send in return.
     fn note_data_sent(&mut self, bytes: usize, frames: u32) {
         self.send_window -= bytes as i64;
         self.counters.data_bytes_sent += bytes as u64;
@@ -418,7 +422,8 @@ impl<T: Default> H2Connection<T> {
         self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
-    /// Ends a response whose queue is empty, unless `end` is `Unknown`.
+    /// Writes the trailers or the empty DATA frame that ends a response whose queue is empty, and removes the stream.
+    /// Does nothing for `Unknown`.
     fn write_end(&mut self, key: SlabKey, end: ResponseEnd) {
         let id = self.streams.get(key).expect("called for a live stream").id;
         match end {
@@ -430,8 +435,8 @@ impl<T: Default> H2Connection<T> {
         self.finish_local(key);
     }
 
-    /// Finishes a stream after our side has ended. If the client is still sending, the stream is reset (RFC 9113,
-    /// section 8.1).
+    /// Removes a stream whose response is complete. If the client is still sending, it gets RST_STREAM with NO_ERROR
+    /// (RFC 9113, section 8.1).
     fn finish_local(&mut self, key: SlabKey) {
         let Some(stream) = self.streams.get(key) else { return };
         let finish = match stream.state {

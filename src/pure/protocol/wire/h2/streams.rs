@@ -143,7 +143,7 @@ impl OutboundData {
         freed
     }
 
-    /// Turns the tail into a piece, because the next piece cannot be copied into it.
+    /// Moves the coalesced bytes in `tail` to the end of `queue`, so that later pieces are sent after them.
     pub(super) fn close_tail(&mut self) {
         if !self.tail.is_empty() {
             self.queue.push_back(ResponsePiece::from(std::mem::take(&mut self.tail)));
@@ -266,7 +266,7 @@ impl<T> StreamTable<T> {
     /// Bytes of memory that each stream takes, without the parts that are allocated separately.
     pub(super) const BYTES_EACH: usize = size_of::<(u32, Option<H2Stream<T>>)>() + INDEX_BYTES;
 
-    /// `seed` makes it impossible for clients to predict which ids collide in the index.
+    /// Creates an empty table. `seed` keeps clients from predicting which ids collide in the index.
     pub(super) fn new(seed: u64) -> StreamTable<T> {
         StreamTable {
             slab: Slab::default(),

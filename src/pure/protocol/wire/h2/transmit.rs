@@ -113,7 +113,7 @@ impl Transmit {
         self.bytes = 0;
     }
 
-    /// Takes everything out: the memory of the copied parts, and the parts in their order.
+    /// Empties the transmit. Returns the buffer that `Copied` ranges refer to, and the parts in order.
     pub fn take(&mut self) -> (Vec<u8>, std::vec::Drain<'_, TransmitPart>) {
         self.bytes = 0;
         (std::mem::take(&mut self.copied), self.parts.drain(..))
@@ -153,8 +153,8 @@ impl Transmit {
         self.bytes < self.bytes_max && self.parts.len() < self.parts_max
     }
 
-    /// True if this many referenced pieces can be added, each after some copied bytes, and further copied
-    /// bytes at the end. The first piece can always be added, so that there is progress with any `parts_max`.
+    /// True if `pieces` more zero-copy pieces fit within `parts_max`, counting a copied part before each and one at
+    /// the end. The first piece always fits, so that there is progress with any `parts_max`.
     pub(super) fn has_parts_space(&self, pieces: usize) -> bool {
         let parts = self.parts.len() + 2 * pieces + 1;
         parts <= self.parts_max || self.parts.len() <= 1 && pieces <= 1
@@ -171,7 +171,7 @@ impl Transmit {
         }
     }
 
-    /// Lets `write` append copied bytes.
+    /// Calls `write` to append to the copy buffer, and adds those bytes to the parts to send.
     pub(crate) fn copy(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.copied.len();
         write(&mut self.copied);

@@ -144,9 +144,9 @@ impl HpackDecoder {
         Ok(left.is_some())
     }
 
-    /// Computes the outline of a block without changing the dynamic table. Returns `None` if the block has none:
-    /// it is malformed or long, or it has a literal field other than `varying` that enters the dynamic table or
-    /// whose name is not in the static one.
+    /// Computes a block's outline, the cache key for its headers, without changing the dynamic table. `varying` names
+    /// the one field whose value may differ between requests. Returns `None` if the block is malformed or long, or if
+    /// another literal field enters the dynamic table or has a name outside the static one.
     ///
     /// Either [`HpackDecoder::decode`] or [`HpackDecoder::pass_over`] has to follow.
     #[inline]
@@ -167,6 +167,7 @@ impl HpackDecoder {
         &self.outline
     }
 
+    /// Parses the block for `outline`, when it is not a byte-for-byte repeat of the previous one.
     fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         self.outline.clear();
         let (mut rest, mut found) = (block, OutlineInfo::default());
@@ -214,12 +215,13 @@ impl HpackDecoder {
         Some(found)
     }
 
-    /// The value of the varying field in the block that was just outlined.
+    /// The value of the `varying` field in the block just passed to `outline`, if it has that field as a literal.
     pub fn varying_value(&self, outlined: OutlineInfo) -> Option<&[u8]> {
         outlined.varying_name_bytes.map(|name_bytes| &self.scratch[name_bytes..])
     }
 
-    /// Applies the dynamic table changes of the block just outlined, without passing any field to `sink`.
+    /// Skips decoding the block just passed to `outline`, but still applies its dynamic table insertion, if any.
+    /// `sink` only classifies that entry.
     pub fn pass_over(&mut self, outlined: OutlineInfo, sink: &impl FieldSink) {
         if let OutlineInfo { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
             let (name, value) = self.scratch.split_at(name_bytes);
@@ -310,8 +312,8 @@ impl HpackDecoder {
         Ok(name_bytes)
     }
 
-    /// Adds the literal in the buffer as described in section 4.4: old entries are evicted first. An entry
-    /// that is larger than the table empties the table and is not added.
+    /// Adds the field in `scratch` to the dynamic table, evicting old entries first (section 4.4). A field that is
+    /// larger than the table empties the table and is not added.
     fn insert(&mut self, name_bytes: usize, tag: u32) {
         let size = self.scratch.len() + ENTRY_OVERHEAD_BYTES;
         let mut spare = self.shrink_to(self.table_bytes_max.saturating_sub(size)).unwrap_or_default();

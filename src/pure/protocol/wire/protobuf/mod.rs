@@ -134,7 +134,7 @@ impl<'a> FieldReader<'a> {
         Ok(Some(ProtoField { number, value }))
     }
 
-    /// Reads a value of a wire type that etcd's requests do not have.
+    /// Reads a fixed-width value or skips a group. etcd's requests use neither, so this is the cold path.
     #[cold]
     fn rare_value(&mut self, number: u32, wire_type: u8) -> Result<FieldValue<'a>, DecodeError> {
         match wire_type {
@@ -275,7 +275,7 @@ impl NestingDepth {
         NestingDepth(self.0 + more)
     }
 
-    /// The number of levels from this message to the innermost one that is allowed.
+    /// The number of nesting levels that are still allowed, including the current message.
     pub const fn levels(self) -> usize {
         self.0
     }

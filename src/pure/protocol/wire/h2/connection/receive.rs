@@ -248,8 +248,8 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Done)
     }
 
-    /// Validates the header of a DATA frame and charges the windows. The window of a skipped frame is credited
-    /// back.
+    /// Validates the header of a DATA frame, and subtracts its length from the receive windows. A frame that will be
+    /// skipped is credited back to the connection window at once.
     fn begin_data(&mut self, now: Monotonic, head: FrameHead) -> Result<DataPart, H2Error> {
         let length = head.length as usize;
         if head.stream == 0 {
@@ -401,6 +401,7 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Done)
     }
 
+    /// Stores an incomplete header block until its next CONTINUATION frame, and charges its memory.
     fn keep_block(&mut self, block: HeaderBlock) {
         self.account.charge(MemoryPurpose::Messages, block.bytes.capacity());
         self.block = Some(block);
@@ -560,8 +561,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Removes the stream that an RST_STREAM names. This counts against the reset limit, unless the stream is old
-    /// or the client has read its share of the response.
+    /// Handles RST_STREAM by removing its stream. This counts against the reset limit, unless the stream has been open
+    /// for a while or a fair share of its response was sent.
     fn handle_reset(
         &mut self,
         now: Monotonic,
@@ -585,8 +586,8 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Give(H2Event::Gone { stream: StreamId(stream.id), app: stream.app }))
     }
 
-    /// Handles a frame for a stream that is not live. It is an error if the stream was never opened. Otherwise it
-    /// counts as a frame without effect, unless it may have been in flight when we ended the stream.
+    /// Handles a frame for a stream that is not live. Fails with the text `what` if the stream was never opened.
+    /// Otherwise the frame is rate-limited by `charge_late`.
     fn handle_absent_stream(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
         self.check_not_idle(id, what)?;
         self.charge_late(now)
@@ -600,7 +601,7 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
-    /// Grows a send window. An update that neither unblocks data nor returns sent bytes is a frame without effect.
+    /// Grows a send window. An update that neither unblocks data nor matches sent bytes is rate-limited.
     fn handle_window_update(
         &mut self,
         now: Monotonic,
@@ -717,12 +718,13 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
-    /// Counts a frame on a closed stream as one without effect, once the allowance for late frames is used up.
+    /// Counts a frame for a closed stream: first against the allowance for frames that were still in flight, and then
+    /// against the rate limit of `charge_cheap`.
     fn charge_late(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
     }
 
-    /// Counts a frame without effect, and fails if there were too many.
+    /// Takes a token from the rate limit on frames that do no useful work, such as PING. Fails if there is none.
     fn charge_cheap(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.cheap_frames.take(now) {
             return Ok(());
