@@ -28,7 +28,7 @@ fn dispatch() {
     let is_etcdctl = arguments.first().is_some_and(|name| Path::new(name).ends_with("etcdctl"));
     let words = arguments.get(1..).unwrap_or_default();
     std::process::exit(match find_command(COMMANDS, words) {
-        Some((command, rest)) if is_etcdctl && command.is_of_etcdctl() => {
+        Some((command, rest)) if is_etcdctl && command.exists_in_etcdctl() => {
             run("etcdctl", command, &rest).unwrap_or_else(|problem| keys::etcdctl::reject(&problem))
         }
         _ if is_etcdctl => keys::etcdctl::without_command(words),

@@ -52,7 +52,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(inspect_snapshot(directory));
     }
     if let Some(file) = path("export")? {
-        return Ok(save(directory, log, file, &safeguards));
+        return Ok(export_snapshot(directory, log, file, &safeguards));
     }
     let mut report = String::new();
     let found = examine(&DataDirLayout::resolve(directory, log), StartFlags::default(), &mut report);
@@ -107,7 +107,7 @@ fn print(report: &str) -> i32 {
 
 /// Exports the data as the snapshot `file`. `log` is the WAL directory, if it is separate. Returns the exit code: 0, 3
 /// if some data is lost, or 1 if nothing was saved.
-fn save(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &RecoverySafeguards) -> i32 {
+fn export_snapshot(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &RecoverySafeguards) -> i32 {
     match rescue::export(directory, log, file, safeguards) {
         Ok(ExportResult { report, is_whole: true }) => print(&report),
         Ok(ExportResult { report, is_whole: false }) => 3.max(print(&format!(

@@ -95,7 +95,7 @@ pub fn value_separator(word: &str, value: &str) -> &'static str {
 
 impl Command {
     /// True if etcdctl also has this command.
-    pub fn is_of_etcdctl(&self) -> bool {
+    pub fn exists_in_etcdctl(&self) -> bool {
         self.rows.contains(&SEE_ETCDCTL)
     }
 

@@ -205,7 +205,7 @@ fn unknown_flag_error(command: &Command, argument: &OsStr, name: &str) -> String
     let known = command.rows.iter().filter_map(HelpRow::flag).map(|(flag, _)| flag);
     let hint = match nearest(name, known) {
         Some(known) => format!(" (did you mean --{known}?)"),
-        None if !command.is_of_etcdctl() => String::new(),
+        None if !command.exists_in_etcdctl() => String::new(),
         None if flag.starts_with("--") || name.len() == 1 && !name.starts_with(char::is_numeric) => {
             format!(" (etcdctl {} has more flags, and works with etchd)", command.name)
         }

@@ -97,10 +97,10 @@ fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
 }
 
 /// Reads the endpoints and connection settings from the flags, or else from etcdctl's environment variables.
-/// `usual_timeout` is the default of `--command-timeout`.
+/// `default_timeout` is the default of `--command-timeout`.
 fn read_connection_settings(
     line: &CommandLine,
-    usual_timeout: Duration,
+    default_timeout: Duration,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Vec<String>, ClientOptions), String> {
     let flag = |name: &str| setting_in(line, name, variable);
@@ -130,7 +130,7 @@ fn read_connection_settings(
         _ => LoginCredentials { user, password },
     };
     let timeout = match flag("command-timeout")?.as_str() {
-        "" => usual_timeout,
+        "" => default_timeout,
         text => spans::above_zero("command-timeout", text)?,
     };
     let dial_timeout = match flag("dial-timeout")?.as_str() {
@@ -172,17 +172,17 @@ pub struct RemoteServers {
 
 impl RemoteServers {
     /// Reads the endpoints and connection settings from the flags and the environment. Prompts for the password if
-    /// only a user is given. `usual_timeout` is the default of `--command-timeout`.
+    /// only a user is given. `default_timeout` is the default of `--command-timeout`.
     ///
     /// # Errors
     /// An argument, or a file that one names, is invalid.
-    pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<RemoteServers, String> {
+    pub fn of(line: &CommandLine, default_timeout: Duration) -> Result<RemoteServers, String> {
         reject_variables(&["discovery-srv", "auth-jwt-token"])?;
-        let (endpoints, mut access) = read_connection_settings(line, usual_timeout, &env_var_lossy)?;
+        let (endpoints, mut access) = read_connection_settings(line, default_timeout, &env_var_lossy)?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = prompt_for_password()?;
         }
-        let tls = tls::TlsClient::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
+        let tls = tls::TlsClient::new(&access.security).map_err(|why| prefix_with_tls_flags(&why, &access.security))?;
         Ok(RemoteServers { endpoints, tls: Arc::new(tls), access })
     }
 
@@ -271,7 +271,7 @@ impl RemoteServers {
         AuthenticatedConnection::open(access, &self.tls, endpoint).map_err(|error| match error {
             OpenError::LoginRejected(why) | OpenError::Failed(why) => visible(why),
             OpenError::Tls(mismatch, why) => {
-                visible(advice(&mismatch, &why, endpoint, &self.access.security))
+                visible(tls_mismatch_advice(&mismatch, &why, endpoint, &self.access.security))
             }
         })
     }
@@ -361,14 +361,14 @@ pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Prefixes the error about an unusable TLS file with `--cacert`, or with `--cert and --key`.
-fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
+fn prefix_with_tls_flags(why: &str, security: &tls::ClientSettings) -> String {
     let is_about = |path: &PathBuf| why.contains(&format!(" {}:", path.display()));
     let flags = if security.ca_file.as_ref().is_some_and(is_about) { "--cacert" } else { "--cert and --key" };
     format!("{flags}: {why}")
 }
 
 /// Describes a TLS mismatch, and the flag that fixes it. `why` is the connection's error.
-fn advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
+fn tls_mismatch_advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
     match (mismatch, &security.ca_file) {

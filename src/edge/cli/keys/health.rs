@@ -28,16 +28,16 @@ pub fn health(line: &CommandLine) -> Result<i32, String> {
     let client = CommandClient::of(line)?;
     let servers = &client.servers;
     if !parse_bool_flag("cluster", &setting(line, "cluster")?)? {
-        return Ok(report(servers, &servers.endpoints));
+        return Ok(check_endpoints(servers, &servers.endpoints));
     }
     Ok(client.send_request(Rpc::MemberList, &[], |list: MemberListResponse| {
         let urls: Vec<String> = list.members.into_iter().flat_map(|member| member.client_urls).collect();
-        report(servers, &urls)
+        check_endpoints(servers, &urls)
     }))
 }
 
 /// Checks all endpoints at once, prints a line for each, and returns the exit code.
-fn report(servers: &RemoteServers, endpoints: &[String]) -> i32 {
+fn check_endpoints(servers: &RemoteServers, endpoints: &[String]) -> i32 {
     let mut code = 0;
     thread::scope(|scope| {
         let checks: Vec<_> =

@@ -30,12 +30,12 @@ use etchd_tool::remote::range_of_prefix;
 /// # Errors
 /// The arguments are invalid.
 pub fn get(line: &CommandLine) -> Result<i32, String> {
-    let (key, range_end) = range(line)?;
+    let (key, range_end) = parse_key_range(line)?;
     let request = RangeRequest {
         key: key.into(),
         range_end: range_end.into(),
-        limit: number(line, "limit")?,
-        revision: number(line, "rev")?,
+        limit: parse_number_flag(line, "limit")?,
+        revision: parse_number_flag(line, "rev")?,
         serializable: line.choice("consistency", &[(false, "l"), (true, "s")])?,
         keys_only: line.is_set("keys-only")?,
         ..RangeRequest::default()
@@ -44,7 +44,7 @@ pub fn get(line: &CommandLine) -> Result<i32, String> {
     let first = usize::from(line.is_set("print-value-only")?);
     send_request(line, Rpc::Range, &request, |response: RangeResponse| {
         let lines = response.kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]].into_iter().skip(first));
-        print_bytes(&shown(lines))
+        print_bytes(&format_lines(lines))
     })
 }
 
@@ -71,7 +71,7 @@ pub fn put(line: &CommandLine) -> Result<i32, String> {
 /// # Errors
 /// The arguments are invalid.
 pub fn del(line: &CommandLine) -> Result<i32, String> {
-    let (key, range_end) = range(line)?;
+    let (key, range_end) = parse_key_range(line)?;
     let request = DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
     send_request(line, Rpc::DeleteRange, &request, |response: DeleteRangeResponse| {
         print_bytes(format!("{}\n", response.deleted).as_bytes())
@@ -94,7 +94,7 @@ fn read_value() -> Result<Vec<u8>, String> {
 }
 
 /// Returns the `key` and `range_end` that the key argument and `--prefix` select.
-fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
+fn parse_key_range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
     let key = match line.words()[..] {
         [key] => key.as_bytes().to_vec(),
         [] => return Err("expected a key; use \"\" --prefix to match all keys".to_owned()),
@@ -114,14 +114,14 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
 }
 
 /// The value of a flag with a count or a revision, or 0 without the flag.
-fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
+fn parse_number_flag(line: &CommandLine, flag: &str) -> Result<i64, String> {
     let text = line.text(flag)?.unwrap_or("0");
     let number = text.parse().ok().filter(|number| *number >= 0);
     number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: expected a non-negative integer"))
 }
 
 /// Formats keys and values for stdout, one per line. They are escaped only for a terminal.
-fn shown<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+fn format_lines<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let (is_terminal, mut output) = (stdout().is_terminal(), Vec::new());
     for line in lines {
         if is_terminal {

@@ -110,7 +110,7 @@ impl CommandClient {
             Rpc::Range | Rpc::MemberList => RequestFailure::OfServer(why),
             _ => RequestFailure::Final(format!("{why}; the change may or may not have been made")),
         };
-        self.with_any(|connection| match call(connection, rpc, request) {
+        self.try_each_server(|connection| match call(connection, rpc, request) {
             Ok(response) => Ok(show(response)),
             Err(error) if error.is_of_learner() => Err(RequestFailure::OfServer(error.to_string())),
             Err(CallError::Failed(why)) => Err(no_response(why)),
@@ -123,7 +123,7 @@ impl CommandClient {
 
     /// Tries `work` on each server in turn. Returns its exit code, or prints the failures and returns 1. While all
     /// of them reject the connection, the round is repeated, up to `CONNECT_ROUNDS_MAX` times.
-    pub(super) fn with_any(
+    pub(super) fn try_each_server(
         &self,
         mut work: impl FnMut(&mut AuthenticatedConnection) -> Result<i32, RequestFailure>,
     ) -> i32 {
@@ -140,23 +140,23 @@ impl CommandClient {
                     Err(RequestFailure::OfServer(why)) => failures.push((endpoint, why)),
                     Err(RequestFailure::Final(why)) => {
                         failures.push((endpoint, why));
-                        return report(&failures);
+                        return print_failures(&failures);
                     }
                 }
             }
             if failures.iter().any(|(_, why)| why != CONNECTION_REFUSED) {
-                return report(&failures);
+                return print_failures(&failures);
             }
             sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
         }
-        let code = report(&failures);
+        let code = print_failures(&failures);
         complain("Start a server with etchd, or specify a running one with --endpoints HOST:PORT.");
         code
     }
 }
 
 /// Prints why each server has failed, and returns the exit code.
-fn report(failures: &[(String, String)]) -> i32 {
+fn print_failures(failures: &[(String, String)]) -> i32 {
     for (endpoint, why) in failures {
         complain(&visible(format!("etchd: {endpoint}: {why}")));
     }

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
 
 use super::server::{CommandClient, RequestFailure};
-use super::{number, range, shown};
+use super::{parse_number_flag, parse_key_range, format_lines};
 use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
@@ -24,15 +24,15 @@ use etchd_tool::remote::{decode, reject_variables};
 /// The arguments are invalid.
 pub fn watch(line: &CommandLine) -> Result<i32, String> {
     reject_variables(&["watch-key", "watch-range-end"])?;
-    let (key, range_end) = range(line)?;
-    let start_revision = number(line, "rev")?;
+    let (key, range_end) = parse_key_range(line)?;
+    let start_revision = parse_number_flag(line, "rev")?;
     let request = encode(&WatchRequest::Create(WatchCreateRequest {
         key: key.into(),
         range_end: range_end.into(),
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    Ok(CommandClient::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
+    Ok(CommandClient::of(line)?.try_each_server(|connection| follow(connection, &request, start_revision)))
 }
 
 /// Opens the watch, and prints its events. Returns `Ok` only when the output pipe is closed. `start` is the
@@ -76,7 +76,7 @@ fn follow(
             let kind: &[u8] = if event.is_delete { b"DELETE" } else { b"PUT" };
             [kind, &event.kv.key[..], &event.kv.value[..]]
         });
-        match stdout().write_all(&shown(lines)) {
+        match stdout().write_all(&format_lines(lines)) {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(0),
             Err(error) => return Err(RequestFailure::Final(format!("failed to write the output: {error}"))),

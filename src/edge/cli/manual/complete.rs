@@ -107,7 +107,7 @@ pub(super) fn complete(typed: &[&str]) -> Completions {
         let settings = settings.into_iter().map(|word| (format!("{}=", word.name), word.help));
         return Completions(settings.collect(), CompletionDirective::NothingYet);
     }
-    let operand = ValueHint::named(command.arguments.split(' ').next().unwrap_or_default());
+    let operand = ValueHint::from_placeholder(command.arguments.split(' ').next().unwrap_or_default());
     let more = if matches!(operand, ValueHint::File | ValueHint::Directory) {
         operand.complete(begun).1
     } else {

@@ -34,7 +34,7 @@ pub(super) fn page(date: &str) -> String {
     for group in HelpGroup::ALL {
         page.0.control("SS", [group.title()]);
         for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != FlagSupport::Legacy) {
-            page.word(&format!("--{}", flag.name), &ValueHint::of(flag), meaning(flag));
+            page.word(&format!("--{}", flag.name), &ValueHint::of(flag), flag_description(flag));
         }
     }
     page.examples("etchd", EXAMPLES);
@@ -114,14 +114,14 @@ impl ManPage {
 
     /// Adds the entry for a flag or setting, headed by its name and its value's placeholder.
     fn word(&mut self, name: &str, value: &ValueHint, help: Vec<Inline>) {
-        let value = value.shown();
+        let value = value.placeholder();
         let sign = value_separator(name, &value);
         self.item([bold(name), roman(sign), italic(value)], help);
     }
 }
 
 /// A flag's help text, with its default and whether it is ignored or removed.
-fn meaning(flag: &Flag) -> Vec<Inline> {
+fn flag_description(flag: &Flag) -> Vec<Inline> {
     let mut text = vec![roman(flag.help)];
     if !flag.default.is_empty() {
         text.extend([roman(" The default is "), bold(flag.default), roman(".")]);

@@ -15,7 +15,7 @@ fn row(flag: &Flag) -> String {
         FlagSupport::Ignored => "**No effect.** ",
         FlagSupport::Gone(_) => "**Removed.** ",
     };
-    let (value, default) = (code(&ValueHint::of(flag).shown()), code(flag.default));
+    let (value, default) = (code(&ValueHint::of(flag).placeholder()), code(flag.default));
     format!("| `--{}` | {value} | {default} | {status}{} |\n", flag.name, cell(flag.help))
 }
 

@@ -29,7 +29,7 @@ pub(super) enum ValueHint {
 
 impl ValueHint {
     /// The value type for a placeholder in the table of commands.
-    pub(super) fn named(text: &str) -> ValueHint {
+    pub(super) fn from_placeholder(text: &str) -> ValueHint {
         match text {
             "" => ValueHint::Switch,
             "DIR" => ValueHint::Directory,
@@ -44,11 +44,11 @@ impl ValueHint {
         let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         // These flags validate their own values, so their `FlagKind` does not list them.
         match flag.name {
-            "auto-compaction-mode" => return ValueHint::named("periodic|revision"),
-            "log-format" => return ValueHint::named("json|console"),
-            "log-level" => return ValueHint::named("debug|info|warn|error|panic|fatal"),
-            "metrics" => return ValueHint::named("basic|extensive"),
-            "tls-min-version" | "tls-max-version" => return ValueHint::named("TLS1.2|TLS1.3"),
+            "auto-compaction-mode" => return ValueHint::from_placeholder("periodic|revision"),
+            "log-format" => return ValueHint::from_placeholder("json|console"),
+            "log-level" => return ValueHint::from_placeholder("debug|info|warn|error|panic|fatal"),
+            "metrics" => return ValueHint::from_placeholder("basic|extensive"),
+            "tls-min-version" | "tls-max-version" => return ValueHint::from_placeholder("TLS1.2|TLS1.3"),
             "data-dir" | "wal-dir" => return ValueHint::Directory,
             _ => {}
         }
@@ -74,7 +74,7 @@ impl ValueHint {
     }
 
     /// The value's placeholder in help text.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn placeholder(&self) -> String {
         match self {
             ValueHint::Switch => String::new(),
             ValueHint::OneOf(words) => words.join("|"),
@@ -104,7 +104,7 @@ pub(super) fn of(command: &Command) -> Vec<CommandWord> {
         HelpRow::Text(_) => None,
         HelpRow::Word(name, value, help) | HelpRow::Repeatable(name, value, help) => Some(CommandWord {
             name: name.to_owned(),
-            value: ValueHint::named(value),
+            value: ValueHint::from_placeholder(value),
             help: meaning(name, help) + row.help_suffix(),
         }),
     };

@@ -88,7 +88,7 @@ impl MigrationAdvice {
         let has_choice = !matches!(advice.stage, MigrationStage::Mixed | MigrationStage::Done)
             && !options.goes_back
             && facts.voters().count() > 1;
-        match releases::other_rules(facts) {
+        match releases::etcd_divergence_warning(facts) {
             Some(rules) if has_choice && !options.allows_older_etcd => advice.obstacles.push(format!(
                 "{rules} Upgrade etcd first. If your clients send no such requests, continue with \
                  --allow-older-etcd."
@@ -156,7 +156,7 @@ fn advise_migration<'a>(
         (Some(_), Some((shadow, _))) if shadow.is_behind() => {
             MigrationAdvice::at(MigrationStage::CatchingUp, None, None)
         }
-        (Some(voter), Some((_, verdict))) => match too_early(verdict, options.trial, facts.now) {
+        (Some(voter), Some((_, verdict))) => match comparison_wait_reason(verdict, options.trial, facts.now) {
             None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
                 MigrationStage::Comparing,
                 Some(format!("The users could not be compared. {USER_ADVICE}")),
@@ -184,7 +184,7 @@ fn advise_migration<'a>(
 
 /// Why the operator must still wait for the shadow's comparisons. `None` once they are recent and have been equal for
 /// `trial`. `now` is the Unix time in seconds.
-fn too_early(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String> {
+fn comparison_wait_reason(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
     if verdict.equal == 0 {

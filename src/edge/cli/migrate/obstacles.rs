@@ -40,12 +40,12 @@ pub(super) fn obstacles(
     for member in &facts.members {
         let is_awaited = awaited.is_some_and(|it| it.listed.id == member.listed.id);
         if !is_awaited || member.has_run() {
-            found.extend(of_member(facts, member, is_awaited || has_begun && member.is_etchd()));
+            found.extend(member_obstacles(facts, member, is_awaited || has_begun && member.is_etchd()));
         }
     }
-    found.extend(of_alarms(facts));
+    found.extend(alarm_obstacles(facts));
     if stage == MigrationStage::Done {
-        found.extend(facts.voters().filter_map(of_rejection));
+        found.extend(facts.voters().filter_map(rejection_obstacle));
     }
     let statuses = || facts.voters().filter_map(SurveyedMember::status);
     if !goes_back {
@@ -61,18 +61,18 @@ pub(super) fn obstacles(
             )
         }));
         if stage != MigrationStage::Done {
-            found.extend(facts.members.iter().flat_map(of_urls));
+            found.extend(facts.members.iter().flat_map(url_obstacles));
         }
-        found.extend(of_shadow(facts));
+        found.extend(shadow_obstacles(facts));
         if is_last_etcd_left(facts) {
-            found.extend(rising_version(facts));
+            found.extend(version_upgrade_warnings(facts));
         }
     }
     found
 }
 
 /// An obstacle for each kind of alarm that a voter reports, with its remedy.
-fn of_alarms(facts: &ClusterSurvey) -> Vec<String> {
+fn alarm_obstacles(facts: &ClusterSurvey) -> Vec<String> {
     let remedies = [
         (
             "NOSPACE",
@@ -101,7 +101,7 @@ fn of_alarms(facts: &ClusterSurvey) -> Vec<String> {
 }
 
 /// An obstacle for each of the member's URLs whose host etchd would reject as a TLS server name.
-fn of_urls(member: &SurveyedMember) -> impl Iterator<Item = String> {
+fn url_obstacles(member: &SurveyedMember) -> impl Iterator<Item = String> {
     let update =
         format!("with `etcdctl member update {:x}` and --initial-advertise-peer-urls", member.listed.id);
     let peer_urls = member.listed.peer_urls.iter().map(move |url| (url, update.clone()));
@@ -118,7 +118,7 @@ fn of_urls(member: &SurveyedMember) -> impl Iterator<Item = String> {
 }
 
 /// An obstacle if the voter failed the survey's client read.
-fn of_rejection(voter: &SurveyedMember) -> Option<String> {
+fn rejection_obstacle(voter: &SurveyedMember) -> Option<String> {
     let why = voter.rejection()?;
     let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
     Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
@@ -130,7 +130,7 @@ fn is_last_etcd_left(facts: &ClusterSurvey) -> bool {
 }
 
 /// A message for each etchd voter that would raise the cluster version.
-fn rising_version(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
+fn version_upgrade_warnings(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     let is_older = facts.cluster_version().is_some_and(|version| Some(version) < major_minor(ETCD_VERSION));
     let lets_rise = move |voter: &&SurveyedMember| {
         is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version)
@@ -145,8 +145,8 @@ fn rising_version(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     })
 }
 
-/// The obstacles that one member causes. A learner that is not a shadow is one, unless `may_learn`.
-fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) -> Vec<String> {
+/// The obstacles that one member causes. A learner that is not a shadow is one, unless `may_be_learner`.
+fn member_obstacles(facts: &ClusterSurvey, member: &SurveyedMember, may_be_learner: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
     let doubt = match lists::reported(facts).len() {
@@ -189,7 +189,7 @@ fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) ->
             visible(&response.status.version)
         ));
     }
-    if member.listed.is_learner && !member.is_shadow() && !may_learn {
+    if member.listed.is_learner && !member.is_shadow() && !may_be_learner {
         let restart = if member.is_etchd() {
             "Restart it with --shadow if it is meant to be one. Otherwise promote"
         } else {
@@ -212,7 +212,7 @@ fn of_member(facts: &ClusterSurvey, member: &SurveyedMember, may_learn: bool) ->
 }
 
 /// An obstacle for each difference that the shadow or the survey has found in the data, leases or users.
-fn of_shadow(facts: &ClusterSurvey) -> Vec<String> {
+fn shadow_obstacles(facts: &ClusterSurvey) -> Vec<String> {
     let Some((shadow, verdict)) = facts.shadow() else { return Vec::new() };
     let (mut found, name) = (Vec::new(), shadow.name());
     if verdict.different > 0 {
@@ -294,7 +294,7 @@ pub(super) fn warnings(facts: &ClusterSurvey, stage: MigrationStage, goes_back: 
         }
     }
     if !goes_back && !is_last_etcd_left(facts) {
-        found.extend(rising_version(facts));
+        found.extend(version_upgrade_warnings(facts));
     }
     found
 }

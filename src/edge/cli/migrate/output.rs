@@ -148,7 +148,7 @@ fn script(step: &MigrationStep) -> String {
         text += &format!("\n  # {place}:\n");
         for action in actions {
             text += &match &action.what {
-                ActionKind::Run(words) | ActionKind::Start(words) => continued(words),
+                ActionKind::Run(words) | ActionKind::Start(words) => wrap_command(words),
                 ActionKind::Stop => "  # Stop the server.\n".to_owned(),
             };
         }
@@ -157,7 +157,7 @@ fn script(step: &MigrationStep) -> String {
 }
 
 /// Wraps a command to the terminal width with backslash continuations. Words are never split.
-fn continued(words: &[String]) -> String {
+fn wrap_command(words: &[String]) -> String {
     let mut lines = vec![format!("  {}", words[0])];
     for word in &words[1..] {
         let last = lines.last_mut().expect("there is a line");

@@ -75,7 +75,7 @@ pub(super) fn earliest_compatible(facts: &ClusterSurvey) -> String {
 }
 
 /// A warning if a member runs an etcd release that applies requests which etchd rejects.
-pub(super) fn other_rules(facts: &ClusterSurvey) -> Option<String> {
+pub(super) fn etcd_divergence_warning(facts: &ClusterSurvey) -> Option<String> {
     releases::divergence_warning(
         &facts.members.iter().filter_map(version_of).collect::<Vec<_>>(),
         facts.has_users,

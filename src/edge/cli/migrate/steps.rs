@@ -81,7 +81,7 @@ impl<'a> StepBuilder<'a> {
             ["listen-peer-urls", "initial-advertise-peer-urls"]
                 .map(|flag| format!("--{flag}={}", urls.join(","))),
         );
-        command.extend(self.joining(learner, "shadow", urls));
+        command.extend(self.join_flags(learner, "shadow", urls));
         StepAction { machine: Some("shadow".to_owned()), what: ActionKind::Start(command) }
     }
 
@@ -97,7 +97,7 @@ impl<'a> StepBuilder<'a> {
         // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
         let flag =
-            if is_first && releases::other_rules(self.facts).is_some() { " --allow-older-etcd" } else { "" };
+            if is_first && releases::etcd_divergence_warning(self.facts).is_some() { " --allow-older-etcd" } else { "" };
         let whats = [
             ActionKind::Stop,
             ActionKind::Run(words(&format!("etchd --check $FLAGS{flag}"))),
@@ -154,7 +154,7 @@ impl<'a> StepBuilder<'a> {
         actions.push(StepAction { machine: None, what: ActionKind::Run(add) });
         actions.extend(actions_on(
             voter,
-            [ActionKind::Start([words("etcd $FLAGS"), self.joining(Some(voter), &name, &urls)].concat())],
+            [ActionKind::Start([words("etcd $FLAGS"), self.join_flags(Some(voter), &name, &urls)].concat())],
         ));
         MigrationStep {
             text: format!(
@@ -170,7 +170,7 @@ impl<'a> StepBuilder<'a> {
 
     pub(crate) fn start_etcd(&self, learner: &SurveyedMember) -> MigrationStep {
         let command =
-            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))]
+            [words("etcd $FLAGS"), self.join_flags(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))]
                 .concat();
         MigrationStep {
             text: format!(
@@ -263,7 +263,7 @@ impl<'a> StepBuilder<'a> {
 
     /// The flags for joining the cluster under `name`. `former` is the member's existing entry in the member list,
     /// if any.
-    fn joining(&self, former: Option<&SurveyedMember>, name: &str, urls: &[String]) -> Vec<String> {
+    fn join_flags(&self, former: Option<&SurveyedMember>, name: &str, urls: &[String]) -> Vec<String> {
         let others = self
             .facts
             .members

@@ -119,7 +119,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
     let mut part = path.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    let written = with_progress(|on_progress| fill(view, &mut file, on_progress)).and_then(|bytes| {
+    let written = with_progress(|on_progress| write_with_checksum(view, &mut file, on_progress)).and_then(|bytes| {
         file.sync_all()?;
         if fs::symlink_metadata(path).is_ok() {
             return Err(ErrorKind::AlreadyExists.into());
@@ -136,7 +136,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
 }
 
 /// Writes the database and its SHA-256 checksum, and returns their total length.
-fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
+fn write_with_checksum(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
     let (mut database, mut sum) = (MeasuredDatabase::measure(view), Context::new(&SHA256));
     database.write(file, |part| sum.update(part), on_progress)?;
     let sum = sum.finish();
@@ -156,7 +156,7 @@ mod tests {
         let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
         let (view, mut notes) = (View::at_rest(&mut empty_applier(), Default::default()), Vec::new());
         let bytes =
-            fill(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
+            write_with_checksum(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
         let total = bytes - SHA256.output_len() as u64;
         assert_eq!(notes.last(), Some(&(total, total)));
         assert!(notes.iter().all(|note| note.1 == total), "{notes:?}");

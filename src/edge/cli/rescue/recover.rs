@@ -56,11 +56,11 @@ fn parse_locations(line: &CommandLine) -> Result<Vec<DataLocation>, String> {
 }
 
 /// Picks the directory with the newest data, reports what may be lost, and makes it a single-member cluster. It
-/// prompts for confirmation unless `is_agreed`.
+/// prompts for confirmation unless `is_confirmed`.
 fn recover(
     directories: &[DataLocation],
     safeguards: &RecoverySafeguards,
-    is_agreed: bool,
+    is_confirmed: bool,
 ) -> Result<(), String> {
     let mut found = Vec::new();
     for (directory, log) in directories {
@@ -112,7 +112,7 @@ fn recover(
         // data is read again, because the data of all members may not fit in memory at once.
         let mut newest = read(&places[verdict.newest].1.data)?;
         for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
-            let in_newest = change_at(&mut newest, survivor.committed.1);
+            let in_newest = first_record_at(&mut newest, survivor.committed.1);
             if change.is_some() && in_newest.is_some() && *change != in_newest {
                 return Err(reported(InvalidSurvivors::Histories(other, verdict.newest)));
             }
@@ -140,7 +140,7 @@ fn recover(
     let plan = plan?;
     plan.notes.iter().for_each(|note| _ = print(&format!("In the new cluster, {note}.\n")));
     let query = format!("Make {} a new cluster, without the other members?", directory.display());
-    match is_agreed.then_some(true).or_else(|| confirm(&query)) {
+    match is_confirmed.then_some(true).or_else(|| confirm(&query)) {
         Some(true) => {}
         Some(false) => return Err("nothing was changed".to_owned()),
         None => {
@@ -153,8 +153,8 @@ fn recover(
     let log = offline.data.log().path().to_owned();
     // Release the lock, which the next step acquires itself.
     drop(offline);
-    leave_others(directory, &log, own, &others, &plan)?;
-    print(&next_steps(directory, own, &others, wrong_owner(directory, &log).as_deref()));
+    remove_other_members(directory, &log, own, &others, &plan)?;
+    print(&next_steps(directory, own, &others, chown_command(directory, &log).as_deref()));
     Ok(())
 }
 
@@ -188,13 +188,13 @@ fn summarize_member(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
         committed,
         members,
     };
-    let (change, auth) = (change_at(&mut contents, committed.1), contents.state.auth().clone());
+    let (change, auth) = (first_record_at(&mut contents, committed.1), contents.state.auth().clone());
     Ok(MemberSummary { survivor, change, auth, is_outdated_copy: contents.is_outdated_copy })
 }
 
 /// Returns the stored bytes of a revision's first record. `None` if there is none, or if a compaction may have removed
 /// some of the revision's records.
-fn change_at(contents: &mut OfflineState, revision: Revision) -> Option<Vec<u8>> {
+fn first_record_at(contents: &mut OfflineState, revision: Revision) -> Option<Vec<u8>> {
     let view = contents.state.store_mut().view();
     let record = view.next_record(&mut LogCursor::at(revision));
     let record = record.filter(|record| record.main() == revision && revision > view.compact_revision())?;
@@ -239,7 +239,7 @@ fn losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
 
 /// Removes `others` from the membership stored in `directory` and applies `plan`, in one atomic step. `log` is the WAL
 /// directory, and `own` is the member that stays.
-fn leave_others(
+fn remove_other_members(
     directory: &Path,
     log: &Path,
     own: &Member,
@@ -284,7 +284,7 @@ fn leave_others(
 
 /// Returns a `chown` command if the new files do not belong to the directory's owner, in which case the server
 /// could not open them.
-fn wrong_owner(directory: &Path, log: &Path) -> Option<String> {
+fn chown_command(directory: &Path, log: &Path) -> Option<String> {
     let owner = fs::metadata(directory).ok()?;
     let owner = (owner.uid(), owner.gid());
     let mut files = fs::read_dir(log).ok()?.filter_map(|file| file.ok()?.metadata().ok());

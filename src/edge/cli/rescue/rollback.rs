@@ -205,7 +205,7 @@ fn convert(
     let rollback = RollbackData::new(identity, &mut state, log).map_err(|error| error.to_string())?;
     rollback.check(target).map_err(|rejection| explain_rejection(rejection, target))?;
     let view = &rollback.view;
-    check_rules(&rollback, successor)?;
+    check_no_divergence(&rollback, successor)?;
     let mut database = MeasuredDatabase::measure(view);
     // Values can take twice their size in etcd's pages.
     let unapplied: u64 = rollback.tail.iter().map(|entry| 2 * entry.payload.len() as u64).sum();
@@ -244,7 +244,7 @@ fn convert(
 
 /// Fails if the target etcd release could apply requests differently from the other members, unless
 /// `--allow-older-etcd` is set.
-fn check_rules(
+fn check_no_divergence(
     RollbackData { identity, view, .. }: &RollbackData,
     successor: &TargetRelease<'_>,
 ) -> Result<(), String> {

@@ -142,7 +142,7 @@ impl SalvageFindings {
                 marks.revision,
                 STORE_PAGES,
             );
-            leave_in_file(data, FileName::Records(file), content.as_deref().unwrap_or_default(), &salvaged);
+            map_if_memory_is_low(data, FileName::Records(file), content.as_deref().unwrap_or_default(), &salvaged);
             self.note_segment_findings(&path, &salvaged, content.is_none());
             kept.extend(salvaged.segment);
         }
@@ -183,7 +183,7 @@ impl SalvageFindings {
                 Revision::MAX,
                 STORE_PAGES,
             );
-            leave_in_file(data, name, &content, &salvaged);
+            map_if_memory_is_low(data, name, &content, &salvaged);
             self.note_segment_findings(&path, &salvaged, false);
             found.extend(salvaged.segment.map(|segment| (name.number(), segment)));
         }
@@ -348,7 +348,7 @@ fn read_readable_blocks(path: &Path) -> Result<Option<Vec<u8>>, String> {
 
 /// Memory-maps a segment's file in place of its heap copy, if the segment is intact and over a quarter of the memory
 /// budget is in use.
-fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
+fn map_if_memory_is_low(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
     let memory = memory::measure();
     if let Some((checked, _)) = &salvaged.segment
         && memory.budget.is_some_and(|budget| memory.used > budget / 4)

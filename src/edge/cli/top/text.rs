@@ -67,7 +67,7 @@ pub(super) fn pad(text: &str, width: usize) -> String {
 }
 
 /// The UTF-8 length in bytes of as many of `letters` as fit in `width` columns.
-fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
+fn fitting_bytes(letters: impl Iterator<Item = char>, width: usize) -> usize {
     let lengths = letters.scan(width, |left, letter| {
         *left = left.checked_sub(letter.width().unwrap_or(0))?;
         Some(letter.len_utf8())
@@ -77,7 +77,7 @@ fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
 
 /// The longest prefix of a text that fits in `width` columns.
 pub(super) fn head(text: &str, width: usize) -> &str {
-    &text[..fitting(text.chars(), width)]
+    &text[..fitting_bytes(text.chars(), width)]
 }
 
 /// Elides the middle of a text that is wider than `width`, because a name's ends are the most informative.
@@ -86,7 +86,7 @@ pub(super) fn fit(text: &str, width: usize) -> String {
         return text.to_owned();
     }
     let kept = width.saturating_sub(2);
-    let tail = &text[text.len() - fitting(text.chars().rev(), kept.div_ceil(2))..];
+    let tail = &text[text.len() - fitting_bytes(text.chars().rev(), kept.div_ceil(2))..];
     head(&format!("{}..{tail}", head(text, kept / 2)), width).to_owned()
 }
 

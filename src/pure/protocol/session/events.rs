@@ -68,7 +68,7 @@ impl PendingEvent {
 
     /// True if the event is dropped once its stream has ended. Only `Cancelled` and `DeadlineExceeded` are still
     /// delivered.
-    pub(super) fn needs_call(&self) -> bool {
+    pub(super) fn needs_live_stream(&self) -> bool {
         !matches!(self.what, EventKind::Cancelled | EventKind::DeadlineExceeded)
     }
 }

@@ -157,7 +157,7 @@ impl Http1Session {
         if self.socket.is_some() {
             self.cancel_json();
             self.close();
-        } else if !self.is_responding() || self.end_json_stream() {
+        } else if !self.is_responding() || self.cancel_json_stream() {
             self.phase = Http1Phase::Closed;
         }
     }
@@ -218,18 +218,18 @@ impl Http1Session {
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.written_bytes() + self.json.as_ref().map_or(0, |json| json.unwritten_bytes())
+        self.encoded_bytes() + self.json.as_ref().map_or(0, |json| json.unwritten_bytes())
     }
 
     /// The unsent bytes that are already encoded, as opposed to messages not yet converted to JSON.
-    fn written_bytes(&self) -> usize {
+    fn encoded_bytes(&self) -> usize {
         self.output.len() + self.tail.as_ref().map_or(0, Bytes::len)
     }
 
     /// The bytes of memory that the connection holds for its client.
     pub(super) fn held_bytes(&self) -> usize {
         let json = self.json.as_ref().map_or(0, |json| json.held_bytes());
-        self.unfinished_bytes() + self.written_bytes() + json + self.account.total()
+        self.unfinished_bytes() + self.encoded_bytes() + json + self.account.total()
     }
 
     /// The memory of the input buffer, the current request's headers and body, and the WebSocket's input.
@@ -239,7 +239,7 @@ impl Http1Session {
     }
 
     /// The memory limit, if any, that the incoming request exceeds.
-    pub(super) fn lack_of_memory(&self) -> Option<ClientLimit> {
+    pub(super) fn exceeded_memory_limit(&self) -> Option<ClientLimit> {
         let own = self.unfinished_bytes();
         self.pressure.rejects(own, own)
     }
@@ -247,14 +247,14 @@ impl Http1Session {
     /// Checks the memory limits for an incomplete request. Returns `Ok(false)`, the parser's "needs more input", or
     /// fails with 429 for the client's own limit and 503 for any other.
     fn wait_for_more(&self) -> Result<bool, Http1Error> {
-        match self.lack_of_memory() {
+        match self.exceeded_memory_limit() {
             None => Ok(false),
             Some(ClientLimit::ClientBytes) => Err(Http1Error(429)),
             Some(_) => Err(Http1Error(503)),
         }
     }
 
-    pub(super) fn bounds(&mut self) -> &mut LimitCounts {
+    pub(super) fn limit_counts(&mut self) -> &mut LimitCounts {
         &mut self.bounds
     }
 
@@ -272,7 +272,7 @@ impl Http1Session {
     }
 
     /// True if the current response can use chunked encoding: it is HTTP/1.1, not for HEAD, and not on a WebSocket.
-    pub(super) fn has_chunks(&self) -> bool {
+    pub(super) fn can_use_chunked_encoding(&self) -> bool {
         self.socket.is_none()
             && matches!(
                 self.phase,
@@ -313,7 +313,7 @@ impl Http1Session {
     /// Writes the status line and headers, and `Connection` if needed. The caller adds the framing header and the
     /// blank line.
     fn write_head(&mut self, status: u16, fields: &[(&str, &str)], response: ResponseState) {
-        self.settle_tail();
+        self.copy_tail_to_output();
         write!(self.output, "HTTP/1.1 {status} {}\r\n", reason(status)).expect("memory takes all");
         for (name, value) in fields {
             write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
@@ -328,7 +328,7 @@ impl Http1Session {
 
     /// Writes the `101 Switching Protocols` response, the last HTTP on this connection.
     pub(super) fn write_upgrade(&mut self, fields: &[(&str, String)]) {
-        self.settle_tail();
+        self.copy_tail_to_output();
         self.output.extend_from_slice(b"HTTP/1.1 101 Switching Protocols\r\n");
         for (name, value) in fields {
             write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
@@ -342,7 +342,7 @@ impl Http1Session {
     }
 
     /// Copies the previous response's unsent body into `output`, so that it is sent before what follows.
-    fn settle_tail(&mut self) {
+    fn copy_tail_to_output(&mut self) {
         if let Some(tail) = self.tail.take() {
             self.output.extend_from_slice(&tail);
         }
@@ -406,7 +406,7 @@ impl Http1Session {
             503 => ClientLimit::Memory,
             _ => ClientLimit::Http1,
         });
-        self.settle_tail();
+        self.copy_tail_to_output();
         let (path, phase) = match std::mem::replace(&mut self.phase, Http1Phase::Closed) {
             Http1Phase::Body { request, body } if status != 400 => {
                 let until = now + Duration::from_secs(LINGER_SECONDS);
@@ -464,7 +464,7 @@ impl Http1Session {
         // RFC 9110 section 10.1.1: the client may wait for this before it sends the body.
         let expects = request.field("expect").is_some_and(|v| v.eq_ignore_ascii_case(b"100-continue"));
         if expects && request.version == HttpVersion::Http11 && self.input.is_empty() {
-            self.settle_tail();
+            self.copy_tail_to_output();
             self.output.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
         }
         self.phase = Http1Phase::Body { request: Box::new(request), body };

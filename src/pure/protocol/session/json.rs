@@ -492,7 +492,7 @@ impl Http1Session {
     /// HTTP chunk, as etcd does, because etcd3gw stops watching at a chunk that is not complete JSON.
     pub(super) fn is_measuring(&self) -> bool {
         self.long_chunk.is_none()
-            && self.has_chunks()
+            && self.can_use_chunked_encoding()
             && self.json.as_ref().is_some_and(|json| json.is_before_long_line())
     }
 
@@ -519,7 +519,7 @@ impl Http1Session {
 
     /// Cancels a streaming RPC after the client has disconnected, and returns true if there was one. A unary response
     /// is still sent.
-    pub(super) fn end_json_stream(&mut self) -> bool {
+    pub(super) fn cancel_json_stream(&mut self) -> bool {
         let is_stream = self.json.as_ref().is_some_and(|json| !json.is_unary && json.end.is_none());
         if is_stream {
             self.cancel_json();

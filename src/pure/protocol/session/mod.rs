@@ -727,8 +727,8 @@ impl Session {
     pub fn drain_limit_counts(&mut self, totals: &mut [u64; ClientLimit::ALL.len()]) {
         self.bounds.drain_into(totals);
         match &mut self.protocol {
-            SessionProtocol::Http2(rpc) => rpc.bounds().drain_into(totals),
-            SessionProtocol::Http1(http1) => http1.bounds().drain_into(totals),
+            SessionProtocol::Http2(rpc) => rpc.limit_counts().drain_into(totals),
+            SessionProtocol::Http1(http1) => http1.limit_counts().drain_into(totals),
             SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
     }

@@ -279,7 +279,7 @@ impl RpcSession {
         let mut window_bytes = 0;
         for queue in [events, held_calls] {
             queue.retain(|pending| {
-                let is_dead = pending.needs_call() && connection.find(pending.stream).is_none();
+                let is_dead = pending.needs_live_stream() && connection.find(pending.stream).is_none();
                 if is_dead {
                     connection.account.release(MemoryPurpose::Events, pending.memory());
                     window_bytes += pending.window_bytes();
@@ -355,9 +355,9 @@ impl RpcSession {
         if self.delayed_until.is_some() && !self.connection.is_closed() {
             return None;
         }
-        let takes_calls = self.takes_calls();
+        let can_start_calls = self.can_start_calls();
         loop {
-            let held = if takes_calls { pop(&mut self.held_calls) } else { None };
+            let held = if can_start_calls { pop(&mut self.held_calls) } else { None };
             let pending = match held {
                 Some(pending) => {
                     self.held_in_order = self.held_in_order.saturating_sub(1);
@@ -365,7 +365,7 @@ impl RpcSession {
                 }
                 None => pop(&mut self.events)?,
             };
-            if !takes_calls && matches!(pending.what, EventKind::Call | EventKind::Http) {
+            if !can_start_calls && matches!(pending.what, EventKind::Call | EventKind::Http) {
                 self.held_calls.push_back(pending);
                 continue;
             }
@@ -377,7 +377,7 @@ impl RpcSession {
 
     pub(super) fn upcoming(&self) -> UpcomingEvent {
         let next = match self.held_calls.front() {
-            Some(held) if self.takes_calls() => Some(held),
+            Some(held) if self.can_start_calls() => Some(held),
             _ => self.events.front(),
         };
         match next {
@@ -400,7 +400,7 @@ impl RpcSession {
     }
 
     /// True if the client reads its responses fast enough to start new calls.
-    fn takes_calls(&self) -> bool {
+    fn can_start_calls(&self) -> bool {
         let has_space = self.connection.account.has_space(MemoryPurpose::LongRequests)
             && !self.connection.is_backlogged();
         has_space || self.connection.is_closed()
@@ -408,7 +408,7 @@ impl RpcSession {
 
     /// True if there are deferred calls in `held_calls`, and they can now be delivered.
     pub(super) fn has_calls(&self) -> bool {
-        !self.held_calls.is_empty() && self.delayed_until.is_none() && self.takes_calls()
+        !self.held_calls.is_empty() && self.delayed_until.is_none() && self.can_start_calls()
     }
 
     /// Converts a dequeued event for the application, and releases its window and memory. If decompression fails, so
@@ -501,7 +501,7 @@ impl RpcSession {
         self.connection.pressure = pressure;
     }
 
-    pub(super) fn bounds(&mut self) -> &mut LimitCounts {
+    pub(super) fn limit_counts(&mut self) -> &mut LimitCounts {
         &mut self.connection.bounds
     }
 
@@ -539,7 +539,7 @@ impl RpcSession {
         cold.is_held = false;
         let (input, end) = (mem::take(&mut cold.held_input), mem::take(&mut cold.held_end));
         self.connection.account.release(MemoryPurpose::Messages, input.capacity());
-        self.take_data(key, &input, end, 0);
+        self.assemble_messages(key, &input, end, 0);
         true
     }
 
@@ -609,7 +609,7 @@ impl RpcSession {
     pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
         let key = self.connection.find(stream);
         if let Some(key) = key
-            && !self.respond_json(key, |json| json.wants_space = true)
+            && !self.update_json_response(key, |json| json.wants_space = true)
         {
             self.connection.want_space(key);
         }
@@ -693,7 +693,7 @@ impl RpcSession {
     /// held.
     fn handle_data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         match self.connection.app_mut(key) {
-            Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
+            Some(call) if call.http().is_some() => self.append_body(key, bytes, end),
             Some(call) if call.is_held() => {
                 let before = call.message_bytes();
                 let cold = call.cold();
@@ -706,13 +706,13 @@ impl RpcSession {
                 self.connection.credit(bytes.len() as i64);
                 self.enforce_memory_limits(key);
             }
-            Some(_) | None => self.take_data(key, bytes, end, bytes.len()),
+            Some(_) | None => self.assemble_messages(key, bytes, end, bytes.len()),
         }
     }
 
     /// Assembles messages from a part of a gRPC body, and credits the flow-control windows with the bytes that no
     /// queued event holds. `owed` is how many of `bytes` have not been credited to the connection window yet.
-    fn take_data(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
+    fn assemble_messages(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
         // The bytes whose memory is free again, minus those held by queued events.
         let mut owed = owed as i64;
@@ -948,7 +948,7 @@ impl RpcSession {
         } else {
             // This also applies if the response is complete but blocked by flow control, because the client cannot
             // read it in time.
-            self.cut_response(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
+            self.abort_response(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
         }
         if reported {
             self.push(stream, EventKind::DeadlineExceeded);

@@ -11,7 +11,7 @@ use super::json::{JsonCall, JsonExchange};
 use super::{Code, MemoryPressure, RequestMetadata, RpcKind, SessionEvent, StreamId};
 use crate::wire::h2::error::ClientLimit;
 use crate::wire::websocket::{
-    self, CloseReason, SocketFrame, kind, read_frame, respond_to_close, write_frame,
+    self, CloseReason, SocketFrame, kind, read_frame, close_reply_payload, write_frame,
 };
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 
@@ -84,7 +84,7 @@ impl WebSocket {
 
     /// Parses the next request from the buffered text and queues its event in `json`. Invalid text half-closes or ends
     /// the RPC. Returns false if there is no complete request.
-    fn pass_request(&mut self, json: &mut JsonExchange) -> bool {
+    fn queue_next_request(&mut self, json: &mut JsonExchange) -> bool {
         let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
             return false;
         };
@@ -146,7 +146,7 @@ impl Http1Session {
             && self.output.len() < FRAME_BYTES_MAX
             && let Some(json) = self.json.as_mut().filter(|json| json.is_idle())
         {
-            if socket.pass_request(json) {
+            if socket.queue_next_request(json) {
                 continue;
             }
             let begun = socket.partial.as_ref().map_or(0, Vec::len)
@@ -174,7 +174,7 @@ impl Http1Session {
             || socket.reader.as_ref().is_some_and(|reader| reader.unread() > 0);
         let is_arriving = socket.is_starved && is_inside;
         self.socket = Some(socket);
-        if is_arriving && let Some(bound) = self.lack_of_memory() {
+        if is_arriving && let Some(bound) = self.exceeded_memory_limit() {
             let text = if bound == ClientLimit::ClientBytes {
                 MemoryPressure::CLIENT_TEXT
             } else {
@@ -196,7 +196,7 @@ impl Http1Session {
 
     /// Counts the limit that the client hit, and sends a close frame with the reason.
     fn reject_socket(&mut self, bound: ClientLimit, CloseReason(code, text): CloseReason) {
-        self.bounds().note(bound);
+        self.limit_counts().note(bound);
         write_frame(
             &mut self.output,
             kind::CLOSE,
@@ -216,7 +216,7 @@ impl Http1Session {
             (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),
             (kind::PONG, _) => {}
             (kind::CLOSE, _) => {
-                write_frame(&mut self.output, kind::CLOSE, true, respond_to_close(&frame.payload)?);
+                write_frame(&mut self.output, kind::CLOSE, true, close_reply_payload(&frame.payload)?);
                 return Ok(true);
             }
             (kind::CONTINUATION, Some(partial)) => {

@@ -108,7 +108,7 @@ pub fn write_frame(target: &mut Vec<u8>, kind: u8, is_last: bool, payload: &[u8]
 ///
 /// # Errors
 /// The client's close code is not allowed on the wire.
-pub fn respond_to_close(payload: &[u8]) -> Result<&[u8], CloseReason> {
+pub fn close_reply_payload(payload: &[u8]) -> Result<&[u8], CloseReason> {
     let Some(code) = payload.first_chunk() else { return Ok(&[]) };
     match u16::from_be_bytes(*code) {
         1_000..=1_003 | 1_007..=1_013 | 3_000..=4_999 => Ok(code),
@@ -175,10 +175,10 @@ mod tests {
     #[test]
     fn a_close_gets_a_response_with_its_code() {
         for (payload, response) in [(&b""[..], &b""[..]), (b"x", b""), (b"\x03\xe9away", b"\x03\xe9")] {
-            assert_eq!(respond_to_close(payload), Ok(response));
+            assert_eq!(close_reply_payload(payload), Ok(response));
         }
         for code in [0_u16, 999, 1_005, 1_006, 1_015, 2_999, 5_000] {
-            assert!(respond_to_close(&code.to_be_bytes()).is_err(), "{code}");
+            assert!(close_reply_payload(&code.to_be_bytes()).is_err(), "{code}");
         }
     }
 }

@@ -118,7 +118,7 @@ impl RpcSession {
     }
 
     /// Appends a part of the body, which is the last one if `end` is set. Rejects a request that grows too large.
-    pub(super) fn take_body(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
+    pub(super) fn append_body(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         self.connection.credit(bytes.len() as i64);
         let Some(call) = self.connection.app_mut(key) else { return };
         let before = call.message_bytes();
@@ -152,11 +152,11 @@ impl RpcSession {
         let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
         self.connection.account.change(MemoryPurpose::Messages, before, 0);
         self.release_long(long);
-        self.push_held(stream, EventKind::Http, body.into_boxed_slice());
+        self.push_holding_window(stream, EventKind::Http, body.into_boxed_slice());
     }
 
     /// Queues an event, and withholds its message's framed length from the connection window until it is taken.
-    fn push_held(&mut self, stream: StreamId, what: EventKind, bytes: Box<[u8]>) {
+    fn push_holding_window(&mut self, stream: StreamId, what: EventKind, bytes: Box<[u8]>) {
         self.connection.credit(-((PREFIX_BYTES + bytes.len()) as i64));
         self.push_message(stream, what, FramedMessage { flag: 0, bytes });
     }
@@ -186,7 +186,7 @@ impl RpcSession {
         let http = self.connection.app(key).and_then(StreamCall::http);
         let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
         let (status, kind, text) = (self.rejection)(path, status);
-        self.settle_and_respond(key, status, &[("Content-Type", kind)], Bytes::from(text));
+        self.send_final_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
     }
 
     /// Sends the whole response to an HTTP request. Does nothing if the request has one already, or became a JSON
@@ -194,18 +194,18 @@ impl RpcSession {
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_none()) {
-            self.settle_and_respond(key, status, fields, body);
+            self.send_final_response(key, status, fields, body);
         }
     }
 
-    fn settle_and_respond(&mut self, key: SlabKey, status: u16, fields: &[(&str, &str)], body: Bytes) {
-        let http = self.settle_http(key);
+    fn send_final_response(&mut self, key: SlabKey, status: u16, fields: &[(&str, &str)], body: Bytes) {
+        let http = self.mark_http_responded(key);
         let is_bodyless = http.is_some_and(|http| http.is_bodyless);
         HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
     }
 
     /// Marks the request as responded to, and releases its memory. Detaches and returns its HTTP state, if any.
-    fn settle_http(&mut self, key: SlabKey) -> Option<Box<HttpCall>> {
+    fn mark_http_responded(&mut self, key: SlabKey) -> Option<Box<HttpCall>> {
         let call = self.connection.app_mut(key)?;
         let http = call.cold().http.take();
         let ended =
@@ -241,13 +241,13 @@ impl RpcSession {
         http.json = Some(JsonExchange::new(stream, json, Default::default()));
         if !is_endless {
             let message = messages.into_iter().next_back().unwrap_or_default();
-            self.push_held(stream, EventKind::Call, message.to_vec().into_boxed_slice());
+            self.push_holding_window(stream, EventKind::Call, message.to_vec().into_boxed_slice());
             return;
         }
         http.charged = (MemoryPurpose::Watches, 0);
         self.push(stream, EventKind::Request);
         for message in messages {
-            self.push_held(stream, EventKind::Message, message.to_vec().into_boxed_slice());
+            self.push_holding_window(stream, EventKind::Message, message.to_vec().into_boxed_slice());
         }
         self.push(stream, EventKind::HalfClosed);
     }
@@ -259,7 +259,7 @@ impl RpcSession {
 
     /// Applies `change` to the response of a JSON RPC, and writes as much as the client can take. Returns false,
     /// and does nothing, for a gRPC stream.
-    pub(super) fn respond_json(&mut self, key: SlabKey, change: impl FnOnce(&mut JsonExchange)) -> bool {
+    pub(super) fn update_json_response(&mut self, key: SlabKey, change: impl FnOnce(&mut JsonExchange)) -> bool {
         let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) else { return false };
         change(json);
         self.write_json(key);
@@ -269,14 +269,14 @@ impl RpcSession {
     /// Ends the response of a JSON RPC after its messages.
     pub(super) fn end_json(&mut self, key: SlabKey, code: Code, text: &str) {
         // The exchange goes on until the client has taken everything.
-        let http = self.settle_http(key);
+        let http = self.mark_http_responded(key);
         self.connection.app_mut(key).expect("alive").cold().http = http;
-        self.respond_json(key, |json| json.set_end(code, text));
+        self.update_json_response(key, |json| json.set_end(code, text));
     }
 
     /// Aborts the response to a non-gRPC request by resetting its stream. A JSON RPC that has not sent its headers
     /// yet ends with `code` and `text` instead.
-    pub(super) fn cut_http(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
+    pub(super) fn abort_http(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
         let json = self.connection.app_mut(key).and_then(StreamCall::json_mut);
         if json.is_some_and(|json| !json.has_begun()) {
             return self.end_json(key, code, text);

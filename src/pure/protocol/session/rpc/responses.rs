@@ -32,7 +32,7 @@ impl RpcSession {
 
     pub(crate) fn send_message(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.find_outstanding(stream) else { return };
-        if self.respond_json(key, |json| json.append(vec![ResponsePiece::from(message.to_vec())])) {
+        if self.update_json_response(key, |json| json.append(vec![ResponsePiece::from(message.to_vec())])) {
             return;
         }
         let gzip = self.begin_response(key);
@@ -45,7 +45,7 @@ impl RpcSession {
     pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
-            self.respond_json(key, |json| json.append(pieces));
+            self.update_json_response(key, |json| json.append(pieces));
             return;
         }
         let gzip = self.begin_response(key);
@@ -64,7 +64,7 @@ impl RpcSession {
     /// nothing, if the response must be compressed.
     pub(crate) fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
         let Some(key) = self.find_outstanding(stream) else { return true };
-        if self.respond_json(key, |json| json.begin_message(length)) {
+        if self.update_json_response(key, |json| json.begin_message(length)) {
             return true;
         }
         if self.connection.app(key).expect("found alive").encoding == MessageEncoding::Gzip {
@@ -79,7 +79,7 @@ impl RpcSession {
     pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
-            self.respond_json(key, |json| json.append_pieces(pieces));
+            self.update_json_response(key, |json| json.append_pieces(pieces));
         } else {
             self.queue_pieces(key, pieces);
         }
@@ -171,10 +171,10 @@ impl RpcSession {
 
     /// Aborts a response and drops its queued data. If a message may be half sent, the stream is reset with `reset`,
     /// as in grpc-go, because trailers there would look like a server error. Otherwise it ends with `code` and `text`.
-    pub(super) fn cut_response(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
+    pub(super) fn abort_response(&mut self, key: SlabKey, reset: ResetCode, code: Code, text: &str) {
         let call = self.connection.app(key).expect("called for a live stream");
         if call.http().is_some() {
-            return self.cut_http(key, reset, code, text);
+            return self.abort_http(key, reset, code, text);
         }
         let is_unfinished = call.in_parts && call.phase != CallPhase::Responded;
         let is_in_message = is_unfinished || self.connection.stream_unsent(key) > 0;
@@ -194,7 +194,7 @@ impl RpcSession {
         let Some(stream) = self.connection.stream_of(key) else { return };
         let call = self.connection.app(key).expect("alive");
         let (reported, delivered) = (call.phase == CallPhase::Reported, call.delivered);
-        self.cut_response(key, ResetCode::Internal, status.code, &status.text);
+        self.abort_response(key, ResetCode::Internal, status.code, &status.text);
         if reported {
             // This counts as a reset by the client, because work was wasted.
             self.connection.charge_reset();

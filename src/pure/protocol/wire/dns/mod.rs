@@ -62,16 +62,16 @@ fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     question.build_bytes_vec().ok()
 }
 
-/// Decodes a message received after the query with id `number` for `name`. `by_datagram` is true if it came over UDP,
+/// Decodes a message received after the query with id `number` for `name`. `is_udp` is true if it came over UDP,
 /// where a truncated response gives `Truncated`.
-pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> DnsOutcome {
+pub fn read_answer(number: u16, name: &str, message: &[u8], is_udp: bool) -> DnsOutcome {
     let is_answer = header_buffer::id(message) == Ok(number)
         && header_buffer::has_flags(message, PacketFlag::RESPONSE) == Ok(true);
     if !is_answer {
         return DnsOutcome::Foreign;
     }
     // Check this before parsing the rest, which may end in the middle of a record.
-    if by_datagram && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
+    if is_udp && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
         return DnsOutcome::Truncated;
     }
     let Ok(answer) = Packet::parse(message) else {

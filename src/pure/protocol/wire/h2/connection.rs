@@ -352,7 +352,7 @@ impl<T: Default> H2Connection<T> {
             self.close(H2ErrorCode::SettingsTimeout, "timed out waiting for SETTINGS or a SETTINGS ack");
             return;
         }
-        if self.unfinished_until().is_some_and(|until| until <= now) {
+        if self.partial_frame_deadline().is_some_and(|until| until <= now) {
             self.close_for(
                 ClientLimit::SlowFrame,
                 "timed out waiting for the rest of a frame or header block",
@@ -381,12 +381,12 @@ impl<T: Default> H2Connection<T> {
             ConnectionPhase::Open | ConnectionPhase::Draining { .. } => None,
         };
         let handshake = self.is_in_handshake().then_some(self.handshake_until);
-        [Some(keepalive), warned, handshake, self.unfinished_until()].into_iter().flatten().min()
+        [Some(keepalive), warned, handshake, self.partial_frame_deadline()].into_iter().flatten().min()
     }
 
     /// The deadline for completing a partial frame or header block. DATA has none, because it is not buffered
     /// here.
-    fn unfinished_until(&self) -> Option<Monotonic> {
+    fn partial_frame_deadline(&self) -> Option<Monotonic> {
         if self.is_held {
             return None;
         }
@@ -451,7 +451,7 @@ impl<T: Default> H2Connection<T> {
     /// The time until which the client's requests are throttled for too many resets. `None` if they are not.
     pub fn delayed_until(&mut self, now: Monotonic) -> Option<Monotonic> {
         let delayed = self.resets.missing(now) > RESETS_UNDELAYED_MAX;
-        delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
+        delayed.then(|| self.resets.refill_time(RESETS_UNDELAYED_MAX))
     }
 
     /// When input last arrived.
@@ -627,7 +627,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Records that we reset a stream before it became live, so that its frames still in flight are tolerated.
-    fn remember_early(&mut self, id: u32) {
+    fn remember_rejected_stream(&mut self, id: u32) {
         self.streams.remember(id, FinishKind::Early);
         self.late_frames.stream_ended();
     }

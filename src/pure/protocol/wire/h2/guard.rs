@@ -44,7 +44,7 @@ impl TokenBucket {
     }
 
     /// When the bucket will have refilled to within `missing` tokens of full, if none are taken or earned meanwhile.
-    pub fn refilled_until(&self, missing: u32) -> Monotonic {
+    pub fn refill_time(&self, missing: u32) -> Monotonic {
         let due = (self.tokens_max - self.tokens).saturating_sub(missing);
         self.refilled_at + self.per_token() * due
     }
@@ -97,7 +97,7 @@ impl ResetExemption {
     }
 
     /// True if the stream is known to have been open for `RESET_FREE_MILLISECONDS`.
-    pub fn has_waited(&self, stream: u32) -> bool {
+    pub fn is_old_enough(&self, stream: u32) -> bool {
         stream <= self.old_up_to
     }
 }

@@ -365,7 +365,7 @@ impl<T: Default> H2Connection<T> {
         for bytes in out.queue.iter().map(ResponsePiece::len).chain([out.tail.len()]) {
             let bytes = (bytes - front).min(wanted - length);
             long_pieces += usize::from(bytes > COPIED_PIECE_BYTES_MAX);
-            if length == wanted || !transmit.has_parts_space(long_pieces) {
+            if length == wanted || !transmit.has_space_for_pieces(long_pieces) {
                 break;
             }
             length += bytes;

@@ -327,7 +327,7 @@ impl<T> StreamTable<T> {
     }
 
     /// How a stream was finished; `None` if it is live, was never opened, or is no longer remembered.
-    pub(super) fn finish_of(&self, id: u32) -> Option<FinishKind> {
+    pub(super) fn finish_kind(&self, id: u32) -> Option<FinishKind> {
         self.finished.iter().rev().find(|(finished, _)| *finished == id).map(|(_, finish)| *finish)
     }
 

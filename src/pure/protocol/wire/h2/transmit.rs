@@ -155,7 +155,7 @@ impl Transmit {
 
     /// True if `pieces` more zero-copy pieces fit within `parts_max`, counting a copied part before each and one at
     /// the end. The first piece always fits, so that there is progress with any `parts_max`.
-    pub(super) fn has_parts_space(&self, pieces: usize) -> bool {
+    pub(super) fn has_space_for_pieces(&self, pieces: usize) -> bool {
         let parts = self.parts.len() + 2 * pieces + 1;
         parts <= self.parts_max || self.parts.len() <= 1 && pieces <= 1
     }

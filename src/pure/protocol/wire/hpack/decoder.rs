@@ -155,7 +155,7 @@ impl HpackDecoder {
             return Some(OutlineInfo::default());
         }
         self.repeatable.clear();
-        let found = self.outline_anew(block, varying)?;
+        let found = self.compute_outline(block, varying)?;
         if found.varying_name_bytes.is_none() {
             self.repeatable.extend_from_slice(block);
         }
@@ -168,7 +168,7 @@ impl HpackDecoder {
     }
 
     /// Parses the block for `outline`, when it is not a byte-for-byte repeat of the previous one.
-    fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
+    fn compute_outline(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         self.outline.clear();
         let (mut rest, mut found) = (block, OutlineInfo::default());
         // If the block adds an entry, its later indexes are shifted by one, and cannot refer to the entries that
@@ -209,7 +209,7 @@ impl HpackDecoder {
             found = OutlineInfo { varying_name_bytes: Some(name_bytes), is_kept };
             if is_kept {
                 first_dynamic += 1;
-                entries = self.entries_beside(self.scratch.len() + ENTRY_OVERHEAD_BYTES);
+                entries = self.entries_left_after_insert(self.scratch.len() + ENTRY_OVERHEAD_BYTES);
             }
         }
         Some(found)
@@ -230,7 +230,7 @@ impl HpackDecoder {
     }
 
     /// The number of entries that stay in the table when one of this size is added.
-    fn entries_beside(&self, size: usize) -> usize {
+    fn entries_left_after_insert(&self, size: usize) -> usize {
         let mut excess = (self.table_bytes + size).saturating_sub(self.table_bytes_max);
         let is_evicted = |entry: &&TableEntry| {
             let is_evicted = excess > 0;

@@ -239,11 +239,11 @@ impl<T: Default> H2Connection<T> {
                 if payload.len() < 8 {
                     return Err(H2Error::Connection(H2ErrorCode::FrameSize, "GOAWAY of a wrong length"));
                 }
-                self.charge_cheap(now)?;
+                self.charge_frame_without_effect(now)?;
             }
             kind::PUSH_PROMISE => return Err(H2Error::protocol("PUSH_PROMISE from a client")),
             // Section 4.1: frames of unknown types have to be ignored.
-            _ => self.charge_cheap(now)?,
+            _ => self.charge_frame_without_effect(now)?,
         }
         Ok(ReadStep::Done)
     }
@@ -260,7 +260,7 @@ impl<T: Default> H2Connection<T> {
         }
         let end = head.has(flag::END_STREAM);
         if length == 0 && !end {
-            self.charge_cheap(now)?;
+            self.charge_frame_without_effect(now)?;
         }
         self.counters.data_bytes_received += u64::from(head.length);
         // Section 6.9: padding consumes window, and so do frames for closed streams.
@@ -286,7 +286,7 @@ impl<T: Default> H2Connection<T> {
     fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<SlabKey>, H2Error> {
         let Some(key) = self.streams.find(head.stream) else {
             self.handle_absent_stream(now, head.stream, "DATA")?;
-            return match self.streams.finish_of(head.stream) {
+            return match self.streams.finish_kind(head.stream) {
                 Some(FinishKind::Early) => Ok(None),
                 _ if self.is_beyond_drain(head.stream) => Ok(None),
                 // The stream is no longer remembered. We may have ended it early, for example at a deadline, while
@@ -508,7 +508,7 @@ impl<T: Default> H2Connection<T> {
                 ClientLimit::Streams
             });
             frame::write_reset(&mut self.output, id, H2ErrorCode::RefusedStream);
-            self.remember_early(id);
+            self.remember_rejected_stream(id);
             return Ok(ReadStep::Done);
         }
         self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
@@ -545,12 +545,12 @@ impl<T: Default> H2Connection<T> {
     fn handle_late_headers(&mut self, now: Monotonic, id: u32) -> Result<ReadStep<'static, T>, H2Error> {
         if self.is_beyond_drain(id) {
             self.stream_last = self.stream_last.max(id);
-            self.charge_cheap(now)?;
+            self.charge_frame_without_effect(now)?;
             return Ok(ReadStep::Done);
         }
-        match self.streams.finish_of(id) {
+        match self.streams.finish_kind(id) {
             Some(FinishKind::Early) => {
-                self.charge_late(now)?;
+                self.charge_late_frame(now)?;
                 Ok(ReadStep::Done)
             }
             Some(FinishKind::Complete | FinishKind::ByPeer) => {
@@ -579,7 +579,7 @@ impl<T: Default> H2Connection<T> {
         self.counters.resets_received += 1;
         // A client that has read the response so far has paid for the stream, as with a complete response.
         let is_paid = self.streams.get(key).is_some_and(H2Stream::is_response_taken);
-        if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
+        if !is_paid && !self.waits.is_old_enough(head.stream) && !self.resets.take(now) {
             return Err(H2Error::Bound(ClientLimit::Resets, "too many resets"));
         }
         let stream = self.remove(key, FinishKind::ByPeer).expect("found alive");
@@ -587,10 +587,10 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Handles a frame for a stream that is not live. Fails with the text `what` if the stream was never opened.
-    /// Otherwise the frame is rate-limited by `charge_late`.
+    /// Otherwise the frame is rate-limited by `charge_late_frame`.
     fn handle_absent_stream(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
         self.check_not_idle(id, what)?;
-        self.charge_late(now)
+        self.charge_late_frame(now)
     }
 
     /// Fails with `what` as the text if the client has never opened this stream.
@@ -617,7 +617,7 @@ impl<T: Default> H2Connection<T> {
                 return Err(H2Error::protocol("WINDOW_UPDATE of 0"));
             }
             if (self.send_window > 0 || self.queued_bytes == 0) && !self.returns.admit() {
-                self.charge_cheap(now)?;
+                self.charge_frame_without_effect(now)?;
             }
             self.send_window += increment;
             if self.send_window > WINDOW_MAX {
@@ -627,7 +627,7 @@ impl<T: Default> H2Connection<T> {
         }
         let Some(key) = self.streams.find(head.stream) else {
             self.check_not_idle(head.stream, "WINDOW_UPDATE on an idle stream")?;
-            return if self.returns.admit() { Ok(()) } else { self.charge_late(now) };
+            return if self.returns.admit() { Ok(()) } else { self.charge_late_frame(now) };
         };
         let stream = self.streams.get_mut(key).expect("found alive");
         if increment == 0 {
@@ -639,7 +639,7 @@ impl<T: Default> H2Connection<T> {
             return Err(H2Error::Stream(head.stream, H2ErrorCode::FlowControl));
         }
         self.make_ready(key);
-        if idle && !self.returns.admit() { self.charge_cheap(now) } else { Ok(()) }
+        if idle && !self.returns.admit() { self.charge_frame_without_effect(now) } else { Ok(()) }
     }
 
     fn handle_settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
@@ -648,7 +648,7 @@ impl<T: Default> H2Connection<T> {
         }
         if head.has(flag::ACK) {
             if std::mem::replace(&mut self.settings_acked, true) {
-                self.charge_cheap(now)?;
+                self.charge_frame_without_effect(now)?;
             }
             return match payload {
                 [] => Ok(()),
@@ -688,7 +688,7 @@ impl<T: Default> H2Connection<T> {
         let payload: [u8; 8] = payload
             .try_into()
             .map_err(|_| H2Error::Connection(H2ErrorCode::FrameSize, "PING of a wrong length"))?;
-        self.charge_cheap(now)?;
+        self.charge_frame_without_effect(now)?;
         if head.has(flag::ACK) {
             if payload == DRAIN_PING && matches!(self.phase, ConnectionPhase::Warned { .. }) {
                 self.drain();
@@ -711,7 +711,7 @@ impl<T: Default> H2Connection<T> {
         if head.stream == 0 {
             return Err(H2Error::protocol("PRIORITY on stream 0"));
         }
-        self.charge_cheap(now)?;
+        self.charge_frame_without_effect(now)?;
         if payload.len() != 5 {
             return Err(H2Error::Stream(head.stream, H2ErrorCode::FrameSize));
         }
@@ -719,13 +719,13 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Counts a frame for a closed stream: first against the allowance for frames that were still in flight, and then
-    /// against the rate limit of `charge_cheap`.
-    fn charge_late(&mut self, now: Monotonic) -> Result<(), H2Error> {
-        if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
+    /// against the rate limit of `charge_frame_without_effect`.
+    fn charge_late_frame(&mut self, now: Monotonic) -> Result<(), H2Error> {
+        if self.late_frames.admit() { Ok(()) } else { self.charge_frame_without_effect(now) }
     }
 
     /// Takes a token from the rate limit on frames that do no useful work, such as PING. Fails if there is none.
-    fn charge_cheap(&mut self, now: Monotonic) -> Result<(), H2Error> {
+    fn charge_frame_without_effect(&mut self, now: Monotonic) -> Result<(), H2Error> {
         if self.cheap_frames.take(now) {
             return Ok(());
         }
@@ -774,8 +774,8 @@ impl<T: Default> H2Connection<T> {
             self.close_for(bound, text);
         }
         let Some(key) = self.streams.find(id) else {
-            if id <= self.stream_last && self.streams.finish_of(id).is_none() {
-                self.remember_early(id);
+            if id <= self.stream_last && self.streams.finish_kind(id).is_none() {
+                self.remember_rejected_stream(id);
             }
             return None;
         };
