@@ -40,7 +40,7 @@ fn scratch_dir() -> PathBuf {
         .map_or("/var/tmp".into(), PathBuf::from)
 }
 
-/// Explains the error of a [`scratch_file`].
+/// The message for an I/O error on a [`scratch_file`], with a remedy.
 pub(crate) fn scratch_failed(error: io::Error) -> String {
     format!(
         "can't write a temporary file in {:?}: {error}; set TMPDIR to use another directory",
@@ -87,7 +87,8 @@ impl AgeRecipients {
         !self.0.is_empty()
     }
 
-    /// Begins an object by writing its header line to `output`, compressed and, if there are keys, encrypted.
+    /// Returns a writer for an object's contents, which it compresses and, if there are keys, encrypts into
+    /// `output`. The header line is already written.
     pub(crate) fn seal<W: Write>(&self, object: &BackupObject, output: W) -> io::Result<ObjectWriter<W>> {
         let output = if self.is_encrypting() {
             ObjectOutput::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
@@ -185,8 +186,8 @@ impl AgeIdentities {
         })
     }
 
-    /// Writes an object's contents to `output`, and returns their length. After an error, the output must be
-    /// discarded.
+    /// Decrypts, decompresses and verifies the stored object in `input`. Writes its contents to `output`, and
+    /// returns their length. After an error, the output must be discarded.
     pub(crate) fn open(
         &self,
         object: &BackupObject,

@@ -97,8 +97,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
 }
 
 impl HistoryPrinter<'_> {
-    /// True if this interval overlaps the requested period, by either the latest clock setting or the one in
-    /// effect at the time.
+    /// True if this interval overlaps the period of `--since` and `--until`, by either the latest clock setting or
+    /// the one in effect at the time.
     fn is_requested(&self, from: BackupTime, to: BackupTime) -> bool {
         let overlaps =
             |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
@@ -213,8 +213,8 @@ impl HistoryPrinter<'_> {
         }
     }
 
-    /// Formats the selected events in the requested period. With `is_unsure`, their times are only upper bounds, so
-    /// the period is ignored.
+    /// Formats the selected events in the requested period. `is_unsure` means that they come from a base's history
+    /// and their times are only upper bounds, so the period is ignored.
     fn format_events(
         &self,
         chain: BackupChain<'_>,
@@ -243,8 +243,8 @@ impl HistoryPrinter<'_> {
         Ok(text)
     }
 
-    /// Shows the hole between two objects of a chain and sets `has_failed`, if there is one in the requested
-    /// period.
+    /// If revisions are missing between `last` and `next` in one chain, and in the requested period, shows the hole
+    /// and sets `has_failed`.
     fn show_lost_changes(
         &mut self,
         last: BackupPosition,
@@ -292,7 +292,7 @@ impl HistoryPrinter<'_> {
         self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
     }
 
-    /// Prints a line that is not an event: `text` as a comment, or `value` in JSON mode.
+    /// Prints a line that is not an event: `text` as a comment, or in JSON mode `value`, if there is one.
     fn remark(&mut self, text: &str, value: Option<Value>) -> Result<(), CommandFailure> {
         let line = if self.is_json { value.map(|it| format!("{it}\n")) } else { Some(format!("# {text}\n")) };
         self.show(&line.unwrap_or_default())

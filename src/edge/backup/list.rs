@@ -20,8 +20,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
-/// The spans, grouped by cluster, each with the gap before it. A span is extended back over the revisions of that
-/// gap that it contains.
+/// The spans, grouped by cluster, each with the gap before it, if any. A span's first revision is lowered to
+/// include those revisions of the gap that its base can restore.
 fn with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, RestorableSpan)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: RestorableSpan| {

@@ -47,7 +47,8 @@ pub(crate) fn point(line: &CommandLine) -> Result<RestorePoint, String> {
     Ok(point_of(line, "revision", "time")?.unwrap_or(RestorePoint::Newest))
 }
 
-/// The point that one of two flags names, if one is given. Giving both is an error.
+/// Parses a restore point from the flags whose names are `revision` and `time`. `None` if neither is given, and an
+/// error if both are.
 pub(crate) fn point_of(
     line: &CommandLine,
     revision: &str,
@@ -130,7 +131,7 @@ impl OpenBackup {
         format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
     }
 
-    /// Output lines that identify a state.
+    /// The output lines with a state's revision, time and chain, and whether it is uncertain.
     pub(crate) fn describe(&self, state: &ReplayedState, point: RestorePoint) -> String {
         let BackupPosition { revision, time } = state.table.reached();
         let mut text = match point {
@@ -145,7 +146,8 @@ impl OpenBackup {
         text + &self.uncertainty_line(state)
     }
 
-    /// A line about the next revision, if it may have been written before the requested time.
+    /// The output line that warns that the next revision may have been written before the requested time. Empty if
+    /// the state is certain.
     pub(crate) fn uncertainty_line(&self, state: &ReplayedState) -> String {
         let Some((earliest, latest)) = state.next else { return String::new() };
         let [earliest, latest] =
@@ -157,7 +159,7 @@ impl OpenBackup {
         )
     }
 
-    /// The defects of the chains that should contain `point`.
+    /// Describes the objects missing from the chains that should contain `point`.
     fn defects_around(&self, point: RestorePoint) -> Vec<String> {
         let covers = |extent: RestorableSpan| match point {
             RestorePoint::Newest => true,

@@ -93,7 +93,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     )))
 }
 
-/// The distance from `revision` to one that no client can have seen.
+/// The default of `--bump-revision`: enough to raise `revision` above every revision that a client may have seen.
 fn default_bump(backup: &OpenBackup, revision: Revision) -> u64 {
     let since = Clock.unix_millis().saturating_sub(backup.highest.time);
     let unseen = since.saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);

@@ -49,7 +49,8 @@ pub(crate) fn in_words(span: Duration) -> String {
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The positive duration that a flag gives. For `--keep` only, the unit `M` is read as months, with a warning.
+/// Parses a flag as a positive duration; `None` if it is not given. For `--keep` only, the unit `M` is read as
+/// months, with a warning.
 ///
 /// # Errors
 /// The value is not a positive duration.
@@ -70,7 +71,7 @@ pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>
     line.text(flag)?.map(read).transpose()
 }
 
-/// The time that a flag names.
+/// Parses a flag as a point in time; `None` if it is not given.
 ///
 /// # Errors
 /// It is not a time, or it is a local time that is ambiguous, was skipped, or is in an unknown zone.
@@ -82,7 +83,8 @@ pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<BackupTim
     time.map(Some).map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
 
-/// True if the variable `TZ`, or else the system's zone file, stands for UTC. Most containers have no tzdata.
+/// True if the local time zone is UTC or not configured. It looks only at names, because most containers have no
+/// tzdata. `variable` is the value of `TZ`, which takes precedence over `system_file`.
 fn is_utc_without_tzdata(variable: Option<&str>, system_file: &str) -> bool {
     const UTC_NAMES: [&str; 6] = ["UTC", "UCT", "GMT", "Greenwich", "Universal", "Zulu"];
     let zone = variable.filter(|zone| *zone != "localtime").unwrap_or(system_file);

@@ -145,7 +145,8 @@ fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
 }
 
 /// Builds a span's last state from its newest base snapshot. An earlier base, if there is one, must yield the same
-/// keys, which also proves that the watch missed nothing in between. The inner error describes a difference.
+/// keys, which also proves that the watch missed nothing in between. The inner result is the text to print for a
+/// good or a bad span, and the outer error is an unreadable object.
 fn verify_span(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, String>, ReadError> {
     let point = RestorePoint::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);

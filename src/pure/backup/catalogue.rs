@@ -77,7 +77,8 @@ impl CoverageGap {
         self.before.last.time < time && time < self.after.first.time
     }
 
-    /// True if the later span has all revisions committed during the gap. Otherwise the gap is a hole.
+    /// True if the history in the later span's base has all revisions committed during the gap, and the earlier
+    /// chain has no `kept` note. Otherwise the gap is a hole.
     pub fn is_filled(&self) -> bool {
         !self.is_noted && (self.after.oldest..=self.after.first.revision).contains(&self.before.last.revision)
     }
@@ -94,7 +95,7 @@ impl RestorableSpan {
         self.first.time <= other.last.time && other.first.time <= self.last.time
     }
 
-    /// How far a point is outside of the span, in revisions or milliseconds.
+    /// How far a point is outside of the span, in revisions or milliseconds. 0 if it is inside, and for `Newest`.
     pub(crate) fn distance(&self, point: RestorePoint) -> u64 {
         match point {
             RestorePoint::Newest => 0,
@@ -162,7 +163,7 @@ impl BackupCatalogue {
         self.spans().into_iter().filter_map(gap_before).collect()
     }
 
-    /// The start or end of a span that is closest to `point`, which no span covers.
+    /// For a `point` that no span covers, returns the closest start or end of a span. `None` if there are no spans.
     pub fn nearest(&self, point: RestorePoint) -> Option<(ChainId, BackupPosition)> {
         let spans = self.spans().into_iter().map(|span| match point {
             RestorePoint::Revision(_) => {
@@ -192,8 +193,8 @@ impl<'a> BackupChain<'a> {
         self.notes.last().is_some_and(|note| note.kind == ObjectKind::Kept)
     }
 
-    /// Its first and last revisions and times, whether or not they can be restored. `None` if it has only
-    /// notes.
+    /// The chain's first and last revisions and times, even if missing objects prevent restoring them. `None` if it
+    /// has no base and no changes.
     pub fn extent(&self) -> Option<RestorableSpan> {
         let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
         let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
@@ -230,7 +231,7 @@ impl<'a> BackupChain<'a> {
         self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
     }
 
-    /// The missing change objects, each range given as the objects before and after it.
+    /// The places where change objects are missing, each as the stored objects before and after it.
     pub fn missing(&self) -> Vec<[BackupObject; 2]> {
         let mut missing = Vec::new();
         let mut before = self.bases.first().map(|base| BackupObject { last: base.after, ..*base });
@@ -241,8 +242,8 @@ impl<'a> BackupChain<'a> {
         missing
     }
 
-    /// The objects needed to restore a point, starting from the newest suitable base. A time refers to the chain's
-    /// steady clock.
+    /// The objects needed to restore a point, starting from the newest suitable base. `None` if the chain can't
+    /// restore it. A time refers to the chain's steady clock.
     pub fn plan(&self, point: RestorePoint) -> Option<RestorePlan<'a>> {
         let fits = |base: &BackupObject, BackupPosition { revision, time }: BackupPosition| match point {
             RestorePoint::Newest => true,

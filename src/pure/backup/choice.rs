@@ -75,8 +75,8 @@ pub struct RestorePointSearch<'a, S> {
 }
 
 impl<S: ObjectSource> RestorePointSearch<'_, S> {
-    /// The state at a point. [`ReplayedState::next`] is set only if the next revision may have been committed
-    /// before the point.
+    /// The state at a point. [`ReplayedState::next`] is set only if the state is uncertain, because the next
+    /// revision may have been committed before the point.
     ///
     /// # Errors
     /// There is no such state, or more than one.
@@ -94,9 +94,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok(state)
     }
 
-    /// Restores the end of the latest span, or of the same cluster's span with the highest revision if that
-    /// overlaps or continues it. Fails on concurrent clusters, times in the future, missing objects or a rewind.
-    /// `spans` are sorted by their ends, latest first.
+    /// Restores the newest state: the end of the span that ends last. If the cluster's span with the highest
+    /// revision overlaps or continues that one, it is used instead. Fails on concurrent clusters, times in the
+    /// future, missing objects or a rollback. `spans` are sorted by their ends, latest first.
     fn newest_state(
         &mut self,
         spans: &[RestorableSpan],
@@ -150,7 +150,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((*span, state))
     }
 
-    /// Looks in the history of a later base for a revision that no run watched.
+    /// Restores a revision that no span has as changes, from the uncompacted history in a later base snapshot.
     fn in_history(
         &mut self,
         spans: &[RestorableSpan],
@@ -175,8 +175,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((span, state))
     }
 
-    /// Restores the lowest revision that any span gives for a wall-clock time, and requires the other spans to have
-    /// the same keys there. If no span covers the time, this looks for a gap that does.
+    /// Restores the state at a wall-clock time. If several spans cover the time, the lowest of their revisions is
+    /// used, and all must have the same keys there. If none does, this falls back to `restore_time_in_gap`.
     fn at_time(
         &mut self,
         spans: &[RestorableSpan],
@@ -219,8 +219,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((span, state))
     }
 
-    /// The state of a span at the earliest steady time that `time` may mean, and the latest such steady time. Fails
-    /// with `ClockSet` if clock steps make the revision ambiguous or unknown.
+    /// Replays a span up to a wall-clock time, which clock steps can map to several steady times. Returns the state
+    /// at the earliest of these, and the latest of these times. Fails with `ClockSet` if the steps make the
+    /// revision ambiguous or unknown.
     fn read_time(
         &mut self,
         span: &RestorableSpan,
@@ -253,8 +254,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
     }
 
-    /// True if the run that wrote `span` ended so far behind that `later` may continue it, although their times
-    /// overlap.
+    /// True if the two spans overlap in time only because the run that wrote `span` was lagging: its changes are
+    /// complete only up to a time before `later` begins. `later` may then continue it.
     fn lags_behind(&self, span: &RestorableSpan, later: &RestorableSpan) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
         let steps = self.catalogue.chain(span.chain).steps();
@@ -289,8 +290,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((gap.before, state))
     }
 
-    /// Chains written concurrently share a history only if their contents match. A mismatch with the chosen chain
-    /// is an error, and one between other chains is a warning.
+    /// Compares the contents of the cluster's chains that were written at the same time. A mismatch with the chosen
+    /// `span` is an error. A mismatch between other chains, or another chain's `kept` note, is a warning.
     fn check_twins(
         &mut self,
         spans: &[RestorableSpan],
@@ -355,7 +356,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         }
     }
 
-    /// Adds at most one [`RestoreWarning::Other`] per cluster id.
+    /// Warns that `other` may belong to a different history. Adds at most one [`RestoreWarning::Other`] per cluster
+    /// id.
     fn warn_of_other(&mut self, other: &RestorableSpan) {
         let cluster = other.chain.cluster;
         if !self
@@ -367,7 +369,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         }
     }
 
-    /// Warns of a chain whose objects cover the point, but which cannot restore it.
+    /// Warns of another chain that should cover the point, but lacks the objects to restore it.
     fn warn_of_broken(&mut self, span: &RestorableSpan, point: RestorePoint) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &RestorableSpan| match point {
@@ -393,9 +395,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         self.require_same_keys_at(span.last.revision.min(other.last.revision), span, known, other)
     }
 
-    /// Requires the same keys at a revision. Unlike [`Lineage`], this compares one state, which diverged histories
-    /// may share. `known` is an already loaded state of `span`, which may save a read. If a span lacks the
-    /// revision, that is an error, or only a warning if one run lagged behind the other.
+    /// Fails unless both spans have the same keys at `revision`. Unlike [`Lineage`], this compares one state, which
+    /// diverged histories may share. `known` is an already loaded state of `span`, which may save a replay. A span
+    /// that lacks the revision is an error too, but only a warning if one run lagged behind the other.
     fn require_same_keys_at(
         &mut self,
         revision: Revision,

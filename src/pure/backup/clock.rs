@@ -47,12 +47,12 @@ impl SteadyClock {
         (self.last, step)
     }
 
-    /// Converts a steady time to the system clock's current setting.
+    /// Converts a steady time to wall-clock time, by the system clock's current setting.
     pub(crate) fn shown(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.shift)
     }
 
-    /// The note that records the system clock's setting from a steady time on.
+    /// Builds the `clock` note that records the system clock's current setting from the steady time `time` on.
     pub(crate) fn note(&self, chain: ChainId, time: BackupTime, is_encrypted: bool) -> BackupObject {
         let shown = self.shown(time).cast_signed();
         BackupObject { chain, kind: ObjectKind::Clock, after: shown, last: shown, time, is_encrypted }
@@ -77,7 +77,7 @@ impl ClockSteps {
         self.0.len() - 1
     }
 
-    /// Converts a steady time to the system clock's last setting.
+    /// Converts a steady time to wall-clock time, by the system clock's last setting in the chain.
     pub fn shown(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.0[self.count()].1)
     }

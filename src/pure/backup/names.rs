@@ -49,6 +49,7 @@ impl ObjectKind {
     const ALL: [ObjectKind; 5] =
         [ObjectKind::Base, ObjectKind::Changes, ObjectKind::History, ObjectKind::Clock, ObjectKind::Kept];
 
+    /// The word for this kind in object names.
     fn word(self) -> &'static str {
         ["base", "changes", "history", "clock", "kept"][self as usize]
     }

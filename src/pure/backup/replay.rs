@@ -23,7 +23,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Returns a function that builds the problem for a corrupt object.
+    /// Returns a closure for `map_err` that reports `object` as corrupt, for the reason that it is given.
     pub fn corrupt(object: &BackupObject) -> impl Fn(String) -> ReadError {
         move |why| ReadError::Object(*object, format!("is corrupt: {why}"), false)
     }
@@ -94,8 +94,8 @@ pub fn replay(
 }
 
 impl ReplayedState {
-    /// Searches later objects for TTLs that the run learned afterwards, and the next base for those that it had no
-    /// time to query. TTLs in unreadable objects stay unknown.
+    /// Looks up the lease TTLs that this state has not confirmed, because a run queries them only after the events.
+    /// Searches the later change objects, and then the next chain's base. TTLs in unreadable objects stay unknown.
     pub fn find_ttls(&mut self, source: &impl ObjectSource, catalogue: &BackupCatalogue) {
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);

@@ -91,8 +91,8 @@ impl Retention {
         }
     }
 
-    /// Finds what has expired in a complete listing of the directory that contains `own`. `empty` has the
-    /// zero-length objects, and `catalogue` the others. It also updates the ages for the next pass.
+    /// Runs one retention pass over a complete listing of a cluster's directory, and updates the ages for the next
+    /// pass. `own` is this run's chain. `empty` has the zero-length objects, and `catalogue` the others.
     pub fn expired(
         &mut self,
         (catalogue, empty): (&BackupCatalogue, &[BackupObject]),
@@ -227,7 +227,8 @@ impl Retention {
         outcome
     }
 
-    /// The newest base from which a chain can restore all its unexpired states and its last state.
+    /// The newest base from which a chain can restore all its unexpired states and its last state. Objects before
+    /// it may be removed. `None` if the chain has to stay whole.
     fn first_needed(
         &self,
         ChainSummary { chain, extent, span, age }: &ChainSummary<'_>,
@@ -249,8 +250,8 @@ impl ChainSummary<'_> {
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
-    /// A lower bound on the age of an earlier chain's end, counted from where this chain passed it in both
-    /// revision and time.
+    /// A lower bound on the age of the end of `earlier`, counted from when this chain passed that end in both
+    /// revision and time. `None` if it has not passed it.
     fn age_of(&self, earlier: &RestorableSpan) -> Option<MinimumAge> {
         let BackupPosition { revision, time } = earlier.last;
         let first_beyond = |objects: &[BackupObject]| {

@@ -210,9 +210,9 @@ impl ReplayTable {
         self.ttls.in_use()
     }
 
-    /// Streams a snapshot database to `put` in chunks, each with the total length. The snapshot is at `revision`,
-    /// which is at least the table's. It is compacted at that revision, because a day of history would exceed the
-    /// quota.
+    /// Streams a snapshot database to `put` in chunks, passing the database's total length with each. The snapshot
+    /// is at `revision`, which is at least the table's. It is compacted at that revision, because a day of history
+    /// would exceed the quota.
     ///
     /// # Errors
     /// The first error of `put`.

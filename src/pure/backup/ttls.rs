@@ -45,7 +45,9 @@ impl LeaseTtls {
         }
     }
 
-    /// Records a TTL. Call it in the order in which TTLs were read. One without a revision counts as current.
+    /// Records a TTL that was read, unless the lease has keys and a confirmed TTL. The TTL is confirmed if it was
+    /// read after the lease got its first key, or has no `read_after`. Call it in the order in which TTLs were
+    /// read.
     pub(crate) fn learn(&mut self, LeaseTtl { id, ttl, read_after }: LeaseTtl) {
         let usage = self.leases.entry(id).or_default();
         if usage.keys == 0 || self.unconfirmed.contains(&id) {
@@ -56,7 +58,7 @@ impl LeaseTtls {
         }
     }
 
-    /// The number of leases for which later objects may have a better TTL.
+    /// The number of leases with keys whose TTL is unknown, or may be that of an earlier grant of the id.
     pub(crate) fn unconfirmed(&self) -> usize {
         self.unconfirmed.len()
     }

@@ -22,9 +22,8 @@ pub struct StaleUsers {
 }
 
 impl ReplayedState {
-    /// Returns `Some` if the users may have changed between the base of this state and `point`, for which it was
-    /// chosen. A change that the backup process never saw cannot be found, nor can any in a chain of release 0.6 or
-    /// earlier.
+    /// Returns `Some` if the users may have changed between this state's base and `point`, the restore point of the
+    /// state. It misses changes that the backup process never saw, and all in chains of release 0.6 or earlier.
     pub fn stale_users(
         &self,
         source: &impl ObjectSource,

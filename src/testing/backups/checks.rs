@@ -37,7 +37,8 @@ impl BackupWorld {
         self.violations.push(Violation::new("C19", format!("at {}: {text}", self.now)));
     }
 
-    /// The true time of a base, or of the last revision in an object of changes. It is 0 for other objects.
+    /// The true time at which a base was taken, or a change object's last revision was committed. 0 for other
+    /// objects.
     pub(super) fn time_of(&self, object: &BackupObject) -> BackupTime {
         let of_changes = || {
             let commit = self.storage.changes(&[*object]).next()?.ok()?.commits.pop()?;
@@ -48,18 +49,20 @@ impl BackupWorld {
         self.taken.get(object).copied().or_else(of_changes).unwrap_or(0)
     }
 
-    /// True if storage has an object of the chain that was created after its clock was last wrong.
+    /// True if the chain's clock was never wrong, or storage has one of its change objects from after the
+    /// correction.
     fn knows_clock(&self, chain: BackupChain<'_>) -> bool {
         let wrong_at = self.chains[&chain.id].wrong_at;
         wrong_at == 0 || chain.changes.iter().rev().any(|object| self.time_of(object) > wrong_at)
     }
 
-    /// True if the scenario is so simple that no restore may be rejected, and no expired base kept.
+    /// True if the seed has one cluster, and no clock steps, cluster restores or lost objects. No restore may then
+    /// be rejected, and no expired base kept.
     fn is_plain(&self) -> bool {
         self.clusters.len() == 1 && !(self.plan.sets_clocks || self.plan.restores || self.plan.loses_objects)
     }
 
-    /// When the cluster of a chain first had a state.
+    /// When a chain's cluster first had these keys at this revision. `None` if it never did.
     fn first_committed_at(&self, chain: ChainId, (revision, keys): &ExpectedKeys) -> Option<BackupTime> {
         self.clusters[self.chains[&chain].cluster]
             .histories
@@ -221,7 +224,8 @@ impl BackupWorld {
         }
     }
 
-    /// True for chains of two clusters with one id, if their names show that they ran at the same time.
+    /// True if the chains belong to different clusters with the same id, and their object names show that they ran
+    /// at the same time.
     fn are_twins(&self, one: ChainId, other: ChainId) -> bool {
         let [first, second] = [one, other].map(|chain| &self.chains[&chain]);
         let overlap = first.began.1 < second.reached && second.began.1 < first.reached;
@@ -229,8 +233,8 @@ impl BackupWorld {
         one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
     }
 
-    /// If the metric of run `nth` reports at most two seconds of data at risk, updates `current_at`. At regular
-    /// intervals it then checks that storage has the revision that the run claims.
+    /// Checks the `safe_until` metric of run `nth` while it is at most two seconds old: it must not be in the
+    /// future, and storage must have the revision that the run claims. Also updates `current_at`.
     pub(super) fn check_safety_metric(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();
@@ -258,7 +262,8 @@ impl BackupWorld {
         }
     }
 
-    /// Checks the objects that a retention pass is about to remove.
+    /// Checks that a retention pass that is about to remove `expired` loses no unexpired state, and not the last
+    /// state of a history.
     pub(super) fn check_removal(&mut self, expired: &[BackupObject]) {
         let before = self.storage.catalogue();
         let mut after = before.clone();
@@ -287,7 +292,8 @@ impl BackupWorld {
         }
     }
 
-    /// True if no remaining chain continues the last state of `chain`, and the object names revealed that.
+    /// True if retention had to keep `last`, the last state of `chain`: no chain in `left` continues it, and
+    /// retention could have known that from the object names.
     fn is_last_of_history(&self, chain: ChainId, last: &ExpectedKeys, left: &BackupCatalogue) -> bool {
         let truth = &self.chains[&chain];
         let histories = &self.clusters[truth.cluster].histories;
@@ -343,7 +349,7 @@ impl BackupWorld {
         }
     }
 
-    /// After the fault-free period, each run is current, and expired objects are gone.
+    /// Checks that after the fault-free period each run has caught up, and expired objects are gone.
     pub(super) fn check_end(&mut self) {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {

@@ -85,7 +85,7 @@ impl ModelCluster {
         self.users.push((now, self.revision(), users));
     }
 
-    /// Its history and its revision at a time.
+    /// The history that the cluster had at `time`, and its revision then.
     pub(crate) fn at(&self, time: BackupTime) -> (&RevisionHistory, Revision) {
         let history = self.histories.iter().rfind(|it| it.since <= time).expect("the first one is");
         (history, history.revisions.partition_point(|it| it.at <= time) as Revision)

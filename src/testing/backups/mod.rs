@@ -267,7 +267,7 @@ impl BackupMachine {
 }
 
 impl BackupWorld {
-    /// True once in `one_in` calls on average, and never after `CALM`.
+    /// Draws whether a fault happens now: once in `one_in` calls on average, and never after `CALM`.
     fn draws_fault(&mut self, one_in: u64) -> bool {
         self.now < CALM && self.prng.chance(1, one_in)
     }
@@ -562,7 +562,8 @@ impl BackupWorld {
         self.schedule_work(nth, PendingWork::Done(outcome));
     }
 
-    /// Sends a response from the storage. Some are cut off, and some never arrive.
+    /// Schedules a response from the storage for run `nth`. A fault replaces it with an error, after the usual
+    /// delay or after the timeout `SILENCE`.
     fn respond<T>(
         &mut self,
         nth: usize,

@@ -14,7 +14,7 @@ use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_backup_core::run::StopSummary;
 
 impl BackupWorld {
-    /// Like `has_fault`, but draws from `users_prng`. Always false for `None`.
+    /// Like `draws_fault`, but draws from `users_prng`. Always false for `None`.
     pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {
         self.now < CALM && one_in.is_some_and(|one_in| self.users_prng.chance(1, one_in))
     }
@@ -62,7 +62,8 @@ impl BackupWorld {
         self.chains[&chain].users_shown.iter().rfind(is_recorded).map(|(_, users)| *users)
     }
 
-    /// Checks the users of a state that was chosen for a point.
+    /// Checks that a restore of `point` is rejected if `state` lacks users that its run had recorded, and is not
+    /// rejected if it has the current ones.
     pub(super) fn check_users(
         &mut self,
         catalogue: &BackupCatalogue,
@@ -95,8 +96,8 @@ impl BackupWorld {
         }
     }
 
-    /// After the fault-free period, the newest state of each run has the cluster's users, or is rejected because
-    /// the next base is not due yet.
+    /// Checks that after the fault-free period the newest state of each run has the cluster's users, or is rejected
+    /// because the next base is not due yet.
     pub(super) fn check_final_users(&mut self) {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {

@@ -12,8 +12,9 @@ use crate::history::{
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
-/// Checker C8 after a crash. `found` is what the recovered member has. `truth` is what was published, up to
-/// revision `least` before the member was restarted; other members may have published more since.
+/// Checker C8 after a restart: compares the changes `found` in the recovered member, whose revisions are `revision`
+/// and `compact_revision`, with those published. It must have reached `least`, the last revision published before
+/// the restart. Other members may have published more since.
 pub fn check_recovery(
     truth: &GroundTruth,
     least: Revision,
@@ -46,7 +47,7 @@ pub fn check_recovery(
     violations
 }
 
-/// A compaction removes only history. Keys that existed at its revision have to remain.
+/// Reports a key that existed at the compact revision and is not in `found`. A compaction may remove only history.
 fn key_lost_by_compaction(
     truth: &GroundTruth,
     found: &BTreeMap<Revision, Vec<StoredChange>>,

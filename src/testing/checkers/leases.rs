@@ -41,7 +41,7 @@ fn nanos(ttl: i64) -> SimTime {
     u64::try_from(ttl).unwrap_or(0) * SECOND
 }
 
-/// The longest true time that a member may take for this many seconds of TTL.
+/// The longest that a TTL of `seconds` may last on a member's clock, in nanoseconds of true time.
 fn longest_true_time(seconds: i64, truth: &GroundTruth) -> SimTime {
     // A member adds 500 ppm to each TTL, because its clock may be wrong by that much.
     nanos(seconds) + nanos(seconds) / 2_000 + clock_error_allowance(nanos(seconds), truth)
@@ -62,7 +62,7 @@ fn remaining_at_election(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: 
         .map_or(ttl, |(_, _, left)| longest_true_time(*left, truth).min(ttl))
 }
 
-/// True if a client had sent a request to revoke the lease by then.
+/// True if a client had sent a request to revoke the lease by the time `by`, and it was not rejected.
 pub(super) fn is_revoked(history: &History, lease: LeaseId, by: SimTime) -> bool {
     history.calls.iter().any(|call| {
         let revokes = matches!(&call.request, RecordedRequest::Revoke(revoke) if revoke.id == lease);
@@ -159,7 +159,7 @@ fn wrong_ttl_response(history: &History, life: &LeaseLife) -> Option<Violation> 
     Some(Violation::new("C7", format!("{query:?} contradicts {life:?}")))
 }
 
-/// When a lease ends, all its keys have to be deleted.
+/// Reports a key that is still attached to a lease after the lease has ended.
 fn left_behind(truth: &GroundTruth, model: &KvModel, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
     let keys = model.attached(life.id, truth.revision_at(gone));

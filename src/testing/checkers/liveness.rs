@@ -66,7 +66,8 @@ fn late_response(history: &History, truth: &GroundTruth) -> Option<Violation> {
     Some(Violation::new("C12", text))
 }
 
-/// Reports a call of the modest client that has waited longer than `modest_wait_max`.
+/// In a run with greedy clients, reports a call of client 0, the modest one, that has waited longer than
+/// `modest_wait_max`.
 fn starved_client(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let most = truth.modest_wait_max?;
     let waited = |call: &RecordedCall| call.returned.min(truth.ended).saturating_sub(call.invoked);

@@ -31,7 +31,7 @@ impl LockTenure<'_> {
         self.created <= revision && self.deleted.is_none_or(|(deleted, _)| revision < deleted)
     }
 
-    /// True if the other key belongs to the same lock and is older.
+    /// True if this key is queued behind `other`, which belongs to the same lock and is older.
     fn is_behind(&self, other: &LockTenure<'_>) -> bool {
         let name = |key: &Bytes| key.slice(..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
         other.created < self.created && name(self.key) == name(other.key)
@@ -49,7 +49,8 @@ impl<'a> LockQueues<'a> {
         LockQueues { tenures: tenures(history, truth, &mut Vec::new()), truth }
     }
 
-    /// If a key exists at this time: when it was created, and whether it is the oldest one of its lock.
+    /// When `key` was created, and whether it is the oldest key of its lock at time `at`. `None` if it does not
+    /// exist then.
     pub(super) fn creation_and_is_first(&self, key: &Bytes, at: SimTime) -> Option<(SimTime, bool)> {
         let revision = self.truth.revision_at(at);
         let existing = || self.tenures.iter().filter(|tenure| tenure.exists_at(revision));
@@ -88,7 +89,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
 }
 
-/// All keys of locks in the order of their creation. Reports puts that no call has requested.
+/// The lifetimes of all lock keys, in the order of their creation. Adds the puts that no call has requested to
+/// `wrong`.
 fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<LockTenure<'a>> {
     let mut tenures: Vec<LockTenure<'_>> = Vec::new();
     for (revision, published) in (2..).zip(&truth.revisions) {
@@ -117,7 +119,7 @@ fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String
     tenures
 }
 
-/// A successful call's key has to be the oldest one of its lock at some moment during the call.
+/// Reports a successful call whose key `own` was never the oldest one of its lock during the call.
 fn check_lock_grant(
     call: &LockCall,
     own: &LockTenure<'_>,
@@ -137,8 +139,8 @@ fn check_lock_grant(
     Some(format!("{call:?} was told yes while {:?} held the lock", holder.key))
 }
 
-/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have
-/// used and that is the first in line.
+/// Reports a key that was deleted without a release or the end of its lease. This applies to keys that a client
+/// holds, and to those that several calls have used and that are first in line.
 fn check_deletion(
     tenure: &LockTenure<'_>,
     all: &[LockTenure<'_>],
@@ -168,7 +170,7 @@ fn check_deletion(
         .then(|| format!("revision {revision} deletes {:?}, {which}, for no reason", tenure.key))
 }
 
-/// Each revision reported to a holder has to exceed all those reported to earlier holders.
+/// Reports a holder that got a revision no higher than one that an earlier holder of the lock got.
 fn check_revisions(tenure: &LockTenure<'_>, all: &[LockTenure<'_>]) -> Option<String> {
     let least = tenure.reported.iter().min()?;
     let before =

@@ -45,7 +45,7 @@ fn leaked_event(history: &History, guest: &RestrictedClient) -> Option<String> {
 }
 
 impl AccessPeriod {
-    /// Whether the permissions cover a watch, if they are known.
+    /// Whether this period's permissions cover a watch. `None` if they are unknown.
     pub fn allows(&self, watch: &RecordedWatch) -> Option<bool> {
         let (key, range_end) = (&watch.request.key, &watch.request.range_end);
         self.grants.as_ref().map(|grants| covers(grants, Permission::READ, key, range_end))
@@ -65,8 +65,8 @@ impl RestrictedClient {
     }
 }
 
-/// Checks that a text for operators leaks no stored data. Simulated clients store keys such as `k012`, and values
-/// with a run of `x`.
+/// Reports stored data that leaks into `text`, which is the log or metrics output that `what` names. Simulated
+/// clients store keys such as `k012`, and values with a run of `x`.
 pub fn check_text(what: &str, text: &str) -> Option<Violation> {
     let bytes = text.as_bytes();
     let is_key = |four: &[u8]| four[0] == b'k' && four[1..].iter().all(u8::is_ascii_digit);

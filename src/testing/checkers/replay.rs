@@ -57,7 +57,7 @@ pub(super) fn may_be_stale(request: &RecordedRequest) -> bool {
     }
 }
 
-/// True for a read whose content C2 checks.
+/// True for a read that is serializable or names a revision. C2 checks its content instead of C1.
 fn is_c2(request: &RecordedRequest) -> bool {
     as_range(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
@@ -149,7 +149,8 @@ fn produces_changes(call: &RecordedCall, model: &KvModel, published: &PublishedR
     call.request.is_mutation() && model.evaluate(&call.request, model.revision()).1 == published.changes
 }
 
-/// Finds the call that reported this revision and wrote it, or the lease whose expiry wrote it.
+/// Finds the call that reported this revision and wrote it, or the lease whose expiry wrote it. `response` lists
+/// the calls by the revision in their response.
 fn find_writer(
     history: &History,
     truth: &GroundTruth,
@@ -201,6 +202,7 @@ fn unheard_makers(history: &History, model: &KvModel, published: &PublishedRevis
 /// Assigns a different call to each revision, as far as possible. A delete with an unknown result may explain
 /// several revisions, but it happened at most once. This is a maximum matching, found with augmenting paths.
 fn match_calls_to_revisions(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
+    /// Looks for an augmenting path that gives revision number `at` a call. `taken` maps calls to their revisions.
     fn find(
         at: usize,
         unheard: &[(Revision, Vec<usize>)],
@@ -303,7 +305,7 @@ fn check_others(
     }
 }
 
-/// A write has to be published after its call began and before its response arrived.
+/// Reports writes that were published before their call began, or after its response arrived.
 fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &LogReplay) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (published, writer) in truth.revisions.iter().zip(&replay.writers) {
@@ -400,7 +402,7 @@ fn named_revisions(request: &RecordedRequest) -> Vec<Revision> {
     }
 }
 
-/// Every definite error needs a reason.
+/// Reports calls that got a definite error for which the history has no reason.
 fn unjustified_rejections(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for call in &history.calls {

@@ -44,7 +44,7 @@ impl ResponseRatio {
         *self = ResponseRatio(self.0 + usize::from(has_response), self.1 + 1);
     }
 
-    /// `None` if there are too few calls to tell.
+    /// Whether at least `STEADY_PERCENT` of the calls got a response. `None` if there are too few calls to tell.
     fn is_steady(self) -> Option<bool> {
         (self.1 >= CALLS_MIN).then_some(self.0 * 100 >= self.1 * STEADY_PERCENT)
     }

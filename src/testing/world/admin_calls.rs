@@ -66,7 +66,8 @@ impl AdminCall {
         }]
     }
 
-    /// The call that has to follow, so that the cluster accepts writes and new members again.
+    /// The call that has to follow this one, so that the cluster accepts writes and new members again. `None` if
+    /// this call blocks neither.
     pub(super) fn undo(self) -> Option<AdminCall> {
         match self {
             AdminCall::Alarm { is_on: true } => Some(AdminCall::Alarm { is_on: false }),

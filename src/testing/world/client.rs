@@ -384,7 +384,7 @@ impl World {
         client.wire().send_message(stream, &encode(&WatchRequest::Progress), false);
     }
 
-    /// Stops reading the watch stream, or starts again.
+    /// Makes the client stop reading its watch stream if `held`, and otherwise resume reading it.
     pub(super) fn hold_watches(&mut self, id: usize, held: bool) {
         let client = &mut self.clients[id];
         let Some(stream) = client.watch_stream else { return };

@@ -45,7 +45,7 @@ pub(super) fn contest_name(contender: usize) -> String {
 }
 
 impl World {
-    /// Lets a client take the next step of some contender.
+    /// Picks a random contender, and lets it acquire, release or cancel through client `id`.
     pub(super) fn contend(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let number = client.prng.below(CONTENDERS as u64) as usize;

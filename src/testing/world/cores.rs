@@ -83,7 +83,7 @@ impl SimCores {
         self.first_event_loop().metrics()
     }
 
-    /// The fronts of all cores that serve clients and have not ended.
+    /// The client frontends of all cores that serve clients and have not ended.
     pub(super) fn fronts(&mut self) -> impl Iterator<Item = &mut ClientFrontend> {
         let loops = self.0.iter_mut().filter_map(|core| core.work.as_mut());
         loops.filter_map(EventLoop::shard).map(|shard| &mut shard.front)
@@ -103,7 +103,7 @@ impl SimCores {
         })
     }
 
-    /// Gives a core one turn.
+    /// Runs one iteration of a core's event loop, after which the core may pause.
     ///
     /// # Errors
     /// The reason why the first core has ended.

@@ -190,7 +190,7 @@ impl World {
             .find_map(|name| RepairMarker::decode(self.machines[number].disk.read(name).ok()?))
     }
 
-    /// The members that are corrupt or under repair.
+    /// The machines of the cluster's members that are corrupt or under repair.
     fn impaired(&self) -> Vec<usize> {
         let is_impaired = |number: &usize| {
             let DataIntegrity { latent, diverges, has_hidden_loss, .. } = self.machines[*number].integrity;
@@ -257,8 +257,8 @@ impl World {
         }
     }
 
-    /// Stops the run if a member has wrong values. A snapshot can spread them, as in etcd, after which there may
-    /// be no correct majority.
+    /// After a snapshot install, stops the run if any member has wrong values. A snapshot can spread them, as in
+    /// etcd, after which there may be no correct majority.
     pub(super) fn see_snapshot(&mut self) {
         if self.machines.iter().any(|machine| machine.integrity.diverges) {
             self.stop_early();
@@ -285,12 +285,14 @@ impl World {
         manifest.is_some() || remains.identity.is_some() || self.marker_of(number).is_some()
     }
 
-    /// The floor of a member whose repair is running.
+    /// The vote floor in a member's repair marker. `None` without a marker or a known floor, and while the member
+    /// has corruption that no start has handled yet.
     fn floor_of(&self, number: usize) -> Option<VoteFloor> {
         self.marker_of(number).filter(|_| self.machines[number].integrity.latent == 0)?.floor
     }
 
-    /// True if a majority can vote for some intact member.
+    /// True if some intact member's log is recent enough to win a majority, given the vote floors of the `impaired`
+    /// members.
     fn can_elect(&self, impaired: &[usize]) -> bool {
         let last = |number: usize| self.machines[number].integrity.promised.1;
         let demands = |voter: usize| match impaired.contains(&voter) {
@@ -437,8 +439,9 @@ impl World {
         }
     }
 
-    /// Zeroes the WAL from the last write that the end mark covers, or from the start of its segment, or deletes
-    /// that segment. No later segment is left that could reveal it. Returns `None` if it changes nothing.
+    /// Erases the end of the WAL, so that only the end mark reveals the loss. Zeroes a segment from the last write
+    /// that the mark covers or from its start, or deletes it, and deletes all later ones. `None` if nothing was
+    /// changed.
     fn erase_end(&mut self, number: usize) -> Option<()> {
         let machine = &mut self.machines[number];
         let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
@@ -462,8 +465,8 @@ impl World {
         Some(())
     }
 
-    /// Makes checker C9 forget the votes of a member that `is_forgotten` accepts. Its argument is true for a vote
-    /// for the member itself.
+    /// Removes a member's votes from the records for checker C9. `is_forgotten` selects them; its argument is true
+    /// for a vote for the member itself.
     fn forget_votes(&mut self, number: usize, is_forgotten: impl Fn(bool) -> bool) {
         let id = self.machines[number].member_config.as_ref().expect("it runs a member").id;
         for sent in self.truth.sent_states.iter_mut().filter(|sent| sent.member == id) {
@@ -471,7 +474,8 @@ impl World {
         }
     }
 
-    /// Simulates the peers' responses to a member that has found corrupt data.
+    /// Decides whether a member that has found corrupt data repairs itself or stops, by simulating its membership
+    /// queries to the peers.
     pub(super) fn decide_repair(
         &self,
         number: usize,
@@ -575,7 +579,7 @@ impl World {
         }
     }
 
-    /// Writes or removes both copies of the marker.
+    /// Writes `content` to both copies of the repair marker, or removes both for `None`.
     pub(super) fn write_marker(&mut self, number: usize, content: Option<&[u8]>) -> Result<(), DiskError> {
         marker_names().iter().try_for_each(|name| self.machines[number].replace_file(name, content))
     }

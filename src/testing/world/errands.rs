@@ -27,7 +27,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// Makes some calls of one kind through any client, and schedules the next ones.
+    /// During the fault phase, sends a burst of operator calls of one kind through a random client, and schedules
+    /// the next burst.
     pub(super) fn run_errands(&mut self) {
         if self.phase != RunPhase::Faults {
             return;

@@ -55,6 +55,7 @@ impl MachineFlags {
         extra_ttl_seconds: [0; 2],
     };
 
+    /// The seconds added to the minimum lease TTL in this life of the process. Even and odd lives may differ.
     pub(super) fn extra_ttl_seconds(&self, life: usize) -> i64 {
         self.extra_ttl_seconds[life % 2]
     }

@@ -54,7 +54,7 @@ impl SimIo {
         SimIo { world: Rc::clone(world), process: SimProcess { member, life }, core, now }
     }
 
-    /// Runs `body` in the world, unless this life is over.
+    /// Runs `body` on the world, unless this process has been killed or has ended.
     fn if_alive(&self, body: impl FnOnce(&mut World, SimProcess)) {
         let mut world = self.world.borrow_mut();
         let machine = &world.machines[self.process.member];
@@ -320,8 +320,8 @@ impl World {
         self.notify(process, FIRST, completion);
     }
 
-    /// Makes a kill or a power cut more likely while the member's state is about to be replaced, because that
-    /// is the most dangerous moment.
+    /// Occasionally schedules a kill or a power cut while the member receives a snapshot, because replacing its
+    /// state is the most dangerous moment.
     fn maybe_schedule_crash(&mut self, member: usize) {
         if self.phase == RunPhase::Faults && self.plan.has_deaths() && self.prng.chance(1, 20) {
             let death = if self.prng.chance(1, 2) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
@@ -412,7 +412,7 @@ impl World {
         self.notify(process, FIRST, Completion::FileDone { token, result, writes: Vec::new() });
     }
 
-    /// Decides how much of a write that was in flight reaches the disk although the process is gone.
+    /// When a process dies with a WAL write in flight, lets a random number of its first sectors reach the disk.
     pub(super) fn abandon_write(&mut self, member: usize) {
         let Some(write) = self.machines[member].write.take() else { return };
         if self.prng.chance(1, 2) {

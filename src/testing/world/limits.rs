@@ -44,7 +44,8 @@ pub struct RunLimits {
 }
 
 impl RunLimits {
-    /// The limit of the members that are not small. To overrun a small one, a leader has to keep the log for it.
+    /// The memory limit of all members but the small one. It is higher if they are to overrun that member, because
+    /// the leader has to keep the log for it.
     fn large_bytes(self) -> u64 {
         if self.overruns_small_member { 4 * self.bytes } else { self.bytes }
     }
@@ -172,7 +173,8 @@ impl World {
         }
     }
 
-    /// The memory usage that a member would measure if it held `held`. `None` in a run without limits.
+    /// The memory usage that a member would measure with `held` in memory, or with no data for `None`. Returns
+    /// `None` in a run without limits.
     pub(super) fn measure(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
@@ -193,8 +195,8 @@ impl World {
         }
     }
 
-    /// Applies a member's new limit just before it measures, because no member can respect a limit that it has not
-    /// seen. The limit stays above the member's usage by a margin.
+    /// Applies a member's pending memory limit. Call it just before the member measures its memory, because it
+    /// can't respect a limit that it has not seen. The limit stays above the member's usage by a margin.
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if let Some(wanted) = machine.next_memory_limit.take()
@@ -257,8 +259,8 @@ impl World {
         }
     }
 
-    /// Checks that keys and log leave headroom for the entries that the leader keeps sending. Bulk deletes and
-    /// snapshots may use that headroom.
+    /// Checks that the small member's keys and log leave headroom for the entries that the leader keeps sending.
+    /// Bulk deletes and snapshots may use that headroom.
     fn check_burst(&mut self, member: usize, leads: bool, held: HeldMemory, memory: MemoryUse) {
         let is_only_growing =
             self.phase == RunPhase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
@@ -283,7 +285,7 @@ impl World {
         }
     }
 
-    /// Checks that the operator has had time to empty the store.
+    /// Checker C28: in a run with limits, the operator has emptied the store and written to it again by now.
     pub(super) fn check_store_emptied(&mut self) {
         let WayOut { step, from, rejections, .. } = self.filling.way_out;
         if self.plan.limits.is_some() && step != FillStep::Done {

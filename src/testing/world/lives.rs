@@ -249,7 +249,8 @@ impl World {
         }
     }
 
-    /// Handles a member that rejected its data. This is right after corruption, and wrong otherwise.
+    /// Handles a member that rejected its data as corrupt, for the reason `rejected`. That is a violation unless
+    /// the simulator had corrupted or lost some of the data.
     pub(super) fn handle_rejected_data(&mut self, member: usize, rejected: &str) {
         self.counts.rejections += 1;
         if self.return_stops(member) {

@@ -216,7 +216,7 @@ impl SimMachine {
         self.serving && self.dying.is_none() && self.paused_until <= now
     }
 
-    /// True if this life has not ended.
+    /// True if `process` is the one that is running on this machine now.
     pub(super) fn is_running_process(&self, process: SimProcess) -> bool {
         self.running && self.life == process.life
     }
@@ -294,7 +294,7 @@ impl SimMachine {
         if is_new { self.disk.sync_directory() } else { Ok(()) }
     }
 
-    /// Replaces or removes a file atomically and durably.
+    /// Atomically and durably replaces a file with `content`, or removes it for `None`.
     pub(super) fn replace_file(&mut self, name: &str, content: Option<&[u8]>) -> Result<(), DiskError> {
         let unfinished = format!("{name}.new");
         match content {

@@ -266,7 +266,8 @@ impl SimMember {
         world.begin_process_death(self.number, ProcessDeath::Kill);
     }
 
-    /// Records for checker C9 what this member has learned of the log.
+    /// Records the member's sent votes and acknowledgements, its Raft role and its newly committed entries for
+    /// checker C9, and a lost leader for C26.
     fn see_log(&mut self, world: &mut World) {
         let node = self.cores.as_mut().expect("it runs").node();
         let member = world.machines[self.number].member_config.as_ref().expect("it runs a member").id;
@@ -355,10 +356,9 @@ impl SimMember {
         }
     }
 
-    /// Records the periods in which this member leads and therefore expires leases. It may do so before it serves
-    /// clients, for example while its initial corruption check waits for a paused peer. When it begins to serve as
-    /// the leader, it becomes `World::leader` and clients may revoke a lease. After that, its waits for the disk
-    /// are recorded.
+    /// Records the periods in which this member leads and therefore expires leases. That can begin before it serves
+    /// clients, for example while its initial corruption check waits for a paused peer. Once it serves as the
+    /// leader, this sets `World::leader` and may have clients revoke a lease. Later calls record its disk waits.
     fn track_leadership(&mut self, world: &mut World) {
         let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
         let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);

@@ -14,14 +14,14 @@ use etchd_store::files::FileName;
 use etchd_store::revfile::HEADER_BYTES;
 
 impl World {
-    /// The memory usage that a member measures if it holds `held`, in a run with a budget. Without limits, only
-    /// the budget is small.
+    /// The memory usage that a member measures with `held` in memory. In a run with a budget but no limits, only
+    /// the budget is small. `None` in a run with neither.
     pub(super) fn memory_use(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         self.measure(member, held)
             .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }
 
-    /// Checks a file that a member has decided to map.
+    /// Checker C17: a file that a member is about to map has the same records as `image`, the segment in memory.
     pub(super) fn check_map(&mut self, member: usize, name: FileName, image: &AppendBuf) {
         let (disk, name) = (&self.machines[member].disk, name.to_string());
         let is_same =

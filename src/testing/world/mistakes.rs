@@ -73,7 +73,8 @@ impl OperatorMistakes {
         matches!(self.step, OperatorStep::Done | OperatorStep::Traffic(_))
     }
 
-    /// True if clients may start new work: whenever faults are allowed, and during some returns.
+    /// True if clients may start new work: whenever faults are allowed, and sometimes while a member returns with a
+    /// replaced disk.
     pub(super) fn allows_traffic(&self) -> bool {
         self.allows_faults()
             || matches!(self.step, OperatorStep::Returning(MemberReturn { has_traffic: true, .. }))
@@ -164,6 +165,7 @@ impl World {
         (0..self.machines.len()).filter(|machine| self.is_listed(*machine))
     }
 
+    /// Draws the machine of a random member of the cluster.
     pub(super) fn draw_listed(&mut self) -> usize {
         let listed: Vec<usize> = self.listed().collect();
         listed[self.later.below(listed.len() as u64) as usize]
@@ -262,7 +264,8 @@ impl World {
         self.enter_operator_step(OperatorStep::Restarting(call));
     }
 
-    /// Starts the minority when the majority serves, and ends the episode when all do.
+    /// Once all restarted members serve, starts one of those that were kept down. Ends the episode when none is
+    /// left.
     fn poll_restart(&mut self) {
         let is_due = |number: usize| match &self.machines[number] {
             machine if machine.is_lost => machine.running,

@@ -617,11 +617,13 @@ impl World {
         self.at(rest + self.plan.rest_time + 2 * SECOND, WorldEvent::End);
     }
 
+    /// Schedules an event for a time.
     fn at(&mut self, time: SimTime, event: WorldEvent) {
         self.next_event += 1;
         self.events.insert((time, self.next_event), event);
     }
 
+    /// Schedules an event for `delay` from now.
     fn after(&mut self, delay: SimTime, event: WorldEvent) {
         self.at(self.now + delay, event);
     }
@@ -641,8 +643,8 @@ impl World {
         self.violations.push(Violation::new(checker, text));
     }
 
-    /// Carries out the events that are due, but none while a killed process has not been ended. True if it ran
-    /// any.
+    /// Runs the events that are due, and returns whether there were any. Stops while a killed process still has to
+    /// be ended.
     fn step_due(&mut self) -> bool {
         let mut stepped = false;
         while let Some(entry) = self.events.first_entry() {

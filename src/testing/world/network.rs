@@ -82,7 +82,7 @@ struct LinkPipe {
 }
 
 impl LinkPipe {
-    /// Sends bytes. True if the connection is reset within them.
+    /// Queues bytes as segments with arrival times. Returns true if a planned reset cuts them off.
     fn send(&mut self, bytes: &[u8], now: SimTime, prng: &mut Prng) -> bool {
         let passed = self.reset_after.map_or(bytes.len(), |left| left.min(bytes.len()));
         let is_reset = self.reset_after.is_some_and(|left| left < bytes.len());
@@ -280,7 +280,8 @@ impl World {
         }
     }
 
-    /// A client opens a connection to some member. It is established later, if that member serves by then.
+    /// Starts a client's connection to a random member, and returns the link. It is established later, if that
+    /// member serves by then.
     pub(super) fn dial(&mut self, client: usize) -> usize {
         let mut member = self.prng.below(self.machines.len() as u64) as usize;
         // In a steady run connections stay open, so no client would otherwise reach a learner, which joins later.
@@ -423,7 +424,8 @@ impl World {
         self.cut(&inside, &outside, direction, until);
     }
 
-    /// Separates one member from all others until a time. `direction` is that of `cut`.
+    /// Partitions one member from all others until a time. `direction` 0 cuts what it sends, 1 what it receives,
+    /// and any other number both.
     pub(super) fn cut_off(&mut self, member: usize, direction: u64, until: SimTime) {
         let others: Vec<usize> = (0..self.machines.len()).filter(|other| *other != member).collect();
         self.cut(&[member], &others, direction, until);
@@ -467,7 +469,8 @@ impl World {
         }
     }
 
-    /// The process at one end of a link, and its connection.
+    /// The member process at one end of a link, and its connection. `None` for a client, an ended process, or a
+    /// connection that is not adopted or is closed.
     fn conn_of(&self, link: usize, end: usize) -> Option<(SimProcess, SlabKey)> {
         let state = &self.network.links[link].ends[end];
         let LinkOwner::Member(process) = state.owner else { return None };
@@ -652,8 +655,8 @@ impl World {
         }
     }
 
-    /// A client abandons a link, either with a reset or by closing it after its last data. The member learns of it
-    /// unless that direction is lost.
+    /// Ends a client's connection: with a reset if `abort`, and otherwise with a close after its last data. If that
+    /// direction loses all packets, the member notices only after a timeout.
     pub(super) fn hang_up(&mut self, link: usize, abort: bool) {
         let end = &mut self.network.links[link].ends[DIALLER];
         if end.is_gone {
@@ -673,7 +676,7 @@ impl World {
         }
     }
 
-    /// The links that are in use: at random, either those of clients or those between members.
+    /// Draws one of two groups, and returns its links that are in use: those of clients, or those between members.
     fn links_in_use(&mut self) -> Vec<usize> {
         let of_clients = || self.clients.iter().filter_map(|client| client.link).collect();
         if !self.plan.has_others() || self.prng.chance(1, 2) {
@@ -825,7 +828,7 @@ impl World {
         }
     }
 
-    /// Ends all actions of the clients.
+    /// Marks the clients' ends of all links as gone, and cancels the clients' scheduled events.
     pub(super) fn dismiss_clients(&mut self) {
         for SimLink { ends } in &mut self.network.links {
             let is_client = |end: &&mut LinkEnd| matches!(end.owner, LinkOwner::Client(_));

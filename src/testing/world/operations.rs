@@ -114,8 +114,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// How long a condition has held at a machine, counted from the end of its last pause at the earliest. It has
-    /// to be called at each observation, and `holds == false` resets it. A machine's life has only one such timer.
+    /// For how long `holds` has been true in every call for this machine, not counting time before the end of its
+    /// last pause. Call it at each observation. A process has only one such timer.
     pub(super) fn lasted(&mut self, number: usize, holds: bool) -> SimTime {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Checker C21: a learner has every entry that was applied before the time that it claims, and drops its
+    /// Checker C21: a learner has every entry that was applied anywhere before its `fresh_at`, and drops its
     /// watchers when its data stays too old.
     fn check_learner_age(&mut self, number: usize, view: &View, has_watchers: bool) {
         let applied = &mut self.observations.applied;

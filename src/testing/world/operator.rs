@@ -52,7 +52,8 @@ impl MemberConfig {
 }
 
 impl World {
-    /// Takes the operator's due actions, and schedules the next ones.
+    /// Starts or wipes machines to match the member list, and may request a membership change during the fault
+    /// phase. Schedules its next call.
     pub(super) fn operate(&mut self) {
         let next = self.delay(SECOND / 4, 3 * self.plan.election);
         self.after(next, WorldEvent::Operator);
@@ -66,7 +67,8 @@ impl World {
         }
     }
 
-    /// Makes a machine run the member that has its address, and no member that was removed.
+    /// Brings a machine in line with the member list. A spare starts to run the member that has its peer URL. A
+    /// removed member is wiped, or left running to learn of its removal.
     pub(super) fn assign_member(&mut self, number: usize) {
         let listed =
             self.members.iter().find(|member| member.peer_urls == [peer_url(number)]).map(|member| member.id);
@@ -165,7 +167,8 @@ impl World {
         }
     }
 
-    /// Adds users with a password, logs them in and deletes them, so that members have tokens to invalidate.
+    /// Sends the next request in a cycle that adds a user with a password, logs it in and deletes an earlier one,
+    /// so that members have tokens to invalidate.
     fn change_visitor(&mut self, client: usize) {
         let (turn, password) = (self.now / (SECOND / 2), Secret("secret".to_owned()));
         let name = |age: SimTime| format!("visitor{}", turn.saturating_sub(age) / 3);

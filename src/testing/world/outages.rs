@@ -130,7 +130,8 @@ impl World {
         }
     }
 
-    /// Lets machines fall silent, often the leader's.
+    /// Cuts this number of machines off from all members and clients until the network is healed. They often
+    /// include the leader's.
     pub(super) fn fall_silent(&mut self, machines: usize) {
         let all = self.machines.len();
         let first = if self.later.chance(1, 2) { self.leader } else { self.later.below(all as u64) as usize };
@@ -143,7 +144,7 @@ impl World {
         self.expect_majority(self.now, false);
     }
 
-    /// Cuts one of the other members off, for long enough that its connections have to be opened again.
+    /// Cuts off a random member that is not silent, for long enough that its connections have to be opened again.
     pub(super) fn interrupt_majority(&mut self) {
         let is_well = |member: &usize| !self.truth.silent_lives.contains(&self.machines[*member].life);
         let well: Vec<usize> = (0..self.machines.len()).filter(is_well).collect();
@@ -154,8 +155,8 @@ impl World {
         self.expect_majority(until, true);
     }
 
-    /// Records that the members that are not silent can reach each other from `from` on, and schedules the end of
-    /// that period.
+    /// Records for C16 that the members that are not silent can reach each other from `from` on, and schedules the
+    /// next interruption, if there is time. `was_parted` is true if they were partitioned from each other before.
     fn expect_majority(&mut self, from: SimTime, was_parted: bool) {
         let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
         if until + 10 * SECOND < self.truth.calm {

@@ -406,8 +406,8 @@ impl RunPlan {
         plan
     }
 
-    /// Draws other cluster sizes, learners, many clients, and further features. They have a separate PRNG, so that
-    /// the older parts of a seed's plan stay as they are.
+    /// Draws other cluster sizes, learners, many clients, and further faults. `changes` is true if members join and
+    /// leave. A separate PRNG keeps the rest of a seed's plan as it is.
     pub(super) fn draw_cluster_shape(&mut self, prng: &mut Prng, changes: bool) {
         if changes {
             self.members = [1, 2, 3, 3, 3, 4, 5][prng.below(7) as usize];
@@ -439,8 +439,7 @@ impl RunPlan {
         }
     }
 
-    /// Draws a minority that stays faulty to the end, for some clusters. It has a separate PRNG, like all newer
-    /// features.
+    /// Draws a minority that stays faulty to the end, with a separate PRNG. Never if the membership `changes`.
     pub(super) fn draw_lasting_faults(&mut self, prng: &mut Prng, changes: bool) {
         if !changes && !self.leader_sticks && prng.chance(1, 2) {
             self.lasting_faults = minority::draw(prng, self.members);
@@ -454,7 +453,7 @@ impl RunPlan {
     }
 
     /// Draws large clock errors, read errors, repeated messages, recorded lease times, a long hang of the leader's
-    /// disk and a forgetful disk, with a separate PRNG.
+    /// disk and, unless the membership `changes`, a disk that loses synced data. It has a separate PRNG.
     pub(super) fn draw_further_faults(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
             self.clocks_drift = true;
@@ -477,7 +476,7 @@ impl RunPlan {
         }
     }
 
-    /// Removes some kinds of fault from the plan. Bit `n` stands for `REMOVABLE_FAULTS[n]`.
+    /// Removes some kinds of fault from the plan. Bit `n` of `conditions` stands for `REMOVABLE_FAULTS[n]`.
     pub(super) fn leave_out(&mut self, conditions: u64) {
         let left_out =
             REMOVABLE_FAULTS.iter().enumerate().filter(|(number, _)| conditions >> number & 1 == 1);
@@ -528,7 +527,8 @@ impl RunPlan {
         self.regrants = injected_bug.map_or(prng.chance(3, 4), |bug| bug == InjectedBug::M75);
     }
 
-    /// Draws greedy clients for some single members. Everything else that makes a client wait is removed.
+    /// In some runs with a single member, makes all clients but the first write as fast as they can. Removes
+    /// everything else that makes a client wait.
     pub(super) fn draw_greed(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if injected_bug != Some(InjectedBug::M28)
             && (injected_bug.is_some() || self.has_others() || !prng.chance(1, 8))
@@ -603,9 +603,8 @@ impl RunPlan {
         }
     }
 
-    /// The longest time that the modest client may wait behind greedy ones: for the WAL write in flight, for its
-    /// own, and for one more that the other client fills, plus the network delays to the member and back. A WAL
-    /// write takes up to two `disk_delay`.
+    /// The longest time that client 0 may wait behind greedy clients: three WAL writes of up to two `disk_delay`
+    /// each (the one in flight, one that the others fill, and its own), plus the network delays in both directions.
     pub(super) fn modest_wait_max(&self) -> SimTime {
         3 * 2 * self.disk_delay + 4 * self.network_delay
     }
@@ -621,8 +620,8 @@ impl RunPlan {
         }
     }
 
-    /// The number of the listener for clients. The next one is for the restricted client, and the one for
-    /// members comes first.
+    /// The index of the listener for ordinary clients. The peer listener, if any, comes before it, and the
+    /// restricted client's comes after it.
     pub(super) fn client_listener(&self) -> usize {
         usize::from(self.has_others())
     }

@@ -162,8 +162,8 @@ impl SimMachine {
     }
 }
 
-/// Begins to convert a snapshot's database. It first makes the last member in there stale, so that the members
-/// have to come from the mark.
+/// Begins to convert a snapshot's database. Its last member is first replaced by an outdated record, to test that
+/// the import takes the members from the install mark.
 fn begin_import(
     database: &[u8],
     mut mark: InstallMark,

@@ -67,7 +67,8 @@ pub(super) struct MemberReturn {
 }
 
 impl World {
-    /// Copies the disks that have no copy yet, and now and then another one.
+    /// Saves a copy of each running machine's disk that has none, and occasionally renews one. `replace_a_disk`
+    /// uses them.
     pub(super) fn copy_some_disks(&mut self) {
         // A copy from before a promotion has a voter as a learner.
         let one_in = if self.voter_count() < self.members.len() { 2 } else { 12 };
@@ -78,9 +79,8 @@ impl World {
         }
     }
 
-    /// Replaces the disk of some member with an empty one or an old copy, and begins its return. Returns false
-    /// without doing so if the others lack a quorum, always if none could notify it that it is stale, and
-    /// otherwise at random.
+    /// Replaces the disk of a random member with an empty one or an old copy, and returns whether it did. If the
+    /// other voters are no quorum, it usually does not, and never if the copy knows none of them.
     pub(super) fn replace_a_disk(&mut self) -> bool {
         let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
         let id = self.id_of(number);
@@ -184,8 +184,8 @@ impl World {
         }));
     }
 
-    /// The time by which a sole voter's wait is shorter at this start. `seed` decides whether the machines count
-    /// as one host, and for how long the data was loading.
+    /// Draws how much less than an election timeout a sole voter listens for a leader at this start. `is_new` means
+    /// that it has no data. `seed` decides whether the machines count as one host, and how long loading took.
     pub(super) fn draw_saved_wait(&mut self, number: usize, is_new: bool, seed: u64) -> SimTime {
         let (election, mut prng) = (self.plan.election, Prng::new(seed));
         let may_connect = |peer: usize| {
@@ -204,7 +204,7 @@ impl World {
         saved
     }
 
-    /// The return that this machine is making with its new disk.
+    /// The state of this machine's return, if it is the one whose disk was replaced and its old process has ended.
     fn return_of(&mut self, number: usize) -> Option<&mut MemberReturn> {
         let OperatorStep::Returning(returning) = &mut self.mistakes.step else { return None };
         (returning.machine == number && returning.lost_life != self.machines[number].life)

@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Checks what a shadow shows. All members have the same data, unless a bug is injected.
+    /// Checker C18: a shadow reports no difference. All members have the same data, unless a bug is injected.
     pub(super) fn see_verdict(&mut self, view: &View) {
         if let Some(verdict) = view.verdict.as_ref().filter(|it| it.different > 0 || it.disputed_revision > 0)
         {

@@ -24,7 +24,7 @@ const WINDOW_BYTES: u32 = 100;
 const EXCESS_MAX: SimTime = (SNAPSHOT_STALL_SECONDS + 2) * SECOND;
 
 impl RunPlan {
-    /// Adds such a client to some runs.
+    /// Adds a client that never reads its responses to some runs.
     pub(super) fn draw_stalled_reader(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         self.has_stalled_reader = bug.map_or(prng.chance(1, 2), |bug| bug == InjectedBug::M65);
         if self.has_stalled_reader {
@@ -48,7 +48,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// Lets the client begin one more response, or has another client overwrite or compact what it reads.
+    /// Lets the stalled client open one more call that it never reads, or has client 0 overwrite or compact the
+    /// data that those calls pin.
     pub(super) fn step_stalled_reader(&mut self, id: usize) {
         if self.phase != RunPhase::Faults {
             return;
@@ -85,15 +86,15 @@ impl World {
         self.clients[id].wire().hold(stream, true);
     }
 
-    /// Disconnects the client, so that C24 finds what the member keeps of its calls.
+    /// Disconnects the stalled client, so that C24 finds anything that the member keeps of its calls.
     pub(super) fn dismiss_stalled_reader(&mut self) {
         if let Some(link) = self.plan.stalled_reader().and_then(|id| self.clients[id].link) {
             self.hang_up(link, true);
         }
     }
 
-    /// Checks a member after a turn. `pinned` is the oldest revision that its clients need, and `aborted` the
-    /// number of responses that it has aborted.
+    /// Checker C32: after the faults, clients do not keep too much compacted data alive for long. `pinned` is the
+    /// oldest revision that the member's clients need, and `aborted` the number of responses that it has aborted.
     pub(super) fn check_pins(&mut self, member: usize, view: &View, pinned: Option<Revision>, aborted: u64) {
         let (machine, bytes) = (&mut self.machines[member], view.kv.orphans().bytes(false));
         self.counts.aborted = self.counts.aborted.max(aborted);

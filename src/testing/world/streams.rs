@@ -59,8 +59,8 @@ impl World {
         }
     }
 
-    /// Handles a compaction's cancellation of a watch whose start was not compacted when it was created. Records
-    /// it for C35, unless the client's reading had a long pause that lasted until the compaction or later.
+    /// Records for C35 that a compaction has cancelled watch `number`, whose start was not compacted at its
+    /// creation. Skips it if client `id` had a long pause in reading that lasted until the compaction or later.
     pub(super) fn see_overtaken(&mut self, id: usize, number: usize) {
         let watch = &self.history.watches[number];
         let last_event = watch.responses.iter().rev().find_map(|response| match &response.what {

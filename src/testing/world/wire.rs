@@ -143,7 +143,8 @@ impl WireState {
         self.streams.remove(&stream).is_some()
     }
 
-    /// Stops returning bytes to a stream's window, or starts again.
+    /// With `held`, stops sending WINDOW_UPDATE frames for a stream, as a client that does not read. Otherwise
+    /// resumes them.
     pub(super) fn hold(&mut self, stream: u32, held: bool) {
         let Some(state) = self.streams.get_mut(&stream) else { return };
         state.held = held;

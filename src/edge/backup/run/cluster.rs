@@ -176,9 +176,9 @@ pub(super) fn watch(
     }
 }
 
-/// Downloads a snapshot, verifies its checksum, and seals it into a temporary file. Its revision lies between those
-/// of two probes, made just before and after it starts. etcd can't grow its database while it sends one, so the
-/// download must never wait for backup storage.
+/// Downloads a snapshot into a temporary file in the stored format, and verifies its checksum. Its revision lies
+/// between those of two probes, made just before and after it starts. etcd can't grow its database while it sends
+/// one, so the download must never wait for backup storage.
 pub(super) fn take_base(
     servers: &RemoteServers,
     endpoint: usize,

@@ -264,8 +264,9 @@ fn spawn_worker<'a>(
 }
 
 impl SharedRunState {
-    /// Stores an object, and returns its length. After a failure, `sealed` keeps the bytes for the retry:
-    /// encrypting again would give another length, and the first attempt may still arrive.
+    /// Compresses, encrypts and stores an object, and returns its stored length. After a failure, `sealed` keeps
+    /// those bytes for the retry: encrypting again would give another length, and the first attempt may still
+    /// arrive.
     fn store(
         &self,
         object: &BackupObject,
@@ -339,6 +340,7 @@ impl SharedRunState {
     }
 }
 
+/// An object's bytes as they are stored: compressed and, if there are recipients, encrypted.
 fn seal(recipients: &AgeRecipients, object: &BackupObject, contents: &[u8]) -> Result<Bytes, String> {
     let sealer = recipients.seal(object, Vec::with_capacity(contents.len() + 4_096));
     let sealed = sealer.and_then(|mut sealer| sealer.write(contents).and_then(|()| sealer.finish()));

@@ -70,8 +70,9 @@ impl BucketStorage {
         Ok(())
     }
 
-    /// The size of each object, from a HEAD, a listing, and further HEADs for what the listing lacks. The objects
-    /// must belong to one chain. After one is found missing, the remaining unlisted ones are `None` unchecked.
+    /// The size of each of these objects of one chain, or `None` if it is missing. Uses a HEAD, a listing, and
+    /// further HEADs for what the listing lacks. Those stop at the first missing object, and the rest are `None`
+    /// too.
     pub(crate) async fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>> {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
@@ -107,6 +108,7 @@ impl BucketStorage {
         Ok(objects.iter().map(|object| sizes.get(&path(object)).copied().flatten()).collect())
     }
 
+    /// An object's size from a HEAD request, or `None` if it is missing.
     async fn size(&self, path: &Path) -> Result<Option<u64>> {
         match self.store.head(path).await {
             Err(Error::NotFound { .. }) => Ok(None),
@@ -147,7 +149,8 @@ impl BucketStorage {
         .await
     }
 
-    /// Uploads without checksums until the storage demands them.
+    /// Runs `send` with the client that sends no checksums. If the storage demands them, retries with the fallback
+    /// client, which later uploads then use directly.
     async fn upload(&self, send: impl AsyncFn(&dyn ObjectStore) -> Result<()>) -> Result<()> {
         let requests = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
         if !self.needs_checksums.load(Relaxed) {

@@ -212,6 +212,7 @@ fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// Returns a closure for `map_err` that formats an I/O error with its path.
 fn error_at(path: &Path) -> impl Fn(io::Error) -> String {
     move |error| format!("{path:?}: {}", explain(&error))
 }

@@ -52,7 +52,7 @@ pub(super) struct AdaptiveTimeout {
 }
 
 impl AdaptiveTimeout {
-    /// A `fixed` timeout disables adaptation.
+    /// Creates the timeouts. If `fixed` is given, all requests use it and nothing adapts.
     pub(crate) fn new(fixed: Option<Duration>) -> AdaptiveTimeout {
         AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }

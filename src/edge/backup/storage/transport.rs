@@ -42,7 +42,7 @@ pub(super) struct StorageConnector {
 }
 
 impl StorageConnector {
-    /// `timeout` is a fixed idle timeout.
+    /// Creates the connector. `timeout` is a fixed idle timeout; with `None` it adapts.
     pub(crate) fn new(timeout: Option<Duration>) -> StorageConnector {
         // This fails only if there is a provider already.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
@@ -138,7 +138,8 @@ impl HttpExchange {
         }
     }
 
-    /// Waits for `sign`, and records the idle period. On a timeout, fails over to the next address.
+    /// Awaits the next sign of progress within the idle timeout, and records how long that took. On a timeout,
+    /// fails over to the next address.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
         let began = Clock.now();
         let arrived = timeout(self.timeout, sign).await;

@@ -11,9 +11,9 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, Signa
 use super::settings::variable;
 use etchd_platform::tls::{ServerVerifier, certificate_error_text};
 
-/// Trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the PEM text in `AWS_PROXY_CA_CERTIFICATE`, and
-/// optionally the system's CAs. An unreadable file is reported only when a certificate is rejected, because it may
-/// not be needed.
+/// Builds a TLS configuration that trusts the files in `AWS_CA_BUNDLE` and `SSL_CERT_FILE`, the PEM text in
+/// `AWS_PROXY_CA_CERTIFICATE`, and the system's CAs if `with_system`. An unreadable file is reported only when a
+/// certificate is rejected, because it may not be needed.
 pub(super) fn config(with_system: bool) -> ClientConfig {
     let mut listed = if with_system { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
     let mut advice =

@@ -13,7 +13,8 @@ use etchd_backup_core::changes::KeyValue;
 
 const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
 
-/// The plan's lines about objects outside the selected namespaces. Fails if the cluster can't be read.
+/// The plan's lines about cluster-scoped objects that may be related to the selected namespaces, and its notes.
+/// Empty if the selection has no namespaces. Fails if the cluster can't be read.
 pub(super) fn lines(
     live: &mut LiveCluster<'_>,
     past: &BackedUpState,

@@ -93,7 +93,8 @@ impl<'a> LiveCluster<'a> {
         Ok(live)
     }
 
-    /// Why the backup is not from this cluster, based on the keys read so far.
+    /// The reason to think that the backup is not from this cluster. `None` if the cluster ID and all keys read so
+    /// far fit the backup.
     pub(crate) fn why_foreign(&self) -> Option<String> {
         match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
             Some(id) => {
@@ -137,7 +138,7 @@ impl<'a> LiveCluster<'a> {
         Ok(outcomes)
     }
 
-    /// True if a key can be written with this lease, which is 0 for none.
+    /// True if the lease still exists in the cluster, or is 0, which means no lease.
     pub(crate) fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, CommandFailure> {
         Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
     }

@@ -140,7 +140,8 @@ fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFa
     Err(CommandFailure::Work(format!("no server in --endpoints responded:{failures}")))
 }
 
-/// Skips learners, which accept connections but reject the calls.
+/// Returns the connection, unless its server does not respond or is a learner. Learners accept connections, but
+/// reject the calls.
 fn unless_learner(mut connection: AuthenticatedConnection) -> Result<AuthenticatedConnection, String> {
     match call::<()>(&mut connection, Rpc::MemberList, &[]) {
         Err(CallError::Failed(why)) => Err(visible(why)),

@@ -70,7 +70,7 @@ impl BackedUpState {
         Ok(BackedUpState { start, end: end.map(RevisionKeys::of), description })
     }
 
-    /// The start, and the end if there is one.
+    /// The keys at the start of the range to undo, and those at its end if it has one.
     pub(crate) fn states(&self) -> impl Iterator<Item = &RevisionKeys> {
         std::iter::once(&self.start).chain(&self.end)
     }
@@ -94,7 +94,8 @@ impl RevisionKeys {
         self.pairs.get(self.pairs.partition_point(|pair| pair.key < key))
     }
 
-    /// True if no history that has passed through this state can have that version of a key, then or later.
+    /// True if `later`, a key's version at this revision or after it, proves a different history: it claims to have
+    /// existed at this revision, but does not match the backed-up key.
     pub(crate) fn contradicts(&self, later: &KeyValue) -> bool {
         let version = |pair: &KeyValue| (pair.mod_revision, pair.version, pair.value.clone());
         later.create_revision <= self.revision

@@ -98,7 +98,7 @@ impl PreviewFile {
         fs::write(path, format!("{}{revision}\n", revisions(past)))
     }
 
-    /// The revision of the cluster at the last preview, if there was one.
+    /// The cluster's revision at the last saved preview of this command. `None` if there is no readable record.
     ///
     /// # Errors
     /// That preview was of another backup state, as happens with `--time "10m ago"`, or its file is corrupt.

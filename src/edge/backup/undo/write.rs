@@ -83,7 +83,7 @@ fn write_batch(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>
     }
 }
 
-/// True if a transaction with a subset of the keys might succeed.
+/// True if single keys or the size of the batch may have caused the rejection, so that a subset might succeed.
 fn is_about_keys(rejection: &GrpcError) -> bool {
     let is = |code: Code| code as u32 == rejection.code;
     // gRPC's code for an oversized message is also etcd's for a full database, where smaller batches don't help.

@@ -75,7 +75,7 @@ impl BaseSnapshots {
         GAP.min(config.base_interval)
     }
 
-    /// The last stored base, if it belongs to this chain.
+    /// The last stored base and when it was stored, if it belongs to this chain.
     pub(crate) fn last_of_chain(&self, chain: ChainId) -> Option<(BaseSnapshot, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }

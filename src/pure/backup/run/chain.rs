@@ -81,7 +81,7 @@ impl ChainTail {
         }
     }
 
-    /// Discards what the watch has proven, and any incomplete revision.
+    /// Discards any incomplete revision, and requires the next watch to prove again that it continues the chain.
     pub(crate) fn watch_ended(&mut self) {
         self.check = ContinuityCheck::Comparing(self.oldest());
         self.open = RevisionCommit::default();
@@ -92,8 +92,9 @@ impl ChainTail {
         self.was_away = true;
     }
 
-    /// The start revision for a new watch, given that the cluster is at revision `present`. Fails if the known
-    /// revisions are too few to prove that the history continues. It clears the recorded absence.
+    /// The start revision for a new watch, which repeats the chain's last revisions to prove that the history
+    /// continues. `present` is the cluster's revision. Fails if too few are known for that. Clears a recorded
+    /// outage.
     pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, ChainBreak> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
@@ -127,7 +128,7 @@ impl ChainTail {
         matches!(self.check, ContinuityCheck::Comparing(..))
     }
 
-    /// True while the events of the first revision may still arrive.
+    /// True while the events of the revision at which the chain began may still arrive.
     pub(crate) fn is_learning(&self) -> bool {
         self.check == ContinuityCheck::Learning && self.received > 1
     }
@@ -137,7 +138,8 @@ impl ChainTail {
         !self.probes.is_empty()
     }
 
-    /// True if some undelivered revisions are new to the chain, not just repeats for the comparison.
+    /// True if a probe has seen a revision that the chain does not have yet. Unlike `is_behind`, this ignores the
+    /// revisions that a new watch only repeats.
     pub(crate) fn lacks_revisions(&self) -> bool {
         self.probes.back().is_some_and(|(revision, ..)| *revision > self.received)
     }
@@ -147,7 +149,7 @@ impl ChainTail {
         self.recent.bytes
     }
 
-    /// Records that the cluster was at a revision at some point between two times.
+    /// Records that the cluster was at `revision` at some time between the probe's request and its response.
     pub(crate) fn probed(&mut self, revision: Revision, requested: BackupTime, responded: BackupTime) {
         // The cluster was restored to a revision that the chain has not received yet. The chain may continue, but
         // not with the times of the old history.
@@ -269,12 +271,13 @@ impl ChainTail {
         changes.encode(&mut self.contents).expect("a vector grows");
     }
 
-    /// The current size of the next object.
+    /// The size so far of the next change object.
     pub(crate) fn bytes(&self) -> usize {
         self.contents.len()
     }
 
-    /// True if an empty object would have a later time than all previous ones, and so a unique name.
+    /// True if the chain is known to be complete up to a later time than its last timestamp. An object without
+    /// revisions then records something new, and has a unique name.
     pub(crate) fn has_later_time(&self) -> bool {
         self.complete_until > self.time
     }
@@ -301,7 +304,7 @@ impl ChainTail {
         (object, contents.into())
     }
 
-    /// Applies the injected bug that trusts every new watch.
+    /// An injected bug: skips the continuity check of a new watch, and returns its start revision.
     #[cfg(feature = "testing")]
     pub(crate) fn trust_by_bug(&mut self) -> Revision {
         self.check = ContinuityCheck::Passed;

@@ -52,7 +52,8 @@ impl ChainInventory {
         }
     }
 
-    /// Starts a check if one is due. The last base must belong to the current chain.
+    /// If a check is due, returns the effect that queries backup storage for the lengths of the base and one page
+    /// of changes. The last base must belong to the current chain.
     pub(crate) fn check(&mut self, config: &RunConfig, now: Monotonic) -> Option<RunEffect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_updates { busy_pause } else { PAUSE.1 };
@@ -73,7 +74,8 @@ impl ChainInventory {
         Some(RunEffect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
     }
 
-    /// Handles the result of a check, which is `None` if it failed. Returns a lost object, if any.
+    /// Compares the lengths that backup storage has returned with the stored ones, and returns the first object
+    /// that is missing or differs. `lengths` is `None` if the check failed, and has `None` for a missing object.
     pub(crate) fn checked(
         &mut self,
         lengths: Option<&[Option<u64>]>,

@@ -44,8 +44,8 @@ struct LeaseLookup {
 }
 
 impl SeenLeases {
-    /// Handles each new event, in order. A delete has no lease. A lease is queued for a query when it gets a key
-    /// while it has no tracked one.
+    /// Tracks the lease of an event's key, and queues a TTL query for a lease that had no tracked key. Call it for
+    /// each new event, in order. A delete has no lease.
     pub(crate) fn track_event(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
         if self.by_key.get(&hash) == Some(lease) {
@@ -78,7 +78,8 @@ impl SeenLeases {
         }
     }
 
-    /// The leases to query now. `revision` is the chain's last revision.
+    /// Starts the next TTL query and returns its leases. `None` if no query is due, or one is in flight. `revision`
+    /// is the chain's last revision.
     pub(crate) fn next_request(&mut self, revision: Revision, now: Monotonic) -> Option<Vec<LeaseId>> {
         if self.in_flight.is_some()
             || self.waiting.is_empty()

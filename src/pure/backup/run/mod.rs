@@ -154,8 +154,8 @@ impl BackupRun {
         RunStatus { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
-    /// Saves the current users, and then stores the changes received so far without waiting for more. Call it
-    /// before each turn until it returns `Some`.
+    /// Advances a graceful stop, which saves the current users and then uploads the changes received so far.
+    /// Returns `None` while that is in progress. Call it before each turn until it returns `Some`.
     pub fn stop(&mut self, now: Monotonic) -> Option<StopSummary> {
         let requested_at = self.stop_requested_at.unwrap_or_else(|| {
             // Seal now, because a supervisor may kill the process before the base is done.
@@ -189,7 +189,7 @@ impl BackupRun {
         (self.outbox.is_empty() && !awaits_base).then_some(stopped)
     }
 
-    /// True if the last base that was stored lacks users that have been seen since.
+    /// True if the users or roles have changed since the last stored base.
     fn lacks_users(&self) -> bool {
         match &self.chain {
             Some(chain) if self.bases.last_of_chain(chain.id).is_some() => {
@@ -199,7 +199,7 @@ impl BackupRun {
         }
     }
 
-    /// True once a stop waits for nothing but the backup storage.
+    /// True once a stop has ended the watch, and only waits for uploads.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
     }
@@ -286,7 +286,7 @@ impl BackupRun {
         }
     }
 
-    /// Starts any work that is due. It also updates the status.
+    /// Starts any work that is due, and updates the status.
     pub fn turn(&mut self, now: ClockReading) {
         let now = self.read_steady_clock(now);
         self.turn_outbox(now.monotonic);
@@ -502,7 +502,7 @@ impl BackupRun {
         }
     }
 
-    /// Seals the next object, unless it would carry no information.
+    /// Finishes the current change object and queues it for upload, unless it would carry no information.
     fn seal(&mut self, now: Monotonic) {
         let Some(chain) = self.chain.as_mut().filter(|chain| chain.bytes() > 0 || chain.has_later_time())
         else {

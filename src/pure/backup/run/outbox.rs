@@ -54,7 +54,7 @@ impl UploadOutbox {
         self.objects.push_back((note, Bytes::new(), 0));
     }
 
-    /// True once each time the queue becomes full.
+    /// Sets `is_full` if the queue has reached its byte limit. Returns true only if it was not set before.
     pub(crate) fn mark_if_full(&mut self, config: &RunConfig) -> bool {
         self.bytes >= config.waiting_bytes_max && !std::mem::replace(&mut self.is_full, true)
     }
@@ -87,7 +87,8 @@ impl UploadOutbox {
         object
     }
 
-    /// The last stored revision of a chain, and the time up to which the stored chain is complete.
+    /// The last stored revision of a chain, and the time up to which the stored chain is complete. `None` unless
+    /// the last stored change object belongs to this chain.
     pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, BackupTime)> {
         self.stored.filter(|(object, _)| object.chain == chain).map(|(object, time)| (object.last, time))
     }

@@ -29,7 +29,8 @@ impl RecentRevisions {
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
     }
 
-    /// True if a cluster with these revisions can be assumed to have the same history.
+    /// True if these revisions are enough evidence: a cluster that delivers them again can be assumed to have the
+    /// same history.
     pub(crate) fn is_enough(&self) -> bool {
         self.puts > 0 || self.digests.len() >= ENOUGH.0
     }

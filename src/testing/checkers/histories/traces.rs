@@ -71,6 +71,7 @@ const PAIRS: &[(&str, &str, TraceEdit, TraceEdit)] = &[
     ),
 ];
 
+/// Hashes the events into a trace, which also stores them if `keep`.
 fn trace(events: &[TraceEvent], keep: bool) -> TraceHash {
     let mut trace = TraceHash::new(keep);
     events.iter().for_each(|event| trace.push(*event));
