@@ -447,7 +447,7 @@ pub struct SteadyPeriod {
 
 impl SteadyPeriod {
     /// True if `moment` is within this period.
-    pub fn has(&self, moment: SimTime) -> bool {
+    pub fn contains(&self, moment: SimTime) -> bool {
         (self.from..self.until).contains(&moment)
     }
 }

@@ -57,7 +57,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     for (at, extent) in extents.iter().enumerate() {
         let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
         let chain = backup.catalogue.chain(extent.chain);
-        log.steps = Some(chain.steps()).filter(|steps| steps.count() > 0);
+        log.steps = Some(chain.clock_steps()).filter(|steps| steps.count() > 0);
         if log.steps.is_some() {
             let text = format!(
                 "the clock was changed during chain {}; its timestamps follow the latest clock setting",
@@ -67,7 +67,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         }
         // Retention may have removed the start of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(BackupTime::MAX, |it| it.time));
-        let first = BackupPosition { time: chain.steps().shown(stored[0].min(stored[1])), ..extent.first };
+        let first = BackupPosition { time: chain.clock_steps().to_wall_time(stored[0].min(stored[1])), ..extent.first };
         // A chain that overlaps this one has the changes that this run missed, unless it is from another cluster
         // with the same ID.
         let ended = earlier.clone().filter(|it| it.last.time < first.time).max_by_key(|it| it.last.time);
@@ -76,7 +76,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         }) {
             Some(before) => log.show_gap(chain, *before, RestorableSpan { first, ..*extent })?,
             None if earlier.count() == 0 && (1..first.time).contains(&since) => {
-                log.show_limit("BEGIN", "before", first)?
+                log.show_backup_boundary("BEGIN", "before", first)?
             }
             None => {}
         }
@@ -84,7 +84,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     }
     if let Some(last) = extents.iter().map(|it| it.last).max_by_key(|it| it.time).filter(|it| it.time < until)
     {
-        log.show_limit("END", "after", last)?;
+        log.show_backup_boundary("END", "after", last)?;
     }
     log.progress.end();
     if stdout().is_terminal() {
@@ -99,10 +99,10 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
 impl HistoryPrinter<'_> {
     /// True if this interval overlaps the period of `--since` and `--until`, by either the latest clock setting or
     /// the one in effect at the time.
-    fn is_requested(&self, from: BackupTime, to: BackupTime) -> bool {
+    fn overlaps_requested_period(&self, from: BackupTime, to: BackupTime) -> bool {
         let overlaps =
             |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
-        let then = |steps: &ClockSteps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
+        let then = |steps: &ClockSteps| [from, to].map(|time| steps.to_original_wall_time(steps.to_steady_time(time)));
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
@@ -115,7 +115,7 @@ impl HistoryPrinter<'_> {
         after: RestorableSpan,
     ) -> Result<(), CommandFailure> {
         let (last, first) = (before.last, after.first);
-        if !self.is_requested(last.time, first.time) {
+        if !self.overlaps_requested_period(last.time, first.time) {
             return Ok(());
         }
         if Lineage::of(&self.backup.catalogue, [before, after], ComparisonDepth::Keys(&self.backup.reader))
@@ -132,7 +132,7 @@ impl HistoryPrinter<'_> {
         let known_after = chain
             .bases
             .first()
-            .map_or(first.revision, |base| chain.oldest(base))
+            .map_or(first.revision, |base| chain.oldest_restorable(base))
             .max(last.revision)
             .min(first.revision);
         if known_after != last.revision {
@@ -142,7 +142,7 @@ impl HistoryPrinter<'_> {
             return Ok(());
         }
         let Some(base) = chain.bases.first() else { return Ok(()) };
-        let times = (chain.steps().steady(last.time), chain.steps().steady(first.time));
+        let times = (chain.clock_steps().to_steady_time(last.time), chain.clock_steps().to_steady_time(first.time));
         let text = format!(
             "unsure: no backup process saw revisions {} to {}, which were written between {} UTC and the \
              time shown",
@@ -152,7 +152,7 @@ impl HistoryPrinter<'_> {
         );
         self.remark(&text, None)?;
         let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
-            ChangeBatch::in_base(&database, known_after + 1..=first.revision, times)
+            ChangeBatch::from_base_history(&database, known_after + 1..=first.revision, times)
                 .map_err(ReadError::corrupt(base))
         });
         self.show_events(chain, base, changes).map(drop)
@@ -161,14 +161,14 @@ impl HistoryPrinter<'_> {
     /// Shows a chain's changes in the requested period, and the holes between its objects. Stops if an object shows
     /// that the whole chain is unreadable.
     fn show_chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
-        let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
+        let (backup, steps, mut reached, mut is_named) = (self.backup, chain.clock_steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
-            let first = BackupPosition { revision: unbroken[0].after, time: steps.shown(unbroken[0].time) };
+            let first = BackupPosition { revision: unbroken[0].after, time: steps.to_wall_time(unbroken[0].time) };
             self.show_lost_changes(reached, first)?;
             let is_requested = |object: &&BackupObject| {
                 let from = reached.time;
-                reached = BackupPosition { revision: object.last, time: steps.shown(object.time) };
-                object.after < object.last && self.is_requested(from, reached.time)
+                reached = BackupPosition { revision: object.last, time: steps.to_wall_time(object.time) };
+                object.after < object.last && self.overlaps_requested_period(from, reached.time)
             };
             let objects: Vec<BackupObject> = unbroken.iter().filter(is_requested).copied().collect();
             for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
@@ -185,7 +185,7 @@ impl HistoryPrinter<'_> {
             }
         }
         // A base snapshot can be stored before the changes that lead up to it.
-        match reached.revision < extent.last.revision && self.is_requested(reached.time, extent.last.time) {
+        match reached.revision < extent.last.revision && self.overlaps_requested_period(reached.time, extent.last.time) {
             true => self.show_missing_revisions(reached, extent.last),
             false => Ok(()),
         }
@@ -221,10 +221,10 @@ impl HistoryPrinter<'_> {
         changes: &ChangeBatch,
         is_unsure: bool,
     ) -> Result<String, String> {
-        let (mut text, steps) = (String::new(), chain.steps());
+        let (mut text, steps) = (String::new(), chain.clock_steps());
         for commit in &changes.commits {
-            let (revision, time) = (commit.revision, steps.shown(commit.latest));
-            for event in commit.events.iter().filter(|_| is_unsure || self.is_requested(time, time)) {
+            let (revision, time) = (commit.revision, steps.to_wall_time(commit.latest));
+            for event in commit.events.iter().filter(|_| is_unsure || self.overlaps_requested_period(time, time)) {
                 let (key, kind) = (event.key_value()?.key, if event.is_delete { "DELETE" } else { "PUT" });
                 if !self.selection.has(&key) {
                     continue;
@@ -250,7 +250,7 @@ impl HistoryPrinter<'_> {
         last: BackupPosition,
         next: BackupPosition,
     ) -> Result<(), CommandFailure> {
-        if last.revision >= next.revision || !self.is_requested(last.time, next.time) {
+        if last.revision >= next.revision || !self.overlaps_requested_period(last.time, next.time) {
             return Ok(());
         }
         self.has_failed = true;
@@ -282,7 +282,7 @@ impl HistoryPrinter<'_> {
     }
 
     /// Reports where the backup begins or ends. `kind` is the JSON type, and `side` is `before` or `after`.
-    fn show_limit(
+    fn show_backup_boundary(
         &mut self,
         kind: &str,
         side: &str,

@@ -46,7 +46,7 @@ impl KubernetesResource<'_> {
     }
 
     /// True for the namespace itself, and for the objects in it.
-    pub(crate) fn is_of(&self, namespace: &str) -> bool {
+    pub(crate) fn belongs_to(&self, namespace: &str) -> bool {
         self.namespace == Some(namespace) || self.is_namespace() && self.name == namespace
     }
 }
@@ -77,7 +77,7 @@ mod tests {
                 (format!("clusterroles/{name}"), None),
                 (format!("tenant/{kind}/{namespace}/{name}"), None),
             ] {
-                let is_of = KubernetesResource::of(path.as_bytes()).is_some_and(|it| it.is_of(requested));
+                let is_of = KubernetesResource::of(path.as_bytes()).is_some_and(|it| it.belongs_to(requested));
                 assert_eq!(is_of, owner == Some(requested), "{path} and {requested}");
             }
         }

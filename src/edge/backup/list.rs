@@ -15,14 +15,14 @@ use etchd_tool::output::print;
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let is_json = line.choice("write-out", &[(false, "table"), (true, "json")])?;
     let catalogue = OpenBackup::of(line)?.catalogue;
-    let spans = with_gaps(&catalogue);
+    let spans = spans_with_gaps(&catalogue);
     let text = if is_json { format!("{}\n", json(&catalogue, &spans)) } else { table(&catalogue, &spans) };
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
 /// The spans, grouped by cluster, each with the gap before it, if any. A span's first revision is lowered to
 /// include those revisions of the gap that its base can restore.
-fn with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, RestorableSpan)> {
+fn spans_with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, RestorableSpan)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: RestorableSpan| {
         let gap = gaps.next_if(|gap| gap.after == span);
@@ -53,7 +53,7 @@ fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {
                 chain.id
             ));
         }
-        if chain.steps().count() > 0 {
+        if chain.clock_steps().count() > 0 {
             warnings.push(format!(
                 "the clock was changed during chain {}; its timestamps follow the latest clock setting",
                 chain.id

@@ -39,7 +39,7 @@ pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
         .bases
         .is_empty()
         .then(|| format!("{id}/base-* is missing, or the backup process has not stored a base snapshot"));
-    chain.missing().into_iter().map(missing).chain(baseless).collect()
+    chain.missing_changes().into_iter().map(missing).chain(baseless).collect()
 }
 
 /// The point that `--revision` or `--time` names, or else the newest.
@@ -128,7 +128,7 @@ impl OpenBackup {
 
     /// Formats a time on a chain's steady clock, using the latest wall clock setting.
     pub(crate) fn format_time(&self, chain: ChainId, time: BackupTime) -> String {
-        format!("{} UTC", exact(self.catalogue.chain(chain).steps().shown(time)))
+        format!("{} UTC", exact(self.catalogue.chain(chain).clock_steps().to_wall_time(time)))
     }
 
     /// The output lines with a state's revision, time and chain, and whether it is uncertain.
@@ -160,7 +160,7 @@ impl OpenBackup {
     }
 
     /// Describes the objects missing from the chains that should contain `point`.
-    fn defects_around(&self, point: RestorePoint) -> Vec<String> {
+    fn missing_objects_around(&self, point: RestorePoint) -> Vec<String> {
         let covers = |extent: RestorableSpan| match point {
             RestorePoint::Newest => true,
             RestorePoint::Revision(revision) => revision <= extent.last.revision,
@@ -177,8 +177,8 @@ impl OpenBackup {
             RestorePoint::Revision(revision) => format!("revision {revision} can't be restored"),
             RestorePoint::Time(time) => format!("{} UTC can't be restored", exact(time)),
         };
-        let nearest = self.catalogue.nearest(point);
-        let causes = cause.map_or_else(|| self.defects_around(point), |cause| vec![cause]);
+        let nearest = self.catalogue.nearest_restorable(point);
+        let causes = cause.map_or_else(|| self.missing_objects_around(point), |cause| vec![cause]);
         let spans = self.catalogue.spans();
         let is_after = |span: &RestorableSpan| match point {
             RestorePoint::Newest => true,

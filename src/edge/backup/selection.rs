@@ -54,13 +54,13 @@ impl KeySelection {
         let begins = |prefixes: &[Vec<u8>]| prefixes.iter().any(|prefix| key.starts_with(prefix));
         let is_named = match &self.namespaces[..] {
             [] => self.prefixes.is_empty() || begins(&self.prefixes),
-            names => self.resource(key).is_some_and(|it| names.iter().any(|name| it.is_of(name))),
+            names => self.resource(key).is_some_and(|it| names.iter().any(|name| it.belongs_to(name))),
         };
         is_named && !begins(&self.excluded)
     }
 
     /// Formats a key safely for a terminal. If namespaces are selected, shows its object's kind and name instead.
-    pub(crate) fn shown(&self, key: &[u8]) -> String {
+    pub(crate) fn display_name(&self, key: &[u8]) -> String {
         match self.resource(key) {
             Some(KubernetesResource { kind, namespace: Some(namespace), name }) => {
                 visible(format!("{kind} {namespace}/{name}"))

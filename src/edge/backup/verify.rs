@@ -102,7 +102,7 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
         return Ok(0);
     }
     print_row("verdict", "the backup is not whole");
-    print(&format!("{}\n", nearest_text(backup.catalogue.nearest(RestorePoint::Newest))));
+    print(&format!("{}\n", nearest_text(backup.catalogue.nearest_restorable(RestorePoint::Newest))));
     Ok(1)
 }
 

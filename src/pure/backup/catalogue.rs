@@ -73,7 +73,7 @@ pub struct RestorePlan<'a> {
 
 impl CoverageGap {
     /// True if a wall-clock time falls within the gap.
-    pub fn has(&self, time: BackupTime) -> bool {
+    pub fn contains_time(&self, time: BackupTime) -> bool {
         self.before.last.time < time && time < self.after.first.time
     }
 
@@ -164,7 +164,7 @@ impl BackupCatalogue {
     }
 
     /// For a `point` that no span covers, returns the closest start or end of a span. `None` if there are no spans.
-    pub fn nearest(&self, point: RestorePoint) -> Option<(ChainId, BackupPosition)> {
+    pub fn nearest_restorable(&self, point: RestorePoint) -> Option<(ChainId, BackupPosition)> {
         let spans = self.spans().into_iter().map(|span| match point {
             RestorePoint::Revision(_) => {
                 RestorableSpan { first: BackupPosition { revision: span.oldest, ..span.first }, ..span }
@@ -184,7 +184,7 @@ impl BackupCatalogue {
 
 impl<'a> BackupChain<'a> {
     /// The system clock steps recorded during this chain.
-    pub fn steps(&self) -> ClockSteps {
+    pub fn clock_steps(&self) -> ClockSteps {
         ClockSteps::of(self.id, self.notes)
     }
 
@@ -197,10 +197,10 @@ impl<'a> BackupChain<'a> {
     /// has no base and no changes.
     pub fn extent(&self) -> Option<RestorableSpan> {
         let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
-        let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
+        let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.clock_steps());
         let oldest = ends().map(|object| object.after).min()?;
-        let time = steps.shown(ends().map(|it| it.time).max()?);
-        let first = BackupPosition { revision: oldest, time: steps.shown(self.id.began).min(time) };
+        let time = steps.to_wall_time(ends().map(|it| it.time).max()?);
+        let first = BackupPosition { revision: oldest, time: steps.to_wall_time(self.id.began).min(time) };
         let last = BackupPosition { revision: ends().map(|it| it.last).max()?, time };
         Some(RestorableSpan { chain: self.id, first, last, oldest })
     }
@@ -208,31 +208,31 @@ impl<'a> BackupChain<'a> {
     /// The restorable spans, in revision order. Each starts at a base, and absorbs the later bases that its changes
     /// reach.
     pub fn spans(&self) -> Vec<RestorableSpan> {
-        let (mut spans, steps) = (Vec::<RestorableSpan>::new(), self.steps());
+        let (mut spans, steps) = (Vec::<RestorableSpan>::new(), self.clock_steps());
         for base in self.bases {
-            let Some((end, _)) = self.reach(base) else { continue };
-            let first = BackupPosition { revision: base.last, time: steps.shown(base.time) };
-            let last = BackupPosition { time: steps.shown(end.time), ..end };
+            let Some((end, _)) = self.restorable_from(base) else { continue };
+            let first = BackupPosition { revision: base.last, time: steps.to_wall_time(base.time) };
+            let last = BackupPosition { time: steps.to_wall_time(end.time), ..end };
             match spans.last_mut().filter(|open| open.last.revision >= first.revision) {
                 Some(open) => {
                     open.last.revision = open.last.revision.max(last.revision);
                     open.last.time = open.last.time.max(last.time);
                 }
-                None => spans.push(RestorableSpan { chain: self.id, first, last, oldest: self.oldest(base) }),
+                None => spans.push(RestorableSpan { chain: self.id, first, last, oldest: self.oldest_restorable(base) }),
             }
         }
         spans
     }
 
     /// The oldest revision that can be restored from a base.
-    pub fn oldest(&self, base: &BackupObject) -> Revision {
+    pub fn oldest_restorable(&self, base: &BackupObject) -> Revision {
         let is_its =
             |it: &&BackupObject| (it.kind, it.last, it.time) == (ObjectKind::History, base.last, base.time);
         self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
     }
 
     /// The places where change objects are missing, each as the stored objects before and after it.
-    pub fn missing(&self) -> Vec<[BackupObject; 2]> {
+    pub fn missing_changes(&self) -> Vec<[BackupObject; 2]> {
         let mut missing = Vec::new();
         let mut before = self.bases.first().map(|base| BackupObject { last: base.after, ..*base });
         for object in self.changes {
@@ -247,14 +247,14 @@ impl<'a> BackupChain<'a> {
     pub fn plan(&self, point: RestorePoint) -> Option<RestorePlan<'a>> {
         let fits = |base: &BackupObject, BackupPosition { revision, time }: BackupPosition| match point {
             RestorePoint::Newest => true,
-            RestorePoint::Revision(wanted) => (self.oldest(base)..=revision).contains(&wanted),
+            RestorePoint::Revision(wanted) => (self.oldest_restorable(base)..=revision).contains(&wanted),
             RestorePoint::Time(wanted) => (base.time..=time).contains(&wanted),
         };
         let (base, (_, following)) = self
             .bases
             .iter()
             .rev()
-            .find_map(|base| Some((*base, self.reach(base).filter(|(last, _)| fits(base, *last))?)))?;
+            .find_map(|base| Some((*base, self.restorable_from(base).filter(|(last, _)| fits(base, *last))?)))?;
         // The base needs all changes up to its upper bound, whatever their times are.
         let needs = |object: &BackupObject| match point {
             RestorePoint::Revision(revision) => object.after < revision,
@@ -268,7 +268,7 @@ impl<'a> BackupChain<'a> {
 
     /// The last revision and time restorable from a base, and the contiguous changes that follow it. `None` if
     /// changes up to the base's upper bound are missing.
-    pub(crate) fn reach(&self, base: &BackupObject) -> Option<(BackupPosition, &'a [BackupObject])> {
+    pub(crate) fn restorable_from(&self, base: &BackupObject) -> Option<(BackupPosition, &'a [BackupObject])> {
         let is_before = |object: &BackupObject| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
         let (mut last, mut count) = (BackupPosition { revision: base.after, time: base.time }, 0);
@@ -335,10 +335,10 @@ pub(crate) mod tests {
         assert!(
             chain.plan(RestorePoint::Revision(5)).is_none() && chain.plan(RestorePoint::Time(21)).is_none()
         );
-        let [[before, after]] = chain.missing()[..] else { panic!("one is missing") };
+        let [[before, after]] = chain.missing_changes()[..] else { panic!("one is missing") };
         assert_eq!((before.last, after.after), (4, 5));
         let nearest = [RestorePoint::Revision(5), RestorePoint::Revision(7), RestorePoint::Time(99)]
-            .map(|point| cut.nearest(point).unwrap().1.revision);
+            .map(|point| cut.nearest_restorable(point).unwrap().1.revision);
         assert_eq!(nearest, [4, 8, 9]);
     }
 

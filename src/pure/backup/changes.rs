@@ -154,7 +154,7 @@ impl ChangeBatch {
     ///
     /// # Errors
     /// The database is corrupt.
-    pub fn in_base(
+    pub fn from_base_history(
         database: &Bytes,
         revisions: RangeInclusive<Revision>,
         (earliest, latest): (BackupTime, BackupTime),

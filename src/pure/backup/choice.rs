@@ -85,12 +85,12 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         spans.sort_by_key(|span| Reverse((span.last.time, span.chain)));
         let (span, state) = match point {
             RestorePoint::Newest => self.newest_state(&spans)?,
-            RestorePoint::Revision(revision) => self.at_revision(&spans, revision)?,
-            RestorePoint::Time(time) => self.at_time(&spans, time)?,
+            RestorePoint::Revision(revision) => self.restore_revision(&spans, revision)?,
+            RestorePoint::Time(time) => self.restore_time(&spans, time)?,
         };
-        self.check_twins(&spans, &span, &state)?;
-        self.warn_of_breaks(&spans, &span, point);
-        self.warn_of_broken(&span, point);
+        self.check_concurrent_chains(&spans, &span, &state)?;
+        self.warn_of_history_breaks(&spans, &span, point);
+        self.warn_of_broken_chain(&span, point);
         Ok(state)
     }
 
@@ -119,7 +119,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             return Err(RestorePointError::Ambiguous(LineageProblem::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
-        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.revision)
+        if let Some([_, later]) = chain.missing_changes().last().filter(|[_, later]| later.last > span.last.revision)
         {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(RestorePointError::Absent(RestorePoint::Revision(last), None));
@@ -130,20 +130,20 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         }
         let is_other = |it: &&RestorableSpan| it.chain.cluster != span.chain.cluster;
         self.warnings.extend(spans.iter().find(is_other).copied().map(RestoreWarning::Other));
-        Ok((span, self.read(span.chain, RestorePoint::Revision(span.last.revision))?))
+        Ok((span, self.replay_chain(span.chain, RestorePoint::Revision(span.last.revision))?))
     }
 
     /// Restores a revision from the first span that has it, and requires all others that have it to agree. If none
     /// has it, this falls back to the history in a base.
-    fn at_revision(
+    fn restore_revision(
         &mut self,
         spans: &[RestorableSpan],
         revision: Revision,
     ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let point = RestorePoint::Revision(revision);
         let having = require_one_cluster(spans.iter().filter(|span| span.distance(point) == 0))?;
-        let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
-        let state = self.read(span.chain, point)?;
+        let Some((span, others)) = having.split_first() else { return self.restore_from_base_history(spans, revision) };
+        let state = self.replay_chain(span.chain, point)?;
         for other in others {
             self.require_same_keys_at(revision, span, Some(&state), other)?;
         }
@@ -151,7 +151,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     }
 
     /// Restores a revision that no span has as changes, from the uncompacted history in a later base snapshot.
-    fn in_history(
+    fn restore_from_base_history(
         &mut self,
         spans: &[RestorableSpan],
         revision: Revision,
@@ -161,7 +161,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         )?;
         let point = RestorePoint::Revision(revision);
         let span = *having.iter().min_by_key(|it| it.first).ok_or(RestorePointError::Absent(point, None))?;
-        let state = self.read(span.chain, point)?;
+        let state = self.replay_chain(span.chain, point)?;
         let earlier = spans.iter().filter(|it| {
             it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.revision)
         });
@@ -177,24 +177,24 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
 
     /// Restores the state at a wall-clock time. If several spans cover the time, the lowest of their revisions is
     /// used, and all must have the same keys there. If none does, this falls back to `restore_time_in_gap`.
-    fn at_time(
+    fn restore_time(
         &mut self,
         spans: &[RestorableSpan],
         time: BackupTime,
     ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let having = require_one_cluster(spans.iter().filter(|span| {
-            let steps = self.catalogue.chain(span.chain).steps();
-            steps.moments(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.shown(at))) == 0)
+            let steps = self.catalogue.chain(span.chain).clock_steps();
+            steps.possible_steady_times(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.to_wall_time(at))) == 0)
         }))?;
         let mut found = Vec::new();
         for span in &having {
             found.push((
                 *span,
-                self.read_time(span, time).map_err(|why| ambiguous_if_unreadable(why, &having))?,
+                self.replay_to_wall_time(span, time).map_err(|why| ambiguous_if_unreadable(why, &having))?,
             ));
         }
         found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
-        let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
+        let Some((span, (mut state, mut latest))) = found.pop() else { return self.restore_time_in_gap(time) };
         if found
             .first()
             .is_some_and(|(_, (other, _))| other.table.reached().revision > state.table.reached().revision)
@@ -222,26 +222,26 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// Replays a span up to a wall-clock time, which clock steps can map to several steady times. Returns the state
     /// at the earliest of these, and the latest of these times. Fails with `ClockSet` if the steps make the
     /// revision ambiguous or unknown.
-    fn read_time(
+    fn replay_to_wall_time(
         &mut self,
         span: &RestorableSpan,
         time: BackupTime,
     ) -> Result<(ReplayedState, BackupTime), RestorePointError> {
         let chain = self.catalogue.chain(span.chain);
-        let moments = chain.steps().moments(time);
+        let moments = chain.clock_steps().possible_steady_times(time);
         let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
         let revision_at = |at: &BackupTime| {
             let before = chain.changes.iter().take_while(|object| object.time <= *at).last();
             chain.plan(RestorePoint::Time(*at)).map(|plan| before.map_or(0, |it| it.last).max(plan.base.last))
         };
         let mut revisions: Vec<Revision> = moments.iter().filter_map(revision_at).collect();
-        let is_unknown = self.lacks_notes(span.chain) || revisions.len() < moments.len();
+        let is_unknown = self.lacks_clock_notes(span.chain) || revisions.len() < moments.len();
         revisions.dedup();
         let is_far = latest - earliest > SKEW_MAX;
         if is_unknown || is_far && revisions.len() > 1 {
             return Err(RestorePointError::ClockSet(span.chain, revisions));
         }
-        let mut state = self.read(span.chain, RestorePoint::Time(earliest))?;
+        let mut state = self.replay_chain(span.chain, RestorePoint::Time(earliest))?;
         let shows_no_change =
             |base: &BackupObject| base.time >= latest && base.last == state.table.reached().revision;
         state.next.take_if(|_| self.catalogue.chain(span.chain).bases.iter().any(shows_no_change));
@@ -249,8 +249,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     }
 
     /// True if a `clock` note is missing from backup storage, so that none of the chain's times can be trusted.
-    fn lacks_notes(&self, chain: ChainId) -> bool {
-        let noted = self.catalogue.chain(chain).steps().count();
+    fn lacks_clock_notes(&self, chain: ChainId) -> bool {
+        let noted = self.catalogue.chain(chain).clock_steps().count();
         self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
     }
 
@@ -258,8 +258,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// complete only up to a time before `later` begins. `later` may then continue it.
     fn lags_behind(&self, span: &RestorableSpan, later: &RestorableSpan) -> bool {
         let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
-        let steps = self.catalogue.chain(span.chain).steps();
-        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.time);
+        let steps = self.catalogue.chain(span.chain).clock_steps();
+        let is_before = complete_until.is_some_and(|time| steps.to_wall_time(time) < later.first.time);
         is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
@@ -272,27 +272,27 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// Restores a time in a gap between two spans, if the later span fills the gap and has the same history. The
     /// commit times of revisions in a gap are unknown, so any time in the gap yields the state before them, marked
     /// as uncertain.
-    fn in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
+    fn restore_time_in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let mut gaps = self.catalogue.gaps();
-        gaps.retain(|gap| gap.has(time));
+        gaps.retain(|gap| gap.contains_time(time));
         require_one_cluster(gaps.iter().map(|gap| &gap.before))?;
         let gap = gaps
             .pop()
             .filter(|gap| gap.is_filled())
             .ok_or(RestorePointError::Absent(RestorePoint::Time(time), None))?;
-        if self.lacks_notes(gap.before.chain) {
+        if self.lacks_clock_notes(gap.before.chain) {
             return Err(RestorePointError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
-        let mut state = self.read(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
+        let mut state = self.replay_chain(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
         self.require_same_keys(&gap.before, Some(&state), &gap.after)?;
-        let steps = self.catalogue.chain(gap.before.chain).steps();
-        state.next = Some((steps.steady(gap.before.last.time), steps.steady(gap.after.first.time)));
+        let steps = self.catalogue.chain(gap.before.chain).clock_steps();
+        state.next = Some((steps.to_steady_time(gap.before.last.time), steps.to_steady_time(gap.after.first.time)));
         Ok((gap.before, state))
     }
 
     /// Compares the contents of the cluster's chains that were written at the same time. A mismatch with the chosen
     /// `span` is an error. A mismatch between other chains, or another chain's `kept` note, is a warning.
-    fn check_twins(
+    fn check_concurrent_chains(
         &mut self,
         spans: &[RestorableSpan],
         span: &RestorableSpan,
@@ -320,12 +320,12 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
                     is_compared = self.require_same_keys(span, Some(state), other).map(|()| true)?
                 }
                 Lineage::Unknown if lineage(ComparisonDepth::Keys(self.source)) == Lineage::Same => {}
-                _ => self.warn_of_other(other),
+                _ => self.warn_of_other_history(other),
             }
         }
         for other in spans.into_iter().filter(|it| it.chain != span.chain) {
             if self.catalogue.chain(other.chain).is_kept() {
-                self.warn_of_other(other);
+                self.warn_of_other_history(other);
             }
         }
         Ok(())
@@ -333,7 +333,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
 
     /// Warns if a chain of the cluster does not continue an earlier one. `spans` are sorted by their ends,
     /// latest first.
-    fn warn_of_breaks(&mut self, spans: &[RestorableSpan], chosen: &RestorableSpan, point: RestorePoint) {
+    fn warn_of_history_breaks(&mut self, spans: &[RestorableSpan], chosen: &RestorableSpan, point: RestorePoint) {
         let spans = || spans.iter().filter(|it| it.chain.cluster == chosen.chain.cluster);
         let precedes = |earlier: &RestorableSpan, later: &RestorableSpan| {
             earlier.chain != later.chain && earlier.last.time < later.first.time
@@ -352,13 +352,13 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         });
         if let Some((earlier, later)) = found {
             let is_after_break = precedes(earlier, chosen) || later.chain == chosen.chain;
-            self.warn_of_other(if is_after_break { earlier } else { later });
+            self.warn_of_other_history(if is_after_break { earlier } else { later });
         }
     }
 
     /// Warns that `other` may belong to a different history. Adds at most one [`RestoreWarning::Other`] per cluster
     /// id.
-    fn warn_of_other(&mut self, other: &RestorableSpan) {
+    fn warn_of_other_history(&mut self, other: &RestorableSpan) {
         let cluster = other.chain.cluster;
         if !self
             .warnings
@@ -370,7 +370,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     }
 
     /// Warns of another chain that should cover the point, but lacks the objects to restore it.
-    fn warn_of_broken(&mut self, span: &RestorableSpan, point: RestorePoint) {
+    fn warn_of_broken_chain(&mut self, span: &RestorableSpan, point: RestorePoint) {
         let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
             let covers = |it: &RestorableSpan| match point {
                 RestorePoint::Newest => {
@@ -379,7 +379,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
                 _ => it.distance(point) == 0,
             };
             let is_broken =
-                || chain.bases.is_empty() || !chain.missing().is_empty() || point == RestorePoint::Newest;
+                || chain.bases.is_empty() || !chain.missing_changes().is_empty() || point == RestorePoint::Newest;
             chain.extent().filter(|it| covers(it) && is_broken() && !chain.spans().iter().any(covers))
         });
         self.warnings.extend(broken.map(RestoreWarning::Broken));
@@ -410,11 +410,11 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
                 return Err(RestorePointError::Ambiguous(LineageProblem::Times, both.to_vec()));
             }
-            self.warn_of_other(other);
+            self.warn_of_other_history(other);
             return Ok(());
         }
         let mut read = |it: &RestorableSpan| {
-            self.read(it.chain, RestorePoint::Revision(revision))
+            self.replay_chain(it.chain, RestorePoint::Revision(revision))
                 .map_err(|why| ambiguous_if_unreadable(why, &both))
         };
         let own = match known.filter(|known| known.table.reached().revision == revision) {
@@ -429,8 +429,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
 
     /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used. Unusable
     /// objects are removed from the catalogue.
-    fn read(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, RestorePointError> {
-        let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
+    fn replay_chain(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, RestorePointError> {
+        let (steps, mut cause) = (self.catalogue.chain(chain).clock_steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
             self.warnings.extend(cause.take().map(RestoreWarning::Bypassed));
             match replay(self.source, plan, point) {
@@ -440,7 +440,7 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             }
         }
         let point =
-            if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.shown(time)) } else { point };
+            if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.to_wall_time(time)) } else { point };
         Err(RestorePointError::Absent(point, cause))
     }
 }

@@ -48,13 +48,13 @@ impl SteadyClock {
     }
 
     /// Converts a steady time to wall-clock time, by the system clock's current setting.
-    pub(crate) fn shown(&self, time: BackupTime) -> BackupTime {
+    pub(crate) fn to_wall_time(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.shift)
     }
 
     /// Builds the `clock` note that records the system clock's current setting from the steady time `time` on.
     pub(crate) fn note(&self, chain: ChainId, time: BackupTime, is_encrypted: bool) -> BackupObject {
-        let shown = self.shown(time).cast_signed();
+        let shown = self.to_wall_time(time).cast_signed();
         BackupObject { chain, kind: ObjectKind::Clock, after: shown, last: shown, time, is_encrypted }
     }
 }
@@ -78,27 +78,27 @@ impl ClockSteps {
     }
 
     /// Converts a steady time to wall-clock time, by the system clock's last setting in the chain.
-    pub fn shown(&self, time: BackupTime) -> BackupTime {
+    pub fn to_wall_time(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(self.0[self.count()].1)
     }
 
     /// Converts a steady time to what the system clock showed at that moment.
-    pub fn shown_then(&self, time: BackupTime) -> BackupTime {
+    pub fn to_original_wall_time(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(
             self.0.iter().rfind(|(from, _)| *from <= time).map_or(0, |(_, shift)| *shift),
         )
     }
 
-    /// The inverse of [`ClockSteps::shown`].
-    pub fn steady(&self, time: BackupTime) -> BackupTime {
+    /// The inverse of [`ClockSteps::to_wall_time`].
+    pub fn to_steady_time(&self, time: BackupTime) -> BackupTime {
         time.saturating_add_signed(-self.0[self.count()].1)
     }
 
     /// The steady times that a wall-clock time may mean, sorted. The last setting is assumed to be correct. An
     /// earlier one may also have been correct while in effect, because the steady clock stops while a machine is
     /// suspended.
-    pub fn moments(&self, time: BackupTime) -> Vec<BackupTime> {
-        let mut moments = vec![self.steady(time)];
+    pub fn possible_steady_times(&self, time: BackupTime) -> Vec<BackupTime> {
+        let mut moments = vec![self.to_steady_time(time)];
         for pair in self.0.windows(2) {
             let (held, own) = (pair[0].0..pair[1].0, time.saturating_add_signed(-pair[0].1));
             if held.contains(&own) || held.contains(&moments[0]) {
@@ -124,7 +124,7 @@ mod tests {
             assert_eq!(steady, time);
             notes.extend(step.map(|_| clock.note(chain, steady, false)));
         }
-        let ends = |time| ClockSteps::of(chain, &notes).moments(time).into_iter().max();
+        let ends = |time| ClockSteps::of(chain, &notes).possible_steady_times(time).into_iter().max();
         assert_eq!([12_000, 13_500, 18_500, 20_000].map(ends), [12_000, 18_500, 23_500, 20_000].map(Some));
     }
 }

@@ -100,14 +100,14 @@ impl ReplayedState {
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
         let mut fruitless = 0;
-        while self.table.ttls.unconfirmed() > 0 && fruitless < FRUITLESS_OBJECTS {
+        while self.table.ttls.unconfirmed_count() > 0 && fruitless < FRUITLESS_OBJECTS {
             let (found, is_end) = match later.next() {
                 Some(changes) => (changes.map(|it| it.leases).unwrap_or_default(), false),
                 None => (self.ttls_of_next_base(source, catalogue).unwrap_or_default(), true),
             };
-            let before = self.table.ttls.unconfirmed();
+            let before = self.table.ttls.unconfirmed_count();
             found.into_iter().for_each(|lease| self.table.ttls.learn(lease));
-            fruitless = if self.table.ttls.unconfirmed() < before { 0 } else { fruitless + 1 };
+            fruitless = if self.table.ttls.unconfirmed_count() < before { 0 } else { fruitless + 1 };
             if is_end {
                 break;
             }

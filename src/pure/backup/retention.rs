@@ -114,7 +114,7 @@ impl Retention {
                 RetentionAction::Keep => {}
                 RetentionAction::Delete => drop(cuts.insert(chain.id, None)),
                 outcome => {
-                    cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
+                    cuts.extend(self.first_needed_base(entry).map(|base| (chain.id, Some(base))));
                     if outcome == RetentionAction::Noted {
                         expired.notes.extend(
                             chain.bases.last().map(|it| BackupObject { kind: ObjectKind::Kept, ..*it }),
@@ -156,7 +156,7 @@ impl Retention {
         }
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.time, entry.chain.id)));
         for at in 0..entries.len() {
-            let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
+            let ages = entries[..at].iter().filter_map(|later| later.age_of_earlier_chain(&entries[at].extent));
             // On a tie, prefer the age derived from the nearest chain, which has excluded the least time.
             let older =
                 |one: MinimumAge, next: MinimumAge| if next.millis >= one.millis { next } else { one };
@@ -229,14 +229,14 @@ impl Retention {
 
     /// The newest base from which a chain can restore all its unexpired states and its last state. Objects before
     /// it may be removed. `None` if the chain has to stay whole.
-    fn first_needed(
+    fn first_needed_base(
         &self,
         ChainSummary { chain, extent, span, age }: &ChainSummary<'_>,
     ) -> Option<BackupObject> {
-        let (steps, last) = (chain.steps(), span.as_ref()?.last.time);
-        let limit = steps.steady(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
+        let (steps, last) = (chain.clock_steps(), span.as_ref()?.last.time);
+        let limit = steps.to_steady_time(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
         let reaches = |base: &&BackupObject| {
-            chain.reach(base).is_some_and(|(end, _)| end.time >= limit.min(steps.steady(last)))
+            chain.restorable_from(base).is_some_and(|(end, _)| end.time >= limit.min(steps.to_steady_time(last)))
         };
         chain.bases.iter().rev().filter(|base| base.time <= limit).find(reaches).copied()
     }
@@ -246,20 +246,20 @@ impl ChainSummary<'_> {
     /// A lower bound on the age of its first base.
     fn age_of_start(&self) -> BackupTime {
         let began =
-            self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.steps().shown(base.time));
+            self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.clock_steps().to_wall_time(base.time));
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
     /// A lower bound on the age of the end of `earlier`, counted from when this chain passed that end in both
     /// revision and time. `None` if it has not passed it.
-    fn age_of(&self, earlier: &RestorableSpan) -> Option<MinimumAge> {
+    fn age_of_earlier_chain(&self, earlier: &RestorableSpan) -> Option<MinimumAge> {
         let BackupPosition { revision, time } = earlier.last;
         let first_beyond = |objects: &[BackupObject]| {
             let is_before = |it: &BackupObject| self.extent.first.revision < revision && it.last <= revision;
             objects.get(objects.partition_point(is_before)).map(|object| object.time)
         };
         let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
-        let run = self.extent.last.time.saturating_sub(self.chain.steps().shown(passed).max(time));
+        let run = self.extent.last.time.saturating_sub(self.chain.clock_steps().to_wall_time(passed).max(time));
         let (mut age, mut pause) = (self.age, self.extent.first.time.saturating_sub(time));
         // Insert the pause among the longest ones. The shortest drops out, and counts towards the age.
         for longer in &mut age.excluded_pauses {

@@ -85,7 +85,7 @@ impl ReplayTable {
     }
 
     /// Fails unless an event can follow the current version of its key.
-    fn check(&self, &KeyRecord { main, key, change, .. }: &KeyRecord<'_>) -> Result<(), String> {
+    fn check_event_follows_key(&self, &KeyRecord { main, key, change, .. }: &KeyRecord<'_>) -> Result<(), String> {
         let follows = match (change, self.keys.get(key)) {
             (ChangeKind::Delete, current) => current.is_some(),
             (ChangeKind::Put { create, version, .. }, None) => create == main && version == 1,
@@ -157,7 +157,7 @@ impl ReplayTable {
                 let record =
                     KeyRecord::decode(place.as_bytes(), &event.kv).map_err(|error| error.to_string())?;
                 if commit.revision > self.snapshot_revision {
-                    self.check(&record)?;
+                    self.check_event_follows_key(&record)?;
                     self.apply_record(&record, &event.kv);
                 } else if event.is_delete {
                     self.tombstone = (commit.revision, event.kv.slice_ref(record.key));

@@ -59,7 +59,7 @@ impl LeaseTtls {
     }
 
     /// The number of leases with keys whose TTL is unknown, or may be that of an earlier grant of the id.
-    pub(crate) fn unconfirmed(&self) -> usize {
+    pub(crate) fn unconfirmed_count(&self) -> usize {
         self.unconfirmed.len()
     }
 
@@ -93,7 +93,7 @@ mod tests {
             }
             reads.iter().for_each(|&(ttl, read_after)| ttls.learn(LeaseTtl { id: 7, ttl, read_after }));
             assert_eq!(
-                (ttls.in_use(), ttls.unconfirmed()),
+                (ttls.in_use(), ttls.unconfirmed_count()),
                 (vec![(7, Some(expected))], unconfirmed),
                 "{reads:?}"
             );

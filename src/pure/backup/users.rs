@@ -53,7 +53,7 @@ impl ReplayedState {
             RestorePoint::Newest => false,
             RestorePoint::Revision(revision) => revision <= before,
             RestorePoint::Time(time) => {
-                let latest = chain.steps().moments(time).pop();
+                let latest = chain.clock_steps().possible_steady_times(time).pop();
                 unchanged.zip(latest).is_some_and(|(seen, latest)| latest <= seen.after_time)
             }
         };

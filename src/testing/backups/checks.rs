@@ -39,7 +39,7 @@ impl BackupWorld {
 
     /// The true time at which a base was taken, or a change object's last revision was committed. 0 for other
     /// objects.
-    pub(super) fn time_of(&self, object: &BackupObject) -> BackupTime {
+    pub(super) fn true_time_of(&self, object: &BackupObject) -> BackupTime {
         let of_changes = || {
             let commit = self.storage.changes(&[*object]).next()?.ok()?.commits.pop()?;
             let histories = &self.clusters[self.chains[&object.chain].cluster].histories;
@@ -51,9 +51,9 @@ impl BackupWorld {
 
     /// True if the chain's clock was never wrong, or storage has one of its change objects from after the
     /// correction.
-    fn knows_clock(&self, chain: BackupChain<'_>) -> bool {
+    fn has_reliable_times(&self, chain: BackupChain<'_>) -> bool {
         let wrong_at = self.chains[&chain.id].wrong_at;
-        wrong_at == 0 || chain.changes.iter().rev().any(|object| self.time_of(object) > wrong_at)
+        wrong_at == 0 || chain.changes.iter().rev().any(|object| self.true_time_of(object) > wrong_at)
     }
 
     /// True if the seed has one cluster, and no clock steps, cluster restores or lost objects. No restore may then
@@ -119,7 +119,7 @@ impl BackupWorld {
     }
 
     /// Requests restores of the newest state and of random points, as a user would, and checks each result.
-    pub(super) fn check_choices(&mut self) {
+    pub(super) fn check_random_restores(&mut self) {
         let mut points = vec![RestorePoint::Newest];
         for _ in 0..QUERIES {
             points.push(RestorePoint::Revision(
@@ -196,7 +196,7 @@ impl BackupWorld {
                 let has_newer = catalogue.spans().iter().any(|it| it.last.revision > found.0);
                 if has_newer { wrong("is not the newest") } else { None }
             }
-            RestorePoint::Time(time) if self.knows_clock(chain) => {
+            RestorePoint::Time(time) if self.has_reliable_times(chain) => {
                 let mut restores =
                     cluster.histories.iter().map(|it| it.since).filter(|at| time <= at + 2 * SLOW);
                 if made > time {

@@ -295,7 +295,7 @@ impl BackupWorld {
             }
         }
         if self.now.is_multiple_of(30_000) {
-            self.check_choices();
+            self.check_random_restores();
         }
         if self.now == if self.config.keep.is_some() { CALM } else { END } {
             self.check_revisions();
@@ -595,7 +595,7 @@ impl BackupWorld {
         {
             self.violation(format!("{object} was changed"));
         }
-        let reached = self.time_of(&object);
+        let reached = self.true_time_of(&object);
         let truth = self.chains.get_mut(&object.chain).expect("it has begun");
         truth.reached = truth.reached.max(reached);
         truth.had_span = truth.had_span || !self.storage.catalogue().chain(object.chain).spans().is_empty();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::locks::is_of_lock;
+use super::locks::changes_only_lock_key;
 use crate::history::{
     CallOutcome, GroundTruth, History, RecordedCall, RecordedRequest, ResponseBody, StoredChange, Violation,
 };
@@ -97,7 +97,7 @@ pub fn check_writes_against_log(history: &History, truth: &GroundTruth) -> Vec<V
         }
         violations.extend(lost_write(call, truth));
     }
-    for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !is_of_lock(published))
+    for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !changes_only_lock_key(published))
     {
         for change in published.changes.iter().filter(|change| !change.is_delete) {
             if !requested.contains(&(&change.kv.key, &change.kv.value)) {

@@ -30,7 +30,7 @@ pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Vio
         violations.extend(late_expiry(history, truth, life));
         violations.extend(renewal_after_end(history, life));
         violations.extend(wrong_ttl_response(history, life));
-        violations.extend(left_behind(truth, model, life));
+        violations.extend(key_outliving_lease(truth, model, life));
     }
     violations.extend(wrong_keepalive_responses(history, truth));
     violations
@@ -160,7 +160,7 @@ fn wrong_ttl_response(history: &History, life: &LeaseLife) -> Option<Violation> 
 }
 
 /// Reports a key that is still attached to a lease after the lease has ended.
-fn left_behind(truth: &GroundTruth, model: &KvModel, life: &LeaseLife) -> Option<Violation> {
+fn key_outliving_lease(truth: &GroundTruth, model: &KvModel, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
     let keys = model.attached(life.id, truth.revision_at(gone));
     let key = keys.first()?;

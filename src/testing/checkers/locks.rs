@@ -60,7 +60,7 @@ impl<'a> LockQueues<'a> {
 }
 
 /// True if a revision changes only the key of a lock. C15 checks such revisions instead of C1 and C8.
-pub fn is_of_lock(published: &PublishedRevision) -> bool {
+pub fn changes_only_lock_key(published: &PublishedRevision) -> bool {
     matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
 }
 

@@ -18,7 +18,7 @@ const RENEWAL_MAX: SimTime = SECOND;
 /// Checks the periods in which a majority was healthy.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let broken = truth.majorities.iter().flat_map(|majority| {
-        [takes_no_write(history, truth, majority), loses_lease(history, truth, majority)]
+        [unserved_put(history, truth, majority), wrongly_expired_lease(history, truth, majority)]
     });
     let dropped = (truth.dropped_messages > 0).then(|| {
         format!("a member has dropped {} messages because a stream was full", truth.dropped_messages)
@@ -27,7 +27,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 /// Reports a put to a healthy member that got no response, although the majority had had time to recover.
-fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
+fn unserved_put(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
     let is_checked = |call: &&RecordedCall| {
         let is_in_time =
             call.invoked >= majority.from + RECOVERY_MAX && call.invoked + RESPONSE_MAX <= majority.until;
@@ -43,7 +43,7 @@ fn takes_no_write(history: &History, truth: &GroundTruth, majority: &MajorityPer
 }
 
 /// Reports a lease that expired in this period, although a healthy member got a keepalive in time.
-fn loses_lease(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
+fn wrongly_expired_lease(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
     // If only the others have fallen silent, a new leader resets each lease to its full TTL.
     let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };
     truth.leases.iter().find_map(|life| {

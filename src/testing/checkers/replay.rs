@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::locks::is_of_lock;
+use super::locks::changes_only_lock_key;
 use crate::history::{
     CallOutcome, DefiniteError, GroundTruth, History, PublishedRevision, RecordedCall, RecordedRequest,
     ResponseBody, SimTime, Violation,
@@ -58,7 +58,7 @@ pub(super) fn may_be_stale(request: &RecordedRequest) -> bool {
 }
 
 /// True for a read that is serializable or names a revision. C2 checks its content instead of C1.
-fn is_c2(request: &RecordedRequest) -> bool {
+fn is_serializable_or_historical(request: &RecordedRequest) -> bool {
     as_range(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
 
@@ -68,7 +68,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
     let mut response: BTreeMap<Revision, Vec<usize>> = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
         if let Some(revision) = call.revision()
-            && !is_c2(&call.request)
+            && !is_serializable_or_historical(&call.request)
         {
             response.entry(revision).or_default().push(number);
         }
@@ -76,17 +76,17 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
     let mut replay = LogReplay { model: KvModel::default(), writers: Vec::new() };
     // Revisions that only calls with an unknown result can explain, together with these calls.
     let mut unheard: Vec<(Revision, Vec<usize>)> = Vec::new();
-    check_others(history, &response, &replay.model, None, &mut violations);
+    check_responses_at_revision(history, &response, &replay.model, None, &mut violations);
     for published in &truth.revisions {
         let revision = replay.model.revision() + 1;
         let mut writer = find_writer(history, truth, &replay.model, &response, published);
-        if writer == RevisionOrigin::Unexplained && is_of_lock(published) {
+        if writer == RevisionOrigin::Unexplained && changes_only_lock_key(published) {
             writer = RevisionOrigin::Contender;
         } else if writer == RevisionOrigin::Unexplained {
-            let makers = unheard_makers(history, &replay.model, published);
-            // A call may have the right effect and a wrong response, which `check_others` reports below.
+            let makers = writers_with_unknown_outcome(history, &replay.model, published);
+            // A call may have the right effect and a wrong response, which `check_responses_at_revision` reports below.
             writer = if makers.is_empty() {
-                reported_maker(history, &replay.model, &response, published)
+                writer_ignoring_response(history, &replay.model, &response, published)
             } else {
                 RevisionOrigin::Unheard
             };
@@ -101,7 +101,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
         }
         replay.model.commit(&published.changes);
         replay.writers.push(writer);
-        check_others(history, &response, &replay.model, Some(writer), &mut violations);
+        check_responses_at_revision(history, &response, &replay.model, Some(writer), &mut violations);
     }
     for ((revision, _), call) in unheard.iter().zip(match_calls_to_revisions(&unheard)) {
         let at = usize::try_from(revision - 2).expect("a revision of the log");
@@ -115,7 +115,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
         violations.push(Violation::new("C1", text));
     }
     violations.extend(check_real_time_order(history, &replay));
-    violations.extend(outside_of_calls(history, truth, &replay));
+    violations.extend(writes_outside_their_calls(history, truth, &replay));
     violations.extend(unjustified_rejections(history, truth));
     (replay, violations)
 }
@@ -177,7 +177,7 @@ fn find_writer(
 
 /// Finds a call that reported this revision and has exactly its changes, even if the rest of its response is
 /// wrong.
-fn reported_maker(
+fn writer_ignoring_response(
     history: &History,
     model: &KvModel,
     response: &BTreeMap<Revision, Vec<usize>>,
@@ -189,7 +189,7 @@ fn reported_maker(
 }
 
 /// The calls with an unknown result that may have written a revision.
-fn unheard_makers(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
+fn writers_with_unknown_outcome(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
         call.outcome == CallOutcome::Unknown
@@ -280,7 +280,7 @@ fn ended_lease(truth: &GroundTruth, model: &KvModel, published: &PublishedRevisi
 
 /// Checks the responses of the calls that reported the model's revision. Those that did not write it must not have
 /// changed anything.
-fn check_others(
+fn check_responses_at_revision(
     history: &History,
     response: &BTreeMap<Revision, Vec<usize>>,
     model: &KvModel,
@@ -306,7 +306,7 @@ fn check_others(
 }
 
 /// Reports writes that were published before their call began, or after its response arrived.
-fn outside_of_calls(history: &History, truth: &GroundTruth, replay: &LogReplay) -> Vec<Violation> {
+fn writes_outside_their_calls(history: &History, truth: &GroundTruth, replay: &LogReplay) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (published, writer) in truth.revisions.iter().zip(&replay.writers) {
         let RevisionOrigin::Call(number) = writer else { continue };
@@ -474,7 +474,7 @@ pub fn check_serializable_reads(history: &History, truth: &GroundTruth, model: &
     let mut violations = Vec::new();
     for call in &history.calls {
         let (Some(range), Some(revision)) = (as_range(&call.request), call.revision()) else { continue };
-        if !is_c2(&call.request) {
+        if !is_serializable_or_historical(&call.request) {
             continue;
         }
         if revision > truth.revision() || range.revision > revision {

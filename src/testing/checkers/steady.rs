@@ -27,7 +27,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     // Behind a firewall or proxy, etcd also loses proposals and fails to forward keepalives.
     let is_open = |_: &String| !steady.has_barrier;
     let found = [
-        ("C24", unwanted_key(history, truth, steady, &lines).filter(is_open)),
+        ("C24", abandoned_key(history, truth, steady, &lines).filter(is_open)),
         ("C25", unserved_calls(history, steady)),
         ("C25", unreported_holder(history, truth, steady, &lines).filter(is_open)),
         ("C26", lost_leader(truth, steady)),
@@ -54,7 +54,7 @@ impl ResponseRatio {
 fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
     let mut lives: BTreeMap<usize, [ResponseRatio; 3]> = BTreeMap::new();
-    for call in history.calls.iter().filter(|call| steady.has(call.invoked)) {
+    for call in history.calls.iter().filter(|call| steady.contains(call.invoked)) {
         let kind = match &call.request {
             RecordedRequest::Put(_) => 0,
             read @ RecordedRequest::Range(_) if !may_be_stale(read) => 1,
@@ -62,7 +62,7 @@ fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
         };
         lives.entry(call.life).or_default()[kind].add(call.outcome != CallOutcome::Unknown);
     }
-    for renewal in history.renewals.iter().filter(|renewal| steady.has(renewal.sent) && !steady.has_barrier) {
+    for renewal in history.renewals.iter().filter(|renewal| steady.contains(renewal.sent) && !steady.has_barrier) {
         lives.entry(renewal.life).or_default()[2].add(renewal.ttl.is_some());
     }
     lives.into_iter().filter(|(_, [puts, ..])| puts.is_steady() == Some(true)).find_map(|(life, shares)| {
@@ -82,7 +82,7 @@ fn unreported_holder(
 ) -> Option<String> {
     let calls =
         history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.reported.is_none());
-    calls.filter(|call| steady.has(call.invoked)).find_map(|call| {
+    calls.filter(|call| steady.contains(call.invoked)).find_map(|call| {
         let ended = call.returned.min(truth.ended);
         let since = ended.checked_sub(PROMPT + truth.slack).filter(|since| *since >= call.invoked)?;
         let (created, is_first) = lines.creation_and_is_first(&call.key, since)?;
@@ -93,14 +93,14 @@ fn unreported_holder(
 
 /// Reports a key that is still in line `PROMPT` after its last call has ended. A key that is the first in line may
 /// stay, because a successful response may have been in flight.
-fn unwanted_key(
+fn abandoned_key(
     history: &History,
     truth: &GroundTruth,
     steady: &SteadyPeriod,
     lines: &LockQueues<'_>,
 ) -> Option<String> {
     let calls = || history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release);
-    calls().filter(|call| steady.has(call.invoked) && call.returned < truth.ended).find_map(|call| {
+    calls().filter(|call| steady.contains(call.invoked) && call.returned < truth.ended).find_map(|call| {
         let due = call.returned + PROMPT + truth.slack;
         let is_wanted = calls()
             .any(|other| other.key == call.key && other.invoked <= due && other.returned > call.returned);
@@ -108,7 +108,7 @@ fn unwanted_key(
         if is_wanted {
             return None;
         }
-        (!is_first && steady.has(created)).then(|| {
+        (!is_first && steady.contains(created)).then(|| {
             format!(
                 "{:?} is in line at {due}, although its last call has ended at {}",
                 call.key, call.returned

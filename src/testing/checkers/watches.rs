@@ -18,7 +18,7 @@ pub fn check(history: &History, truth: &GroundTruth, model: &KvModel) -> Vec<Vio
         let checker = WatchChecker { history, truth, model, watch, number };
         checker.check_order(&mut violations);
         checker.check_completeness(&mut violations);
-        checker.check_bookmarks(&mut violations);
+        checker.check_progress_notifications(&mut violations);
         checker.check_continuity(&mut violations);
     }
     violations
@@ -271,7 +271,7 @@ impl WatchChecker<'_> {
 
     /// Checker C5: a progress notification means that all events up to its revision have arrived. So
     /// does the header of a response with events, for a watch that wants such notifications.
-    fn check_bookmarks(&self, violations: &mut Vec<Violation>) {
+    fn check_progress_notifications(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else { return };
         let mut mark = 0;
         let mut last = 0;

@@ -154,7 +154,7 @@ fn encode_request(request: &RecordedRequest) -> Vec<u8> {
 }
 
 /// True if a learner rejected a request that only voters serve.
-fn is_of_learner(text: &str) -> bool {
+fn is_learner_rejection(text: &str) -> bool {
     text.contains("not supported for learner")
 }
 
@@ -173,7 +173,7 @@ fn outcome_of_status(code: u32, text: &str) -> CallOutcome {
             DefiniteError::UsersChanged
         }
         // Another member may accept the request.
-        (9, text) if is_of_learner(text) => return CallOutcome::Unknown,
+        (9, text) if is_learner_rejection(text) => return CallOutcome::Unknown,
         (3 | 5 | 6 | 8 | 9 | 12 | 16, _) => DefiniteError::Other,
         _ => return CallOutcome::Unknown,
     };
@@ -182,7 +182,7 @@ fn outcome_of_status(code: u32, text: &str) -> CallOutcome {
 
 impl World {
     /// Lets a client connect if it has no connection, or do one thing if it is ready. Schedules its next action.
-    pub(super) fn client_acts(&mut self, id: usize) {
+    pub(super) fn step_client(&mut self, id: usize) {
         let every = self.plan.call_every;
         let client = &mut self.clients[id];
         let next = every / 4 + client.prng.below(every * 3 / 2);
@@ -398,7 +398,7 @@ impl World {
     }
 
     /// Makes all connected clients read their watch streams again.
-    pub(super) fn release_all_watches(&mut self) {
+    pub(super) fn resume_all_watch_streams(&mut self) {
         for id in 0..self.clients.len() {
             if self.clients[id].wire.is_some() {
                 self.hold_watches(id, false);
@@ -429,7 +429,7 @@ impl World {
     }
 
     /// Sends a keepalive and records it in the history. Opens the keepalive stream if necessary.
-    pub(super) fn renew(&mut self, id: usize, lease: LeaseId) {
+    pub(super) fn send_keepalive(&mut self, id: usize, lease: LeaseId) {
         let now = self.now;
         let client = &mut self.clients[id];
         let stream = match client.keepalive_stream {
@@ -450,7 +450,7 @@ impl World {
     }
 
     /// Takes a watch that the last connection had and that is to be opened again.
-    pub(super) fn take_resume(&mut self, id: usize) -> Option<WatchCreateRequest> {
+    pub(super) fn take_watch_to_resume(&mut self, id: usize) -> Option<WatchCreateRequest> {
         let request = self.clients[id].resume.pop()?;
         self.counts.resumed += 1;
         Some(request)
@@ -488,19 +488,19 @@ impl World {
                 }
                 ServerEvent::Ended { stream, code, text } => {
                     let is_of_client = !self.clients[id].errands.contains_key(&stream);
-                    if is_of_learner(&text)
+                    if is_learner_rejection(&text)
                         && is_of_client
                         && self.plan.operation == super::TestedFeature::LearnersServe
                     {
                         self.violation("C21", "a learner that serves has refused a request".to_owned());
                     }
                     // The client eventually looks for another member.
-                    leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
-                    self.see_stream_ends(id, &StreamEndCause::Status(text.clone()), |of| of == stream);
+                    leaves |= is_learner_rejection(&text) && self.clients[id].prng.chance(1, 8);
+                    self.record_stream_ends(id, &StreamEndCause::Status(text.clone()), |of| of == stream);
                     self.handle_stream_end(id, stream, outcome_of_status(code, &text), code);
                 }
                 ServerEvent::Reset { stream } => {
-                    self.see_stream_ends(id, &StreamEndCause::Reset, |of| of == stream);
+                    self.record_stream_ends(id, &StreamEndCause::Reset, |of| of == stream);
                     self.handle_stream_end(id, stream, CallOutcome::Unknown, u32::MAX);
                 }
             }
@@ -678,7 +678,7 @@ impl World {
             // A watch that is held for lack of permission pins no history.
             let was_held = guest.is_some_and(|guest| guest.was_denied(watch));
             if is_compacted && client.accepted.contains(&number) && !was_held {
-                self.see_overtaken(id, number);
+                self.record_watch_compacted(id, number);
             }
         } else if response.events.is_empty() {
             watch.responses.push(at(response.revision, ResponseKind::Progress));
@@ -730,7 +730,7 @@ impl World {
     }
 
     /// Handles a lost connection, with everything that was in flight on it.
-    pub(super) fn client_lost(&mut self, link: usize) {
+    pub(super) fn handle_lost_connection(&mut self, link: usize) {
         let id = self.network.client(link);
         if self.clients[id].link != Some(link) {
             return;

@@ -197,7 +197,7 @@ impl RunPlan {
             self.clients = self.clients.min(4);
             self.call_every = self.call_every.max(100 * MILLI);
         }
-        self.stretch_times();
+        self.scale_times_to_election_timeout();
     }
 
     /// Removes all other faults, and all limits that would make a client queue behind its own requests.
@@ -223,7 +223,7 @@ impl RunPlan {
     }
 
     /// Scales the plan's durations, so that each spans as many election timeouts as in a low-latency cluster.
-    fn stretch_times(&mut self) {
+    fn scale_times_to_election_timeout(&mut self) {
         let factor = self.election / SECOND;
         let RunPlan { call_every, call_timeout, fault_every, down_time, fault_time, calm_time, .. } = self;
         for time in [call_every, call_timeout, fault_every, down_time, fault_time, calm_time] {
@@ -312,7 +312,7 @@ impl World {
     }
 
     /// True if a firewall or a proxy rejects a new connection from one member to another.
-    pub(super) fn is_barred(&self, from: usize, to: usize) -> bool {
+    pub(super) fn is_dial_blocked(&self, from: usize, to: usize) -> bool {
         let barrier = self.plan.conditions.barrier;
         barrier == Some(ConnectionBarrier::From(from))
             || barrier == Some(ConnectionBarrier::To(to))

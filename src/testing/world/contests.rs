@@ -46,7 +46,7 @@ pub(super) fn contest_name(contender: usize) -> String {
 
 impl World {
     /// Picks a random contender, and lets it acquire, release or cancel through client `id`.
-    pub(super) fn contend(&mut self, id: usize) {
+    pub(super) fn step_contender(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let number = client.prng.below(CONTENDERS as u64) as usize;
         let contender = &mut self.contenders[number];
@@ -70,7 +70,7 @@ impl World {
                 let stream = *client.lock_calls.keys().next().expect("there is one");
                 self.cancel_lock_call(id, stream);
             }
-            _ if calls < CALLS_MAX => self.compete(id, number),
+            _ if calls < CALLS_MAX => self.send_acquire(id, number),
             _ => {}
         }
     }
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Sends a Lock or Campaign call for contender `number` through client `id`.
-    fn compete(&mut self, id: usize, number: usize) {
+    fn send_acquire(&mut self, id: usize, number: usize) {
         let SimContender { lease, calls, held, .. } = self.contenders[number];
         self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
         let name = contest_name(number).into();

@@ -243,7 +243,7 @@ impl World {
             let is_unaffected = machine.integrity.diverges && !has_alarm && machine.serving;
             is_unaffected || machine.integrity.has_hidden_loss || !self.has_identity(*number)
         };
-        let has_floor = |number: &usize| self.floor_of(*number).is_some();
+        let has_floor = |number: &usize| self.vote_floor_of(*number).is_some();
         let is_possible = match impaired {
             [only] if self.voter_count() > 2 => !may_stop(only),
             _ => self.plan.spares == 0 && self.can_elect(impaired) && impaired.iter().any(has_floor),
@@ -251,7 +251,7 @@ impl World {
         if !is_possible {
             self.stop_early();
         } else {
-            let floors: Vec<_> = impaired.iter().map(|it| self.floor_of(*it)).collect();
+            let floors: Vec<_> = impaired.iter().map(|it| self.vote_floor_of(*it)).collect();
             let text = format!("members {impaired:?} with {floors:?} are never repaired; alarm: {has_alarm}");
             self.violation("C36", text);
         }
@@ -259,7 +259,7 @@ impl World {
 
     /// After a snapshot install, stops the run if any member has wrong values. A snapshot can spread them, as in
     /// etcd, after which there may be no correct majority.
-    pub(super) fn see_snapshot(&mut self) {
+    pub(super) fn stop_if_snapshot_spreads_corruption(&mut self) {
         if self.machines.iter().any(|machine| machine.integrity.diverges) {
             self.stop_early();
         }
@@ -287,7 +287,7 @@ impl World {
 
     /// The vote floor in a member's repair marker. `None` without a marker or a known floor, and while the member
     /// has corruption that no start has handled yet.
-    fn floor_of(&self, number: usize) -> Option<VoteFloor> {
+    fn vote_floor_of(&self, number: usize) -> Option<VoteFloor> {
         self.marker_of(number).filter(|_| self.machines[number].integrity.latent == 0)?.floor
     }
 
@@ -296,7 +296,7 @@ impl World {
     fn can_elect(&self, impaired: &[usize]) -> bool {
         let last = |number: usize| self.machines[number].integrity.promised.1;
         let demands = |voter: usize| match impaired.contains(&voter) {
-            true => Some(self.floor_of(voter)?.last.max(last(voter))),
+            true => Some(self.vote_floor_of(voter)?.last.max(last(voter))),
             false => Some(last(voter)),
         };
         let votes = |candidate| {
@@ -424,7 +424,7 @@ impl World {
                 (true, Default::default(), None);
             self.forget_votes(number, |_| true);
             Some(HIDDEN)
-        } else if has_checkpoint && !machine.is_marked() && self.later.chance(1, 3) {
+        } else if has_checkpoint && !machine.has_install_mark() && self.later.chance(1, 3) {
             let is_segment = |name: &&str| name.ends_with(".log") && *name != marker_names()[0];
             let segments: Vec<String> =
                 machine.disk.names_in(OWN).filter(is_segment).map(str::to_owned).collect();
@@ -453,7 +453,7 @@ impl World {
             Some((name.clone(), mark.find_in(segment_number(name)?, content)?, content.len()))
         };
         // Finishing an install replaces the WAL.
-        let (name, offset, bytes) = segments.iter().find_map(find).filter(|_| !machine.is_marked())?;
+        let (name, offset, bytes) = segments.iter().find_map(find).filter(|_| !machine.has_install_mark())?;
         let (earlier, mut lost): (Vec<String>, _) = segments.into_iter().partition(|it| *it <= name);
         let from = if self.later.chance(1, 4) { 0 } else { offset };
         machine.disk.corrupt(&name, from, &vec![0; bytes - from]).expect("it was just read");
@@ -500,11 +500,11 @@ impl World {
 
     /// Records that a start has accepted the data. May inject a fault, because random faults would rarely hit the
     /// short window of a repair.
-    pub(super) fn see_start(&mut self, number: usize, is_repairing: bool) {
+    pub(super) fn record_start(&mut self, number: usize, is_repairing: bool) {
         if std::mem::take(&mut self.machines[number].integrity.is_erased) && !is_repairing {
             self.violation("C36", format!("member {number} starts without the end of its WAL"));
         }
-        if is_repairing && self.has_faults() {
+        if is_repairing && self.allows_new_faults() {
             let delay = self.delay(MILLI, 2 * SECOND);
             match self.later.below(8) {
                 0 => self.after(delay, WorldEvent::Death { member: number, death: ProcessDeath::Kill }),
@@ -565,7 +565,7 @@ impl World {
     }
 
     /// Records what a running member would report to a corrupt peer, and what its scrubber has found.
-    pub(super) fn see_integrity(&mut self, number: usize, status: &SharedNodeState, has_alarm: bool) {
+    pub(super) fn record_integrity(&mut self, number: usize, status: &SharedNodeState, has_alarm: bool) {
         let integrity = &mut self.machines[number].integrity;
         integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
         (integrity.has_alarm, integrity.doubts_members) = (has_alarm, status.doubts_members());
@@ -595,7 +595,7 @@ impl RepairStore for SimDataDirectory<'_> {
     }
 
     fn has_corrupt_install(&self) -> bool {
-        self.world.borrow().machines[self.member].is_marked()
+        self.world.borrow().machines[self.member].has_install_mark()
     }
 
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
@@ -606,7 +606,7 @@ impl RepairStore for SimDataDirectory<'_> {
     }
 
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
-        self.world.borrow_mut().see_repair(self.member, marker);
+        self.world.borrow_mut().record_repair(self.member, marker);
         for directory in [RECEIVED, CONVERTED, OWN] {
             let is_data = |name: &&str| *name != marker_names()[0];
             let list = |machine: &mut super::SimMachine| {
@@ -631,7 +631,7 @@ impl RepairStore for SimDataDirectory<'_> {
 impl World {
     /// Checks that a member that is about to set its data aside was corrupted. Records the promises that it owes
     /// from now on, and counts the kind of repair.
-    fn see_repair(&mut self, number: usize, marker: &RepairMarker) {
+    fn record_repair(&mut self, number: usize, marker: &RepairMarker) {
         assert_eq!(marker.stage, RepairStage::MovingData, "only then is there anything to move");
         let is_beside_another = self.impaired().iter().any(|other| *other != number);
         let machine = &mut self.machines[number];

@@ -20,7 +20,7 @@ const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
 impl RunPlan {
     /// Draws whether operators make calls, with a separate PRNG.
-    pub(super) fn draw_errands(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+    pub(super) fn draw_operator_calls(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_errands =
             injected_bug.map_or(self.greed == 0 && prng.chance(1, 2), |bug| bug == InjectedBug::M47);
     }
@@ -29,7 +29,7 @@ impl RunPlan {
 impl World {
     /// During the fault phase, sends a burst of operator calls of one kind through a random client, and schedules
     /// the next burst.
-    pub(super) fn run_errands(&mut self) {
+    pub(super) fn send_operator_calls(&mut self) {
         if self.phase != RunPhase::Faults {
             return;
         }
@@ -44,7 +44,7 @@ impl World {
         }
         let kind = self.later.below(16);
         for _ in 0..=self.later.below(CALLS_MAX) {
-            let (path, message) = self.draw_errand(kind, id);
+            let (path, message) = self.draw_operator_call(kind, id);
             let stream = self.send_request(id, path, &message);
             self.clients[id].errands.insert(stream, path);
             self.counts.errands += 1;
@@ -59,7 +59,7 @@ impl World {
 
     /// Draws the path and the message of a call. `kind`, below 16, selects the RPC. A kind that the plan does not
     /// allow becomes a Status call.
-    fn draw_errand(&mut self, kind: u64, client: usize) -> (&'static str, Vec<u8>) {
+    fn draw_operator_call(&mut self, kind: u64, client: usize) -> (&'static str, Vec<u8>) {
         let member = &self.members[self.later.below(self.members.len() as u64) as usize];
         let (id, peer_urls) = (member.id, member.peer_urls.clone());
         let election = || encode(&LeaderRequest { name: contest_name(1).into() });
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Checker C24: at the end of a run, each operator call has got its response, or was cancelled.
-    pub(super) fn check_errands(&mut self) {
+    pub(super) fn check_operator_calls(&mut self) {
         if let Some(path) = self.clients.iter().flat_map(|client| client.errands.values()).next() {
             self.violation("C24", format!("a call of {path} has never been answered"));
         }

@@ -33,7 +33,7 @@ pub(super) enum LossyDisk {
 impl World {
     /// Advances a disk's data loss by one stage. First the disk starts to ignore syncs, or is copied. Later it
     /// loses data, as soon as the other members no longer need it.
-    pub(super) fn disk_fails(&mut self, member: usize) {
+    pub(super) fn step_lossy_disk(&mut self, member: usize) {
         let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == RunPhase::Faults) else {
             return;
         };

@@ -91,7 +91,7 @@ impl Io for SimIo {
         let mut world = self.world.borrow_mut();
         world.now += world.prng.below(TURN_COST);
         world.counts.turns += 1;
-        world.step_due();
+        world.run_due_events();
         let now = world.now;
         let machine = &mut world.machines[self.process.member];
         self.now = machine.clock(now);
@@ -109,7 +109,7 @@ impl Io for SimIo {
 
     fn wake(&mut self, target: &Waker) {
         target.wake();
-        self.if_alive(World::carry_wakes);
+        self.if_alive(World::schedule_wakes);
     }
 }
 
@@ -227,7 +227,7 @@ impl World {
     }
 
     /// Schedules the delivery of the wakes that cores have requested.
-    fn carry_wakes(&mut self, process: SimProcess) {
+    fn schedule_wakes(&mut self, process: SimProcess) {
         for core in 0..self.plan.cores {
             if self.machines[process.member].wakes[core].swap(false, Ordering::Relaxed) {
                 let most = self.plan.wake_delay;

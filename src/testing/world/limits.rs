@@ -175,7 +175,7 @@ impl World {
 
     /// The memory usage that a member would measure with `held` in memory, or with no data for `None`. Returns
     /// `None` in a run without limits.
-    pub(super) fn measure(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
+    pub(super) fn memory_use_under_limit(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
         Some(MemoryUse::within(limit, used, Some(limit)))
@@ -210,7 +210,7 @@ impl World {
 
     /// Gives all members but the small one the same limit, which is at least the greatest that any may have had.
     /// The small one counts as faulty until the run is over, and then gets that limit too.
-    pub(super) fn even_limits(&mut self) {
+    pub(super) fn equalize_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {
             if limits.small_member == Some(number) && !self.over {
@@ -224,7 +224,7 @@ impl World {
     }
 
     /// Checks that a member that has just read its data fitted into its limit while doing so.
-    pub(super) fn check_start(&mut self, member: usize, held: HeldMemory) {
+    pub(super) fn check_startup_memory(&mut self, member: usize, held: HeldMemory) {
         self.check_fit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
     }
 
@@ -233,7 +233,7 @@ impl World {
     pub(super) fn check_memory(&mut self, member: usize, held: HeldMemory, is_rejecting: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
         let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
-        let Some(memory) = self.measure(member, Some(lasting)) else { return };
+        let Some(memory) = self.memory_use_under_limit(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_rejecting);
         let is_overrun =
             |limits: RunLimits| limits.overruns_small_member && limits.small_member == Some(member);
@@ -248,7 +248,7 @@ impl World {
             self.filling.has_been_short |= is_rejecting;
         }
         let has_space = memory.needed() + memory.margin() / 2 < memory.limit;
-        if self.lasted(member, is_rejecting && has_space) > NOTICE_MAX {
+        if self.condition_duration(member, is_rejecting && has_space) > NOTICE_MAX {
             self.violation(
                 "C28",
                 format!(
@@ -278,7 +278,7 @@ impl World {
 
     /// Records the member's usage, and reports a violation if it exceeds the limit. `when` goes into the message.
     fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
-        let Some(MemoryUse { used, limit, .. }) = self.measure(member, Some(held)) else { return };
+        let Some(MemoryUse { used, limit, .. }) = self.memory_use_under_limit(member, Some(held)) else { return };
         self.machines[member].memory_needed = used + held.start;
         if used > limit {
             self.violation("C28", format!("member {member} is killed {when}: {held:?} of {limit}"));

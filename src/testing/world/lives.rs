@@ -45,7 +45,7 @@ fn run_without_log_check(seed: u64, options: RunOptions) -> SeedReport {
 
 /// Gives one core a turn, or lets time pass until a core has something to do.
 fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
-    world.borrow_mut().step_due();
+    world.borrow_mut().run_due_events();
     for member in &mut *members {
         member.start_or_end(world);
     }
@@ -93,7 +93,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> S
         let until = {
             let world = &mut *world.borrow_mut();
             world.heal_all();
-            world.even_limits();
+            world.equalize_limits();
             world.forbid_learners();
             for member in 0..members.len() {
                 if world.machines[member].member_config.is_some() {
@@ -218,7 +218,7 @@ impl World {
             at if at < old => SectorSurvival::Old,
             _ => SectorSurvival::New,
         });
-        if self.plan.rot && self.has_faults() {
+        if self.plan.rot && self.allows_new_faults() {
             self.corrupt_durable_wal(member);
         }
     }
@@ -253,7 +253,7 @@ impl World {
     /// the simulator had corrupted or lost some of the data.
     pub(super) fn handle_rejected_data(&mut self, member: usize, rejected: &str) {
         self.counts.rejections += 1;
-        if self.return_stops(member) {
+        if self.record_stop_if_returning(member) {
             return;
         }
         let (is_removed, machine) = (!self.is_listed(member), &mut self.machines[member]);

@@ -167,17 +167,17 @@ impl SimMember {
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
         let is_superseded = cores.views().enter().load().is_superseded;
-        if world.borrow_mut().see_return(self.number, cores.node().status(), is_superseded) {
+        if world.borrow_mut().check_returning_member(self.number, cores.node().status(), is_superseded) {
             return;
         }
-        if world.borrow().plan.has_others() {
-            self.see_log(&mut world.borrow_mut());
+        if world.borrow().plan.has_peers() {
+            self.record_raft_state(&mut world.borrow_mut());
             self.check_raft_membership(&mut world.borrow_mut());
         }
         let cores = self.cores.as_mut().expect("it runs");
         if world.borrow().plan.corrupts.is_some() {
             let alarms = cores.views().enter().load().alarms.list(kind::CORRUPT);
-            world.borrow_mut().see_integrity(self.number, cores.node().status(), !alarms.is_empty());
+            world.borrow_mut().record_integrity(self.number, cores.node().status(), !alarms.is_empty());
         }
         let diverges = world.borrow().machines[self.number].integrity.diverges;
         if cores.node().status().has_other_data()
@@ -198,7 +198,7 @@ impl SimMember {
         }
         let is_shadow = world.borrow().is_shadow(self.number);
         if is_shadow {
-            world.borrow_mut().see_verdict(cores.views().enter().load());
+            world.borrow_mut().check_shadow_verdict(cores.views().enter().load());
         }
         let (generation, install) = {
             let views = cores.views().enter();
@@ -220,9 +220,9 @@ impl SimMember {
         } else if !self.is_ready {
             // Records the state of the checkpoint, and what the log adds to it.
             let views = cores.views().enter();
-            world.borrow_mut().see_state(views.load());
+            world.borrow_mut().record_applied_state(views.load());
             // A sole voter that finds a second voter in its WAL is not ready until the operator starts it.
-            world.borrow_mut().see_members(views.load());
+            world.borrow_mut().record_members(views.load());
         }
         match turned {
             Ok(()) => {
@@ -234,7 +234,7 @@ impl SimMember {
                     let text = format!("member {} ended as if it were removed", self.number);
                     world.borrow_mut().violation("C12", text);
                 }
-                world.borrow_mut().departs(self.number);
+                world.borrow_mut().record_departure(self.number);
                 self.end(world);
             }
             Err(stopped) => {
@@ -262,13 +262,13 @@ impl SimMember {
         if !known.iter().any(is_there) {
             world.machines[self.number].left_alone = None;
         }
-        world.departs(self.number);
+        world.record_departure(self.number);
         world.begin_process_death(self.number, ProcessDeath::Kill);
     }
 
     /// Records the member's sent votes and acknowledgements, its Raft role and its newly committed entries for
     /// checker C9, and a lost leader for C26.
-    fn see_log(&mut self, world: &mut World) {
+    fn record_raft_state(&mut self, world: &mut World) {
         let node = self.cores.as_mut().expect("it runs").node();
         let member = world.machines[self.number].member_config.as_ref().expect("it runs a member").id;
         let on_disk = world.machines[self.number].on_disk;
@@ -363,7 +363,7 @@ impl SimMember {
         let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
         let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);
         if self.serves_as_leader && has_served && self.leads.is_some() {
-            world.see_late_lead(self.number);
+            world.record_leader_disk_wait(self.number);
         } else if self.serves_as_leader {
             world.counts.leaders += 1;
             world.leader = self.number;
@@ -555,7 +555,7 @@ fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, share
     let unsent = plan.send.stalled as u64 + in_flight * response + watch_bytes;
     let credits = plan.credits as u64;
     // While a member catches up, the log's memory limit applies.
-    let lag = if plan.has_others() { limits::raft::LOG_BYTES_MAX as u64 } else { 0 };
+    let lag = if plan.has_peers() { limits::raft::LOG_BYTES_MAX as u64 } else { 0 };
     let all_credits = credits * plan.cores as u64;
     let request_bytes =
         (limits::request::PROPOSAL_BYTES_OUTSTANDING_MAX + limits::request::REQUEST_BYTES_MAX_DEFAULT) as u64;
@@ -645,7 +645,7 @@ fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revisi
 
 impl World {
     /// Records that a removed member is about to stop, so that its machine will be wiped.
-    fn departs(&mut self, member: usize) {
+    fn record_departure(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         machine.is_given_up = true;
         if let Some(removed) = machine.left_alone {
@@ -655,7 +655,7 @@ impl World {
     }
 
     /// Records how long a leader has waited for its disk, if that is a second or more.
-    fn see_late_lead(&mut self, member: usize) {
+    fn record_leader_disk_wait(&mut self, member: usize) {
         let until = self.now;
         let machine = &mut self.machines[member];
         // No request waits for the empty batch of an idle WAL, which etcd does not write at all.
@@ -673,7 +673,7 @@ impl World {
     }
 
     /// Records the replicated state after an entry, for checker C6.
-    pub(super) fn see_state(&mut self, view: &View) {
+    pub(super) fn record_applied_state(&mut self, view: &View) {
         self.truth.states.push(AppliedState {
             applied: view.applied.0,
             term: view.term.0,
@@ -697,18 +697,18 @@ impl World {
         if std::mem::replace(&mut machine.seen_applied, seen) == seen {
             return;
         }
-        self.see_state(view);
+        self.record_applied_state(view);
         self.check_tokens(member, view);
         if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_)))
         {
             self.violation("C6", format!("the members say that their data differs at entry {applied}"));
         }
-        if self.plan.has_others() && applied <= self.frontier {
+        if self.plan.has_peers() && applied <= self.frontier {
             return;
         }
         self.frontier = applied;
-        self.see_members(view);
-        self.see_users(&view.auth, view.kv.revision());
+        self.record_members(view);
+        self.record_permissions(&view.auth, view.kv.revision());
         let seen = SeenRevisions {
             at: self.now,
             revision: view.kv.revision(),

@@ -17,7 +17,7 @@ impl World {
     /// The memory usage that a member measures with `held` in memory. In a run with a budget but no limits, only
     /// the budget is small. `None` in a run with neither.
     pub(super) fn memory_use(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
-        self.measure(member, held)
+        self.memory_use_under_limit(member, held)
             .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }
 

@@ -483,15 +483,15 @@ fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
         plan.draw_further_faults(&mut Prng::new(seed ^ 0x0000_4E57_5000), changes);
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
-    plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
+    plan.draw_greedy_clients(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
     plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), options.injected_bug);
     plan.draw_conditions(&mut Prng::new(seed ^ 0x0000_C02D_1700), options.injected_bug, changes);
     plan.draw_shadows(&mut Prng::new(seed ^ 0x0000_5AD0_0000), options.injected_bug);
-    plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
+    plan.draw_tested_feature(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
     plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), options.injected_bug);
-    plan.draw_errands(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
+    plan.draw_operator_calls(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
     // With a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits for a
     // checkpoint, would hold all of a small number of credits for longer than that.
     if plan.defragments
@@ -500,7 +500,7 @@ fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
     {
         plan.credits = 4_096;
     }
-    if !plan.has_others() {
+    if !plan.has_peers() {
         // A single member spends an election timeout of each life listening for a leader.
         plan.fault_time += plan.election + if plan.has_deaths() { plan.fault_time / 2 } else { 0 };
     }
@@ -645,7 +645,7 @@ impl World {
 
     /// Runs the events that are due, and returns whether there were any. Stops while a killed process still has to
     /// be ended.
-    fn step_due(&mut self) -> bool {
+    fn run_due_events(&mut self) -> bool {
         let mut stepped = false;
         while let Some(entry) = self.events.first_entry() {
             if entry.key().0 > self.now || self.machines.iter().any(SimMachine::is_dead) {
@@ -660,14 +660,14 @@ impl World {
 
     fn carry_out(&mut self, event: WorldEvent) {
         match event {
-            WorldEvent::Arrival { link, end } => self.arrive(link, end),
+            WorldEvent::Arrival { link, end } => self.deliver_arrived_bytes(link, end),
             WorldEvent::Sent { link, end } => self.complete_send(link, end),
             WorldEvent::Connect { link } => self.connect(link),
             WorldEvent::DialEnds { link, result } => self.dial_ends(link, result),
             WorldEvent::Broken { link, end } => self.notice_break(link, end),
             WorldEvent::Reset { link } => self.reset_link(link),
             WorldEvent::LinkTimeout { client, link } => self.connect_timed_out(client, link),
-            WorldEvent::Client { client } => self.client_acts(client),
+            WorldEvent::Client { client } => self.step_client(client),
             WorldEvent::Timeout { client, link, stream } => self.call_timed_out(client, link, stream),
             WorldEvent::LogTake { process } => self.write_log_unsynced(process),
             WorldEvent::LogDone { process } => self.complete_log_write(process),
@@ -679,16 +679,16 @@ impl World {
             WorldEvent::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
             WorldEvent::Wake { process, core } => self.notify(process, core, Completion::Woken),
             WorldEvent::Fault => self.inject_random_fault(),
-            WorldEvent::Silence { machines } => self.fall_silent(machines),
+            WorldEvent::Silence { machines } => self.silence_machines(machines),
             WorldEvent::Interruption => self.interrupt_majority(),
             WorldEvent::Death { member, death } => self.begin_process_death(member, death),
-            WorldEvent::LeaderSticks => self.stick_leader(),
+            WorldEvent::LeaderSticks => self.hang_leader_disk(),
             WorldEvent::Operator => self.operate(),
             WorldEvent::Mistake => self.poll_mistakes(),
-            WorldEvent::Errands => self.run_errands(),
+            WorldEvent::Errands => self.send_operator_calls(),
             WorldEvent::Recurs(recurrence) => self.begin_cycle(recurrence),
-            WorldEvent::Users => self.make_users(),
-            WorldEvent::DiskFails { member } => self.disk_fails(member),
+            WorldEvent::Users => self.step_auth_operator(),
+            WorldEvent::DiskFails { member } => self.step_lossy_disk(member),
             WorldEvent::Corruption => self.poll_corruption(),
             WorldEvent::LimitChanges => self.change_limit(),
             WorldEvent::SpaceAvailable { member } => {
@@ -699,29 +699,29 @@ impl World {
                 self.phase = RunPhase::Calm;
                 self.end_faults();
                 self.heal_disks();
-                if self.plan.has_others() && !self.plan.is_steady {
+                if self.plan.has_peers() && !self.plan.is_steady {
                     self.excuse_late_leases_until(self.now + self.plan.recovery());
                 }
                 if self.plan.leader_sticks {
                     self.after(LEADER_BACK, WorldEvent::LeaderSticks);
                 }
-                self.release_all_watches();
+                self.resume_all_watch_streams();
                 self.start_lasting_faults();
-                self.even_limits();
+                self.equalize_limits();
             }
             WorldEvent::Rest => {
                 self.phase = RunPhase::Rest;
                 self.leave_faulty_members();
                 self.check_store_emptied();
-                self.dismiss_stalled_reader();
+                self.disconnect_stalled_reader();
             }
             WorldEvent::LastWords => self.request_progress_at_end(),
             WorldEvent::End => {
                 self.truth.ended = self.now;
                 self.over = true;
-                self.check_errands();
+                self.check_operator_calls();
                 self.check_streams();
-                self.dismiss_clients();
+                self.stop_clients();
             }
         }
     }
@@ -737,7 +737,7 @@ impl World {
     }
 
     /// True while new faults may begin.
-    fn has_faults(&self) -> bool {
+    fn allows_new_faults(&self) -> bool {
         self.phase == RunPhase::Faults && self.mistakes.allows_faults()
     }
 
@@ -757,14 +757,14 @@ impl World {
         }
         self.schedule_fault();
         // Frequent faults would otherwise end most lives of a single member before it has served.
-        let is_listening = !self.plan.has_others() && self.machines[0].running && !self.machines[0].serving;
-        if !self.has_faults() || is_listening && self.later.chance(3, 4) {
+        let is_listening = !self.plan.has_peers() && self.machines[0].running && !self.machines[0].serving;
+        if !self.allows_new_faults() || is_listening && self.later.chance(3, 4) {
             return;
         }
         let member = self.prng.below(self.machines.len() as u64) as usize;
         match self.plan.draw_fault(&mut self.prng) {
             plan::FaultKind::Kill => self.begin_process_death(member, ProcessDeath::Kill),
-            plan::FaultKind::PowerCut if self.plan.has_others() && self.prng.chance(1, 3) => {
+            plan::FaultKind::PowerCut if self.plan.has_peers() && self.prng.chance(1, 3) => {
                 self.counts.blackouts += 1;
                 (0..self.machines.len())
                     .for_each(|member| self.begin_process_death(member, ProcessDeath::PowerCut));
@@ -820,7 +820,7 @@ impl World {
                     1_500 * MILLI
                 };
                 let time = self.delay(10 * MILLI, most);
-                if self.plan.has_others() {
+                if self.plan.has_peers() {
                     self.truth.unheard += time;
                     self.excuse_late_leases_until(self.now + time);
                 } else {
@@ -835,12 +835,12 @@ impl World {
                 self.truth.unheard += until - self.now;
                 self.excuse_late_leases_until(until);
             }
-            plan::FaultKind::Part => self.part_members(),
+            plan::FaultKind::Part => self.partition_members(),
         }
     }
 
     /// Hangs the leader's disk. Does nothing with one or two voters, because no other member could take over.
-    fn stick_leader(&mut self) {
+    fn hang_leader_disk(&mut self) {
         if self.voter_count() > 2 {
             self.counts.disks_stuck += 1;
             let machine = &mut self.machines[self.leader];

@@ -263,13 +263,13 @@ impl World {
         let dialled = LinkOwner::Member(SimProcess { member, life: self.machines[member].life });
         let ends = [LinkEnd::new(dialler, there), LinkEnd::new(dialled, back)];
         self.network.links.push(SimLink { ends });
-        self.shape(link);
+        self.apply_bandwidth_and_latency(link);
         self.after(delay + self.network.links[link].ends[DIALLER].out.latency, WorldEvent::Connect { link });
         link
     }
 
     /// Applies the current bandwidth and latency to a link between members.
-    fn shape(&mut self, link: usize) {
+    fn apply_bandwidth_and_latency(&mut self, link: usize) {
         let ends = &mut self.network.links[link].ends;
         let (LinkOwner::Member(a), LinkOwner::Member(b)) = (ends[DIALLER].owner, ends[DIALLED].owner) else {
             return;
@@ -333,7 +333,7 @@ impl World {
         if is_over || is_cut {
             return;
         }
-        if matches!(dialler.owner, LinkOwner::Member(from) if self.is_barred(from.member, process.member)) {
+        if matches!(dialler.owner, LinkOwner::Member(from) if self.is_dial_blocked(from.member, process.member)) {
             self.counts.dials_barred += 1;
             return self.reject(link);
         }
@@ -405,7 +405,7 @@ impl World {
     }
 
     /// Separates some members from the others for a while, in one direction or in both.
-    pub(super) fn part_members(&mut self) {
+    pub(super) fn partition_members(&mut self) {
         self.counts.partitions += 1;
         let members = self.machines.len();
         // In most cases the leader is isolated.
@@ -515,7 +515,7 @@ impl World {
 
     /// Delivers the bytes that are due, or the end of the stream, to one end of a link if it is reading. Schedules
     /// the next arrival.
-    pub(super) fn arrive(&mut self, link: usize, end: usize) {
+    pub(super) fn deliver_arrived_bytes(&mut self, link: usize, end: usize) {
         let (now, adopted) = (self.now, self.conn_of(link, end));
         let ends = &mut self.network.links[link].ends;
         let to = &ends[end];
@@ -618,7 +618,7 @@ impl World {
             self.schedule_send_completion(link, 1 - end);
         }
         self.trace_event(5, &(link as u64).to_le_bytes());
-        self.client_lost(link);
+        self.handle_lost_connection(link);
     }
 
     /// Notifies a member that the link is broken, or that the other end will send no more.
@@ -679,7 +679,7 @@ impl World {
     /// Draws one of two groups, and returns its links that are in use: those of clients, or those between members.
     fn links_in_use(&mut self) -> Vec<usize> {
         let of_clients = || self.clients.iter().filter_map(|client| client.link).collect();
-        if !self.plan.has_others() || self.prng.chance(1, 2) {
+        if !self.plan.has_peers() || self.prng.chance(1, 2) {
             return of_clients();
         }
         let is_used = |link: &usize| {
@@ -747,12 +747,12 @@ impl World {
                 end.out.is_lost = false;
                 end.out.stuck_until = 0;
             }
-            self.shape(link);
+            self.apply_bandwidth_and_latency(link);
             if is_lost {
                 self.reset_link(link);
             }
             // Data that was to arrive after the fault arrives now.
-            [DIALLER, DIALLED].into_iter().for_each(|end| self.arrive(link, end));
+            [DIALLER, DIALLED].into_iter().for_each(|end| self.deliver_arrived_bytes(link, end));
         }
     }
 
@@ -787,7 +787,7 @@ impl World {
             && ends.iter().all(|end| !end.is_gone && !end.is_reported && !end.out.is_lost)
             && self.clients[id].link == Some(link)
         {
-            self.see_stream_ends(id, &StreamEndCause::ConnectionClosed, |_| true);
+            self.record_stream_ends(id, &StreamEndCause::ConnectionClosed, |_| true);
         }
         let machine = &mut self.machines[member];
         let state = &mut self.network.links[link].ends[end];
@@ -829,7 +829,7 @@ impl World {
     }
 
     /// Marks the clients' ends of all links as gone, and cancels the clients' scheduled events.
-    pub(super) fn dismiss_clients(&mut self) {
+    pub(super) fn stop_clients(&mut self) {
         for SimLink { ends } in &mut self.network.links {
             let is_client = |end: &&mut LinkEnd| matches!(end.owner, LinkOwner::Client(_));
             ends.iter_mut().filter(is_client).for_each(|end| end.is_gone = true);

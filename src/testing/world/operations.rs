@@ -60,7 +60,7 @@ pub(super) struct OperationObservations {
 
 impl RunPlan {
     /// Draws which of these features the run tests, with a separate PRNG. Adapts the plan to that feature.
-    pub(super) fn draw_operation(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+    pub(super) fn draw_tested_feature(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
             Some(InjectedBug::M41) => TestedFeature::Stops,
@@ -71,7 +71,7 @@ impl RunPlan {
             _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => {
                 TestedFeature::LearnersServe
             }
-            _ if !self.has_others() && prng.chance(1, 10) => {
+            _ if !self.has_peers() && prng.chance(1, 10) => {
                 [TestedFeature::Stops, TestedFeature::Disarms][prng.below(2) as usize]
             }
             _ if self.is_plain_cluster() && prng.chance(1, 5) => TestedFeature::FullDisk,
@@ -116,7 +116,7 @@ impl RunPlan {
 impl World {
     /// For how long `holds` has been true in every call for this machine, not counting time before the end of its
     /// last pause. Call it at each observation. A process has only one such timer.
-    pub(super) fn lasted(&mut self, number: usize, holds: bool) -> SimTime {
+    pub(super) fn condition_duration(&mut self, number: usize, holds: bool) -> SimTime {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
             since.remove(&(number, machine.life));
@@ -133,7 +133,7 @@ impl World {
             TestedFeature::None => {}
             TestedFeature::Stops => {
                 // A client that is still sending is not frozen. One that stops is found a second later.
-                let stopping = self.lasted(number, self.machines[number].dying == Some(ProcessDeath::Stop));
+                let stopping = self.condition_duration(number, self.machines[number].dying == Some(ProcessDeath::Stop));
                 if stopping > 2_500 * MILLI && self.now - self.machines[number].received_at > 1_200 * MILLI {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }
@@ -147,7 +147,7 @@ impl World {
     /// Checker C34: once [`FULL_MACHINE`] has been stuck behind the others for some election timeouts, it has no
     /// watchers.
     fn check_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
-        let is_checked = number == FULL_MACHINE && self.has_faults();
+        let is_checked = number == FULL_MACHINE && self.allows_new_faults();
         let (seen, applied) = (&mut self.observations, view.applied.0);
         seen.applied_max = seen.applied_max.max(applied);
         if !is_checked {
@@ -159,7 +159,7 @@ impl World {
         seen.led_when_full = is_stuck && (seen.led_when_full || leads);
         // A leader first has to notice the stall and transfer leadership.
         let timeouts = if seen.led_when_full { 6 } else { 4 };
-        if self.lasted(number, is_stuck) > timeouts * self.plan.election + self.truth.slack {
+        if self.condition_duration(number, is_stuck) > timeouts * self.plan.election + self.truth.slack {
             self.counts.stuck_turns += 1;
             if has_watchers {
                 self.violation("C34", format!("member {number} keeps watchers although it cannot replicate"));
@@ -185,7 +185,7 @@ impl World {
             return self.violation("C21", text);
         }
         let is_too_old = machine.clock(self.now).since(fresh_at).as_nanos() as SimTime > self.plan.election;
-        if self.lasted(number, is_too_old) > 4 * self.plan.election + self.truth.slack && has_watchers {
+        if self.condition_duration(number, is_too_old) > 4 * self.plan.election + self.truth.slack && has_watchers {
             self.violation("C21", format!("learner {number} keeps watchers although its data is too old"));
         }
     }
@@ -230,7 +230,7 @@ impl World {
         // Time for which the machine was paused counts towards the minimum duration, but not towards the maximum.
         let since = self.observations.since.get(&(number, self.machines[number].life));
         let below_for = since.map_or(0, |since| self.now - since);
-        let lasted = self.lasted(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);
+        let lasted = self.condition_duration(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);
         if had_alarm && !has_alarm && self.now > self.truth.settled {
             self.counts.disarmed += 1;
             if below_for < 9 * SECOND {

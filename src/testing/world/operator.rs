@@ -148,7 +148,7 @@ impl World {
 
     /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
     /// everything exists. If the plan revokes permissions, later calls change users and permissions instead.
-    pub(super) fn make_users(&mut self) {
+    pub(super) fn step_auth_operator(&mut self) {
         let Some(RestrictedClient { since, .. }) = self.truth.guest else { return };
         if since.is_some() && !self.plan.revokes || self.phase == RunPhase::Rest {
             return;
@@ -160,16 +160,16 @@ impl World {
         };
         match since {
             Some(since) => {
-                self.change_visitor(client);
+                self.cycle_temporary_user(client);
                 self.change_permissions(client, since);
             }
-            None => self.grant_all(client),
+            None => self.set_up_auth(client),
         }
     }
 
     /// Sends the next request in a cycle that adds a user with a password, logs it in and deletes an earlier one,
     /// so that members have tokens to invalidate.
-    fn change_visitor(&mut self, client: usize) {
+    fn cycle_temporary_user(&mut self, client: usize) {
         let (turn, password) = (self.now / (SECOND / 2), Secret("secret".to_owned()));
         let name = |age: SimTime| format!("visitor{}", turn.saturating_sub(age) / 3);
         let (method, message) = match turn % 3 {
@@ -190,7 +190,7 @@ impl World {
 
     /// Sends the requests that create root, the guest, its role and its permissions, and that enable
     /// authentication.
-    fn grant_all(&mut self, client: usize) {
+    fn set_up_auth(&mut self, client: usize) {
         let user = |name: &str| {
             let options = Some(UserAddOptions { no_password: true });
             encode(&AuthUserAddRequest { name: name.to_owned(), options, ..AuthUserAddRequest::default() })
@@ -229,7 +229,7 @@ impl World {
         guest.until.get_or_insert(self.now);
         let granted = guest.periods.last().and_then(|period| period.grants.as_ref()).map_or(0, Vec::len);
         if granted < guest.grants.len() && self.later.chance(3, 4) {
-            return self.grant_all(client);
+            return self.set_up_auth(client);
         }
         let Permission { key, range_end, .. } =
             guest.grants[self.later.below(guest.grants.len() as u64) as usize].clone();
@@ -246,7 +246,7 @@ impl World {
 
     /// Records when the restricted client's role takes effect, and a new access period whenever users or roles
     /// change.
-    pub(super) fn see_users(&mut self, auth: &AuthState, revision: Revision) {
+    pub(super) fn record_permissions(&mut self, auth: &AuthState, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));
         let granted = auth.role(GUEST).filter(|_| has_role).map_or(&[][..], |role| &role.permissions);
@@ -268,7 +268,7 @@ impl World {
     }
 
     /// Records the members of a view, unless a newer list is known.
-    pub(super) fn see_members(&mut self, view: &View) {
+    pub(super) fn record_members(&mut self, view: &View) {
         // The first entries of the log add the first members one by one.
         if view.applied.0 < self.members_index.max(self.plan.members as u64) {
             return;

@@ -132,7 +132,7 @@ impl World {
 
     /// Cuts this number of machines off from all members and clients until the network is healed. They often
     /// include the leader's.
-    pub(super) fn fall_silent(&mut self, machines: usize) {
+    pub(super) fn silence_machines(&mut self, machines: usize) {
         let all = self.machines.len();
         let first = if self.later.chance(1, 2) { self.leader } else { self.later.below(all as u64) as usize };
         for member in (first..first + machines).map(|member| member % all) {

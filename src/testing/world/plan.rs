@@ -425,7 +425,7 @@ impl RunPlan {
                 self.only_learners_join = true;
             }
         }
-        if self.has_others() && prng.chance(1, 4) {
+        if self.has_peers() && prng.chance(1, 4) {
             self.faults[FaultKind::NoSpace as usize] = 1 + prng.below(4);
         }
         self.clocks_drift = prng.chance(1, 4);
@@ -460,7 +460,7 @@ impl RunPlan {
             self.clock_error = SECOND / 10;
         }
         self.read_errors = prng.chance(1, 6);
-        if self.has_others() {
+        if self.has_peers() {
             self.repeat_every = [0, 0, 0, 20, 200][prng.below(5) as usize];
         }
         if prng.chance(1, 6) {
@@ -494,7 +494,7 @@ impl RunPlan {
     }
 
     /// True if the cluster has several members, or may get more.
-    pub(super) fn has_others(&self) -> bool {
+    pub(super) fn has_peers(&self) -> bool {
         self.members + self.spares > 1
     }
 
@@ -529,9 +529,9 @@ impl RunPlan {
 
     /// In some runs with a single member, makes all clients but the first write as fast as they can. Removes
     /// everything else that makes a client wait.
-    pub(super) fn draw_greed(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+    pub(super) fn draw_greedy_clients(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if injected_bug != Some(InjectedBug::M28)
-            && (injected_bug.is_some() || self.has_others() || !prng.chance(1, 8))
+            && (injected_bug.is_some() || self.has_peers() || !prng.chance(1, 8))
         {
             return;
         }
@@ -623,7 +623,7 @@ impl RunPlan {
     /// The index of the listener for ordinary clients. The peer listener, if any, comes before it, and the
     /// restricted client's comes after it.
     pub(super) fn client_listener(&self) -> usize {
-        usize::from(self.has_others())
+        usize::from(self.has_peers())
     }
 
     /// The number of the client with restricted permissions, if there is one.

@@ -84,7 +84,7 @@ impl World {
     /// Makes a completely received snapshot durable. One in memory is converted to a checkpoint and loaded
     /// instead. A state that is too large for the member's memory fails with `NoSpace`.
     fn finish_snapshot(&mut self, member: usize, mark: &str) -> Result<(), DiskError> {
-        if self.has_received_too_much(member) {
+        if self.is_received_snapshot_too_large(member) {
             return Err(DiskError::NoSpace);
         }
         let machine = &mut self.machines[member];
@@ -109,9 +109,9 @@ impl World {
     }
 
     /// True if a member has received a state that is too large for it to start with, and rejects it.
-    fn has_received_too_much(&self, member: usize) -> bool {
+    fn is_received_snapshot_too_large(&self, member: usize) -> bool {
         let (Some(memory), Ok(database)) =
-            (self.measure(member, None), self.machines[member].disk.read(DATABASE))
+            (self.memory_use_under_limit(member, None), self.machines[member].disk.read(DATABASE))
         else {
             return false;
         };
@@ -139,7 +139,7 @@ impl SimMachine {
     }
 
     fn discard_snapshot(&mut self) -> Result<(), DiskError> {
-        assert!(!self.is_marked(), "a marked snapshot is the member's state");
+        assert!(!self.has_install_mark(), "a marked snapshot is the member's state");
         (self.snapshot_in_memory, self.outputs.lock().state) = (None, None);
         self.remove_dir(CONVERTED)?;
         self.remove_dir(RECEIVED)
@@ -157,7 +157,7 @@ impl SimMachine {
     }
 
     /// True if the next start installs a snapshot.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(super) fn has_install_mark(&self) -> bool {
         self.disk.read(MARK).is_ok()
     }
 }
@@ -285,7 +285,7 @@ pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     if let Err(NotStarted::Rejected(what)) = &done {
         world.handle_rejected_data(member, what);
     }
-    world.see_snapshot();
+    world.stop_if_snapshot_spreads_corruption();
     (world.machines[member].fuse, world.machines[member].installed_at) = (None, world.now);
     world.file_done(process, JobToken::Received, done.map_err(|_| DiskError::Io));
 }

@@ -213,7 +213,7 @@ impl World {
 
     /// Records that a member has rejected its data. Returns true if it is the returning one, which its supervisor
     /// keeps restarting.
-    pub(super) fn return_stops(&mut self, number: usize) -> bool {
+    pub(super) fn record_stop_if_returning(&mut self, number: usize) -> bool {
         let Some(returning) = self.return_of(number) else { return false };
         returning.has_stopped = true;
         self.mistakes.count(STOPPED);
@@ -223,7 +223,7 @@ impl World {
     /// Runs checker C29 after a member's turn, and takes a split brain to its next stage by healing or cutting the
     /// network. Returns true if the member has a history of its own, which no client and no other checker must
     /// see.
-    pub(super) fn see_return(
+    pub(super) fn check_returning_member(
         &mut self,
         number: usize,
         status: &SharedNodeState,

@@ -57,7 +57,7 @@ impl World {
             && self.plan.limits.is_none()
             && self.plan.memory_budget.is_none()
             && self.plan.episodes == 0
-            && !self.machines[member].is_marked()
+            && !self.machines[member].has_install_mark()
     }
 
     /// Checks that the rollback has applied only committed entries, and records its state for C6.
@@ -65,7 +65,7 @@ impl World {
         let view = &rollback.view;
         let committed = self.truth.commit_index.max(self.plan.members as u64);
         if view.applied.0 <= committed {
-            self.see_state(view);
+            self.record_applied_state(view);
         } else if conf_state(&view.members).voters.len() > 2 {
             // Only a sole voter commits by writing its WAL, and its last such entry may add a second voter.
             return Err(format!("entry {} is applied, but only {committed} is committed", view.applied.0));

@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Checker C18: a shadow reports no difference. All members have the same data, unless a bug is injected.
-    pub(super) fn see_verdict(&mut self, view: &View) {
+    pub(super) fn check_shadow_verdict(&mut self, view: &View) {
         if let Some(verdict) = view.verdict.as_ref().filter(|it| it.different > 0 || it.disputed_revision > 0)
         {
             self.violation("C18", format!("a shadow has found other data: {verdict:?}"));

@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Disconnects the stalled client, so that C24 finds anything that the member keeps of its calls.
-    pub(super) fn dismiss_stalled_reader(&mut self) {
+    pub(super) fn disconnect_stalled_reader(&mut self) {
         if let Some(link) = self.plan.stalled_reader().and_then(|id| self.clients[id].link) {
             self.hang_up(link, true);
         }

@@ -157,7 +157,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         let world = self.world.borrow();
         // In a run without limits, a small limit here only makes the start read few segments at a time.
         world
-            .measure(self.member, None)
+            .memory_use_under_limit(self.member, None)
             .or_else(|| Some(MemoryUse::within(128 << 10, 0, Some(world.plan.memory_budget?))))
     }
 
@@ -267,14 +267,14 @@ pub(super) fn start(
 ) -> Result<SimCores, NotStarted> {
     let (config, mut seeds, plan) = {
         let mut world = world.borrow_mut();
-        let cut = world.plan.cut_recovery && world.has_faults() && world.prng.chance(1, 3);
+        let cut = world.plan.cut_recovery && world.allows_new_faults() && world.prng.chance(1, 3);
         // Installing a received snapshot takes more steps.
-        let steps = if world.machines[number].is_marked() { 60 } else { 12 };
+        let steps = if world.machines[number].has_install_mark() { 60 } else { 12 };
         // A step that fails ends the process, as does being killed there.
         let death = if world.prng.chance(1, 3) { ProcessDeath::Kill } else { ProcessDeath::PowerCut };
         let fuse = cut.then(|| (u32::try_from(world.prng.below(steps)).expect("few"), death));
         let seeds = Prng::new(world.prng.next_u64());
-        let fails = world.plan.read_errors && world.has_faults() && world.later.chance(1, 4);
+        let fails = world.plan.read_errors && world.allows_new_faults() && world.later.chance(1, 4);
         let unreadable = fails.then(|| u32::try_from(world.later.below(12)).expect("few"));
         let machine = &mut world.machines[number];
         machine.outputs = SharedOutputs::default();
@@ -290,7 +290,7 @@ pub(super) fn start(
     let member_config = world.borrow().machines[number].member_config.clone().expect("it runs a member");
     let first: Vec<u64> = first_members(plan.members).iter().map(|member| member.id).collect();
     let identity = WalIdentity { cluster_id: cluster::cluster_id(&first), member_id: member_config.id };
-    if plan.has_others() {
+    if plan.has_peers() {
         match received::finish_pending_install(store, seeds.next_u64()) {
             // A corrupt snapshot is left to the repair.
             Err(NotStarted::Rejected(_)) if plan.corrupts.is_some() => {}
@@ -300,7 +300,7 @@ pub(super) fn start(
     let loses_floor =
         options.injected_bug == Some(InjectedBug::M81) && world.borrow().marker_of(number).is_some();
     let (mut log, marker) = recover(config, &store, identity, &mut seeds)?;
-    world.borrow_mut().see_start(number, marker.is_some());
+    world.borrow_mut().record_start(number, marker.is_some());
     let (joins, has_suspect_wal_end) = (member_config.joins || marker.is_some(), log.has_suspect_end);
     world.borrow_mut().machines[number].rotten.clear();
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
@@ -375,13 +375,13 @@ pub(super) fn start(
     };
     let mut wiring = CoreWiring { cores: plan.cores, connections_max: u64::MAX, ..CoreWiring::default() };
     wiring.has_to_stop = Some(Box::new(move || requested.load(Ordering::Relaxed)));
-    if plan.has_others() {
+    if plan.has_peers() {
         let reported = if is_new && member_config.joins { &member_config.cluster[..] } else { &[] };
         let reported = marker.as_ref().map_or(reported, |marker| &marker.members);
         let outputs = world.borrow().machines[number].outputs.clone();
         wiring
             .links
-            .insert(links(identity, number, reported, &plan, outputs))
+            .insert(peer_links(identity, number, reported, &plan, outputs))
             .set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
     }
@@ -443,14 +443,14 @@ pub(super) fn start(
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);
     cores.node().testing().set_window(plan.flow.window, plan.flow.message);
     if plan.limits.is_some() {
-        world.borrow_mut().check_start(number, cores.node().testing().held());
+        world.borrow_mut().check_startup_memory(number, cores.node().testing().held());
     }
     Ok(cores)
 }
 
 /// Creates the links to the other members. `reported` are the members that a joining or repairing member has
 /// learned of from its peers.
-fn links(
+fn peer_links(
     identity: WalIdentity,
     number: usize,
     reported: &[Member],

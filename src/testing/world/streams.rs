@@ -44,7 +44,7 @@ pub(super) enum StreamEndCause {
 
 impl World {
     /// Records that the member has ended those of a client's watch and keepalive streams that `which` accepts.
-    pub(super) fn see_stream_ends(&mut self, id: usize, cause: &StreamEndCause, which: impl Fn(u32) -> bool) {
+    pub(super) fn record_stream_ends(&mut self, id: usize, cause: &StreamEndCause, which: impl Fn(u32) -> bool) {
         let client = &self.clients[id];
         let Some(life) = client.link.map(|link| self.network.life(link)) else { return };
         let is_open = |watch: &usize| {
@@ -61,7 +61,7 @@ impl World {
 
     /// Records for C35 that a compaction has cancelled watch `number`, whose start was not compacted at its
     /// creation. Skips it if client `id` had a long pause in reading that lasted until the compaction or later.
-    pub(super) fn see_overtaken(&mut self, id: usize, number: usize) {
+    pub(super) fn record_watch_compacted(&mut self, id: usize, number: usize) {
         let watch = &self.history.watches[number];
         let last_event = watch.responses.iter().rev().find_map(|response| match &response.what {
             ResponseKind::Events { events, .. } => Some(events.last()?.kv.mod_revision),

@@ -12,7 +12,7 @@ const PATH: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 impl World {
     /// Has the clients revoke a lease as soon as there is a new leader, of which the old one may not know yet.
     pub(super) fn revoke_at_new_leader(&mut self) {
-        if !self.plan.has_errands || self.phase != RunPhase::Faults || !self.plan.has_others() {
+        if !self.plan.has_errands || self.phase != RunPhase::Faults || !self.plan.has_peers() {
             return;
         }
         let is_alive =

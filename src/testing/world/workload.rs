@@ -248,7 +248,7 @@ impl World {
     /// Reopens the client's watches that are to be resumed. Then, if clients still start new work, lets it do one
     /// thing that depends on its role and on chance.
     pub(super) fn do_client_work(&mut self, id: usize) {
-        while let Some(request) = self.take_resume(id) {
+        while let Some(request) = self.take_watch_to_resume(id) {
             self.open_watch(id, request);
         }
         if !self.is_working() {
@@ -300,7 +300,7 @@ impl World {
             return;
         }
         if self.plan.has_contests && self.clients[id].prng.chance(1, 3) {
-            return self.contend(id);
+            return self.step_contender(id);
         }
         let dice = self.clients[id].prng.below(100);
         let watches = self.clients[id].watches.len();
@@ -338,7 +338,7 @@ impl World {
                     if client.prng.chance(1, 10) {
                         client.leases.remove(nth);
                     }
-                    self.renew(id, lease);
+                    self.send_keepalive(id, lease);
                 }
             }
             _ if self.calls_waiting(id) < self.plan.calls_at_once => {

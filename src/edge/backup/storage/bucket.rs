@@ -55,7 +55,7 @@ impl BucketStorage {
     }
 
     /// Passes `take` every backup object and its size, optionally of one cluster only.
-    pub(crate) async fn each(
+    pub(crate) async fn for_each_object(
         &self,
         cluster: Option<u64>,
         mut take: impl FnMut(BackupObject, u64),

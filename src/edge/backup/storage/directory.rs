@@ -57,7 +57,7 @@ impl DirectoryStorage {
         let directory = DirectoryStorage::open(path)?;
         // A run does not need read or delete permission, so failures are ignored.
         for cluster in directory.clusters().unwrap_or_default() {
-            drop(directory.files(&cluster, |name| {
+            drop(directory.for_each_chain_file(&cluster, |name| {
                 if name.split_once(UNFINISHED).is_some_and(|(name, _)| BackupObject::parse(name).is_some()) {
                     let path = directory.root.join(name);
                     if File::open(&path).and_then(|file| try_lock_shared(file.as_fd())).unwrap_or(false) {
@@ -72,14 +72,14 @@ impl DirectoryStorage {
 
     /// Passes `take` every backup object and its size, optionally of one cluster only. Fails if the root is missing
     /// before or after the listing.
-    pub(crate) fn each(
+    pub(crate) fn for_each_object(
         &self,
         cluster: Option<u64>,
         mut take: impl FnMut(BackupObject, u64),
     ) -> Result<(), String> {
-        self.check_presence()?;
+        self.check_root_exists()?;
         for cluster in cluster.map_or_else(|| self.clusters(), |id| Ok(vec![format!("{id:016x}")]))? {
-            self.files(&cluster, |name| {
+            self.for_each_chain_file(&cluster, |name| {
                 if let Some(object) = BackupObject::parse(name)
                     && let Some(bytes) = self.size(name)?
                 {
@@ -88,19 +88,19 @@ impl DirectoryStorage {
                 Ok(())
             })?;
         }
-        self.check_presence()
+        self.check_root_exists()
     }
 
     pub(crate) fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>, String> {
-        self.check_presence()?;
+        self.check_root_exists()?;
         let sizes = objects.iter().map(|object| self.size(&object.to_string())).collect();
-        self.check_presence().and(sizes)
+        self.check_root_exists().and(sizes)
     }
 
     /// Writes an object durably and atomically, creating its cluster's and its chain's directories. A missing root
     /// is not recreated, because its disk may have been unmounted.
     pub(crate) fn put(&self, object: &BackupObject, contents: impl Read) -> Result<(), String> {
-        self.check_presence()?;
+        self.check_root_exists()?;
         let chain = self.root.join(object.chain.to_string());
         // A backup holds all of its cluster's secrets, so only the owner may enter its directory.
         ensure_directory(
@@ -116,29 +116,29 @@ impl DirectoryStorage {
     pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
-            unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(error_at(&path))?;
+            none_if_missing(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(error_at(&path))?;
             // Remove the chain's and the cluster's directories once they are empty.
             drop(path.ancestors().skip(1).take(2).try_for_each(fs::remove_dir));
         }
-        self.check_presence()
+        self.check_root_exists()
     }
 
     /// Fails if the root is missing, since a missing file then does not mean that its object is lost.
-    fn check_presence(&self) -> Result<(), String> {
+    fn check_root_exists(&self) -> Result<(), String> {
         self.root.metadata().map(drop).map_err(error_at(&self.root))
     }
 
     /// The length of the file at a root-relative path; `None` if it is missing or not a regular file.
     fn size(&self, name: &str) -> Result<Option<u64>, String> {
         let path = self.root.join(name);
-        let found = unless_gone(path.metadata()).map_err(error_at(&path))?;
+        let found = none_if_missing(path.metadata()).map_err(error_at(&path))?;
         Ok(found.filter(fs::Metadata::is_file).map(|file| file.len()))
     }
 
     /// The names in the root that look like cluster IDs.
     fn clusters(&self) -> Result<Vec<String>, String> {
         let mut clusters = Vec::new();
-        self.names("", |name| {
+        self.for_each_name("", |name| {
             clusters.extend(is_lowercase_hex(name, 16).then(|| name.to_owned()));
             Ok(())
         })?;
@@ -146,12 +146,12 @@ impl DirectoryStorage {
     }
 
     /// Passes `take` the root-relative path of every entry in a cluster's chains.
-    fn files(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
-        self.names(cluster, |chain| match chain.split_once('-') {
+    fn for_each_chain_file(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+        self.for_each_name(cluster, |chain| match chain.split_once('-') {
             Some((began, random))
                 if began.len() >= 13 && began.parse::<u64>().is_ok() && is_lowercase_hex(random, 8) =>
             {
-                self.names(&format!("{cluster}/{chain}"), |file| take(&format!("{cluster}/{chain}/{file}")))
+                self.for_each_name(&format!("{cluster}/{chain}"), |file| take(&format!("{cluster}/{chain}/{file}")))
             }
             _ => Ok(()),
         })
@@ -159,10 +159,10 @@ impl DirectoryStorage {
 
     /// Passes `take` each name in a directory. A directory that a run has just removed counts as empty, but a
     /// dangling symlink is an error, because it may hide part of the backup.
-    fn names(&self, directory: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    fn for_each_name(&self, directory: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
         let path = self.root.join(directory);
         let entries =
-            if path.is_symlink() { path.read_dir().map(Some) } else { unless_gone(path.read_dir()) };
+            if path.is_symlink() { path.read_dir().map(Some) } else { none_if_missing(path.read_dir()) };
         for entry in entries.map_err(error_at(&path))?.into_iter().flatten() {
             take(&entry.map_err(error_at(&path))?.file_name().to_string_lossy())?;
         }
@@ -205,7 +205,7 @@ fn is_lowercase_hex(name: &str, digits: usize) -> bool {
 }
 
 /// Turns the error for a missing path into `None`.
-fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_missing<T>(done: io::Result<T>) -> io::Result<Option<T>> {
     match done {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         done => done.map(Some),
@@ -235,7 +235,7 @@ mod tests {
         directory.remove(&[other, object]).unwrap();
         fs::remove_dir(&root).expect("it is empty");
         directory.sizes(&[object]).unwrap_err();
-        directory.each(Some(0xab), |_, _| ()).unwrap_err();
+        directory.for_each_object(Some(0xab), |_, _| ()).unwrap_err();
         directory.put(&object, io::empty()).unwrap_err();
     }
 }

@@ -109,8 +109,8 @@ impl BackupStorage {
         take: impl FnMut(BackupObject, u64),
     ) -> Result<(), String> {
         match &self.storage {
-            AnyStorage::Directory(directory) => directory.each(cluster, take),
-            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.each(cluster, take)),
+            AnyStorage::Directory(directory) => directory.for_each_object(cluster, take),
+            AnyStorage::Bucket(bucket) => self.run_blocking(bucket.for_each_object(cluster, take)),
         }
     }
 

@@ -53,9 +53,9 @@ impl BucketSettings {
         if builder.get_config_value(&Key::AccessKeyId).is_none() {
             // Without credentials, the library would query the instance metadata service.
             if line.is_set("instance-role")? {
-                check_sources_of_role(&builder)?;
+                check_role_credential_sources(&builder)?;
             } else {
-                builder = with_keys_of_file(builder).map_err(|why| {
+                builder = with_credentials_file(builder).map_err(|why| {
                     format!("S3 needs {KEYS}, a credentials file, or --instance-role: {why}")
                 })?;
             }
@@ -176,7 +176,7 @@ fn from_variables() -> Result<AmazonS3Builder, String> {
 }
 
 /// Validates the URLs, the region and the token file that the library uses to fetch a role's credentials.
-fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
+fn check_role_credential_sources(builder: &AmazonS3Builder) -> Result<(), String> {
     for (name, key, origin) in [
         ("AWS_METADATA_ENDPOINT", Key::MetadataEndpoint, ""),
         ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint, ""),
@@ -200,7 +200,7 @@ fn check_sources_of_role(builder: &AmazonS3Builder) -> Result<(), String> {
 }
 
 /// Adds the keys and any session token of `AWS_PROFILE` from the AWS credentials file.
-fn with_keys_of_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
+fn with_credentials_file(builder: AmazonS3Builder) -> Result<AmazonS3Builder, String> {
     let path = variable("AWS_SHARED_CREDENTIALS_FILE")
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(variable("HOME")?).join(".aws/credentials")))

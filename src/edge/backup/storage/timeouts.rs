@@ -40,7 +40,7 @@ impl RequestClass {
 
     /// True for one step of a long operation, such as a restore or a multipart upload, which a single lost
     /// response should not abort.
-    pub(crate) fn is_step(&self) -> bool {
+    pub(crate) fn is_part_of_long_operation(&self) -> bool {
         self.method == Method::GET || self.has_query
     }
 }

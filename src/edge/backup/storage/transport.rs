@@ -145,14 +145,14 @@ impl HttpExchange {
         let arrived = timeout(self.timeout, sign).await;
         self.silence = self.silence.max(Clock.now().since(began));
         arrived.map_err(|_| {
-            self.leave_address();
+            self.switch_to_next_address();
             let why = format!(
                 "the backup storage did not respond for {:.1?}; AWS_TIMEOUT sets this timeout",
                 self.timeout
             );
             // The library silently retries after the `Timeout` kind, so log it here. Any other kind reaches the
             // caller.
-            let kind = if self.sort.is_step() {
+            let kind = if self.sort.is_part_of_long_operation() {
                 tracing::warn!(error = why, "a backup storage request timed out");
                 HttpErrorKind::Timeout
             } else {
@@ -164,14 +164,14 @@ impl HttpExchange {
 
     /// Fails over to the next address, and converts the error to one that the library retries.
     fn fail_over_with(&self, error: reqwest::Error) -> HttpError {
-        self.leave_address();
+        self.switch_to_next_address();
         // The library retries every request after this kind, which is safe for all of a backup's requests.
         HttpError::new(HttpErrorKind::Request, error.without_url())
     }
 
     /// Fails over to the next address by replacing the client, whose idle connections lead to the failed one.
     /// Concurrent failures advance only once.
-    fn leave_address(&self) {
+    fn switch_to_next_address(&self) {
         let mut current = self.link.current.lock().unwrap_or_else(PoisonError::into_inner);
         let next = self.turn.wrapping_add(1);
         if current.0 == self.turn

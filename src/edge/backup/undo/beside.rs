@@ -44,7 +44,7 @@ pub(super) fn lines(
             KeyComparison::Missing => "deleted",
             KeyComparison::Changed(_) => "changed",
         };
-        text += &format!("outside    {} ({outcome}; {tie})\n", selection.shown(&pair.key));
+        text += &format!("outside    {} ({outcome}; {tie})\n", selection.display_name(&pair.key));
     }
     text += &note(
         "objects outside the namespace are left alone, such as persistent volumes, cluster role bindings, \

@@ -139,7 +139,7 @@ impl<'a> LiveCluster<'a> {
     }
 
     /// True if the lease still exists in the cluster, or is 0, which means no lease.
-    pub(crate) fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, CommandFailure> {
+    pub(crate) fn is_lease_usable(&mut self, lease: LeaseId) -> Result<bool, CommandFailure> {
         Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
     }
 

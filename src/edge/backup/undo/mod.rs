@@ -132,7 +132,7 @@ fn note(text: &str) -> String {
 fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFailure> {
     let mut failures = String::new();
     for ConnectAttempt { endpoint, connection } in servers.attempts() {
-        match connection.and_then(unless_learner) {
+        match connection.and_then(reject_learner) {
             Ok(connection) => return Ok(connection),
             Err(why) => failures += &format!("\n  {}: {why}", visible(endpoint)),
         }
@@ -142,7 +142,7 @@ fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFa
 
 /// Returns the connection, unless its server does not respond or is a learner. Learners accept connections, but
 /// reject the calls.
-fn unless_learner(mut connection: AuthenticatedConnection) -> Result<AuthenticatedConnection, String> {
+fn reject_learner(mut connection: AuthenticatedConnection) -> Result<AuthenticatedConnection, String> {
     match call::<()>(&mut connection, Rpc::MemberList, &[]) {
         Err(CallError::Failed(why)) => Err(visible(why)),
         Err(error) if error.is_of_learner() => Err(error.to_string()),

@@ -57,9 +57,9 @@ impl<'a> UndoPlan<'a> {
                 KeyComparison::Changed(revision) => ("overwrite", revision),
             };
             if let Entry::Vacant(unknown) = leases.entry(pair.lease) {
-                unknown.insert(live.takes_lease(pair.lease)?);
+                unknown.insert(live.is_lease_usable(pair.lease)?);
             }
-            let name = options.selection.shown(&pair.key);
+            let name = options.selection.display_name(&pair.key);
             let why = if past
                 .end
                 .as_ref()

@@ -58,14 +58,14 @@ pub(super) fn command(
     format!(
         "{text} --endpoints={} {}{} --yes",
         quoted(&servers.endpoints.join(",")),
-        revisions(past),
+        revision_flags(past),
         live.revision
     )
 }
 
 /// The flags with a plan's revisions. They end in `--previewed-at=`, to which the caller appends the cluster's
 /// revision.
-fn revisions(past: &BackedUpState) -> String {
+fn revision_flags(past: &BackedUpState) -> String {
     let end = past.end.as_ref().map(|end| format!(" --until-revision={}", end.revision));
     format!("--revision={}{} --previewed-at=", past.start.revision, end.unwrap_or_default())
 }
@@ -95,7 +95,7 @@ impl PreviewFile {
     pub(crate) fn save(&self, past: &BackedUpState, revision: Revision) -> io::Result<()> {
         let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
-        fs::write(path, format!("{}{revision}\n", revisions(past)))
+        fs::write(path, format!("{}{revision}\n", revision_flags(past)))
     }
 
     /// The cluster's revision at the last saved preview of this command. `None` if there is no readable record.
@@ -106,7 +106,7 @@ impl PreviewFile {
         let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
         let kept = String::from_utf8_lossy(&kept);
         let revision =
-            kept.strip_prefix(&revisions(past)).and_then(|rest| rest.strip_suffix('\n')?.parse().ok());
+            kept.strip_prefix(&revision_flags(past)).and_then(|rest| rest.strip_suffix('\n')?.parse().ok());
         revision.map(Some).ok_or_else(|| {
             outdated(
                 "nothing was written, because the preview was for another revision; use the command \

@@ -69,7 +69,7 @@ fn write_batch(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>
     let why = match call(connection, Rpc::Txn, &encode(&request)) {
         Ok(TxnResponse { succeeded: true }) => return written.count += steps.len(),
         Ok(_) => "it has changed since the plan".to_owned(),
-        Err(CallError::Rejected(rejection)) if is_about_keys(&rejection) => visible(rejection.text),
+        Err(CallError::Rejected(rejection)) if may_be_key_specific(&rejection) => visible(rejection.text),
         Err(error) => return written.failure = Some(error.to_string()),
     };
     if let [(pair, _)] = steps {
@@ -84,7 +84,7 @@ fn write_batch(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>
 }
 
 /// True if single keys or the size of the batch may have caused the rejection, so that a subset might succeed.
-fn is_about_keys(rejection: &GrpcError) -> bool {
+fn may_be_key_specific(rejection: &GrpcError) -> bool {
     let is = |code: Code| code as u32 == rejection.code;
     // gRPC's code for an oversized message is also etcd's for a full database, where smaller batches don't help.
     [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)

@@ -71,7 +71,7 @@ impl BaseSnapshots {
     }
 
     /// The minimum time between two bases.
-    pub(crate) fn gap(config: &RunConfig) -> Duration {
+    pub(crate) fn min_interval(config: &RunConfig) -> Duration {
         GAP.min(config.base_interval)
     }
 
@@ -89,7 +89,7 @@ impl BaseSnapshots {
     /// True if bases have been failing long enough for the alert to fire. Meanwhile the backed-up users go stale,
     /// and nothing expires.
     pub(crate) fn is_overdue(&self, config: &RunConfig, now: Monotonic) -> bool {
-        self.failing_since.is_some_and(|since| now.since(since) > BaseSnapshots::gap(config))
+        self.failing_since.is_some_and(|since| now.since(since) > BaseSnapshots::min_interval(config))
     }
 
     /// True if the chain has a base, but none with these users. Only a snapshot has the password hashes.
@@ -98,7 +98,7 @@ impl BaseSnapshots {
     }
 
     /// Lifts the rate limits for the next base.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn reset_rate_limits(&mut self) {
         self.burst_full_at = Monotonic(0);
         self.taking = RetryBackoff::default();
     }
@@ -114,7 +114,7 @@ impl BaseSnapshots {
         watch: u64,
         now: Monotonic,
     ) -> bool {
-        let gap = BaseSnapshots::gap(config);
+        let gap = BaseSnapshots::min_interval(config);
         let is_for_users =
             self.lacks_users(chain, users) && self.burst_full_at <= now + (USER_BURST - 1) * gap;
         let is_due = is_for_users

@@ -83,12 +83,12 @@ impl ChainTail {
 
     /// Discards any incomplete revision, and requires the next watch to prove again that it continues the chain.
     pub(crate) fn watch_ended(&mut self) {
-        self.check = ContinuityCheck::Comparing(self.oldest());
+        self.check = ContinuityCheck::Comparing(self.first_repeated_revision());
         self.open = RevisionCommit::default();
     }
 
     /// Records that the cluster failed to respond, as it does while being restored.
-    pub(crate) fn note_absence(&mut self) {
+    pub(crate) fn record_cluster_outage(&mut self) {
         self.was_away = true;
     }
 
@@ -106,21 +106,21 @@ impl ChainTail {
         } else if was_away && !self.recent.is_enough() {
             return Err(ChainBreak::Unproven);
         }
-        Ok(self.oldest())
+        Ok(self.first_repeated_revision())
     }
 
     /// The first revision that a new watch has to deliver again.
-    fn oldest(&self) -> Revision {
+    fn first_repeated_revision(&self) -> Revision {
         self.received - self.recent.digests.len().saturating_sub(1) as Revision
     }
 
     /// Moves the start of the next watch past a compaction, if enough revisions remain to compare. Fails otherwise,
     /// which ends the chain.
-    pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), ChainBreak> {
-        let is_update = self.oldest() < revision;
+    pub(crate) fn handle_compaction(&mut self, revision: Revision) -> Result<(), ChainBreak> {
+        let is_update = self.first_repeated_revision() < revision;
         // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
-        while self.oldest() <= revision && self.recent.forget_oldest() {}
-        if is_update && self.oldest() >= revision { Ok(()) } else { Err(ChainBreak::Compacted) }
+        while self.first_repeated_revision() <= revision && self.recent.forget_oldest() {}
+        if is_update && self.first_repeated_revision() >= revision { Ok(()) } else { Err(ChainBreak::Compacted) }
     }
 
     /// True while the watch has not shown that it continues this chain.
@@ -129,7 +129,7 @@ impl ChainTail {
     }
 
     /// True while the events of the revision at which the chain began may still arrive.
-    pub(crate) fn is_learning(&self) -> bool {
+    pub(crate) fn awaits_first_events(&self) -> bool {
         self.check == ContinuityCheck::Learning && self.received > 1
     }
 
@@ -150,7 +150,7 @@ impl ChainTail {
     }
 
     /// Records that the cluster was at `revision` at some time between the probe's request and its response.
-    pub(crate) fn probed(&mut self, revision: Revision, requested: BackupTime, responded: BackupTime) {
+    pub(crate) fn record_probe(&mut self, revision: Revision, requested: BackupTime, responded: BackupTime) {
         // The cluster was restored to a revision that the chain has not received yet. The chain may continue, but
         // not with the times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
@@ -168,9 +168,9 @@ impl ChainTail {
         self.users_seen.map(|seen| seen.users)
     }
 
-    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::probed`]. Only a
+    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::record_probe`]. Only a
     /// change makes an object due, so that an idle cluster costs nothing extra.
-    pub(crate) fn saw_users(&mut self, users: AuthVersion, requested: BackupTime) {
+    pub(crate) fn record_users(&mut self, users: AuthVersion, requested: BackupTime) {
         self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
         if let Some(previous) = self.users_seen.replace(seen).filter(|previous| previous.users != users) {
@@ -180,9 +180,9 @@ impl ChainTail {
 
     /// Records that the cluster has rejected credentials that it accepted before. That implies at least one change
     /// to the users, which no base snapshot can capture any more.
-    pub(crate) fn locked_out(&mut self, requested: BackupTime) {
+    pub(crate) fn record_lockout(&mut self, requested: BackupTime) {
         if let Some(AuthVersion { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
-            self.saw_users(AuthVersion { revision: revision + u64::from(enabled), enabled: true }, requested);
+            self.record_users(AuthVersion { revision: revision + u64::from(enabled), enabled: true }, requested);
             self.is_locked_out = true;
         }
     }
@@ -201,7 +201,7 @@ impl ChainTail {
 
     /// Handles a watch response, and passes the events of each new, complete revision to `on_event`. Fails if the
     /// events do not continue the chain.
-    pub(crate) fn watched(
+    pub(crate) fn handle_watch_response(
         &mut self,
         response: WatchResponse,
         now: BackupTime,
@@ -231,7 +231,7 @@ impl ChainTail {
         }
         let digest = RevisionDigest::of(&commit.events);
         let is_same = |revision: Revision| {
-            self.recent.digests.get((revision - self.oldest()) as usize) == Some(&digest)
+            self.recent.digests.get((revision - self.first_repeated_revision()) as usize) == Some(&digest)
         };
         self.check = match self.check {
             ContinuityCheck::Comparing(next) if commit.revision != next || !is_same(next) => {

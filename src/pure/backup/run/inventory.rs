@@ -54,7 +54,7 @@ impl ChainInventory {
 
     /// If a check is due, returns the effect that queries backup storage for the lengths of the base and one page
     /// of changes. The last base must belong to the current chain.
-    pub(crate) fn check(&mut self, config: &RunConfig, now: Monotonic) -> Option<RunEffect> {
+    pub(crate) fn start_check_if_due(&mut self, config: &RunConfig, now: Monotonic) -> Option<RunEffect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_updates { busy_pause } else { PAUSE.1 };
         let base = self.base?;
@@ -76,7 +76,7 @@ impl ChainInventory {
 
     /// Compares the lengths that backup storage has returned with the stored ones, and returns the first object
     /// that is missing or differs. `lengths` is `None` if the check failed, and has `None` for a missing object.
-    pub(crate) fn checked(
+    pub(crate) fn finish_check(
         &mut self,
         lengths: Option<&[Option<u64>]>,
         now: Monotonic,
@@ -111,13 +111,13 @@ mod tests {
             all.objects().iter().for_each(|object| inventory.add(*object, 9));
             let found = (1..9).find(|nth| {
                 let now = Monotonic(0) + PAUSE.1 * *nth;
-                let Some(RunEffect::Check(base, page)) = inventory.check(&RunConfig::default(), now) else {
+                let Some(RunEffect::Check(base, page)) = inventory.start_check_if_due(&RunConfig::default(), now) else {
                     panic!()
                 };
                 assert_eq!(page.len(), PAGE);
                 let lengths: Vec<_> =
                     [base].iter().chain(&page).map(|it| (*it != lost).then_some(9)).collect();
-                inventory.checked(Some(&lengths), now) == Some(lost)
+                inventory.finish_check(Some(&lengths), now) == Some(lost)
             });
             assert_eq!(found, Some(checks), "{lost}");
         }

@@ -151,7 +151,7 @@ impl BackupRun {
     /// The metrics for monitoring.
     pub fn status(&self) -> RunStatus {
         let safe_until = Some(self.status.safe_until).filter(|time| *time > 0);
-        RunStatus { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
+        RunStatus { safe_until: safe_until.map_or(0, |time| self.clock.to_wall_time(time)), ..self.status }
     }
 
     /// Advances a graceful stop, which saves the current users and then uploads the changes received so far.
@@ -160,7 +160,7 @@ impl BackupRun {
         let requested_at = self.stop_requested_at.unwrap_or_else(|| {
             // Seal now, because a supervisor may kill the process before the base is done.
             self.seal(now);
-            self.bases.hurry();
+            self.bases.reset_rate_limits();
             (self.probing.users_at, self.probing.next_at) = (Monotonic(0), Monotonic(0));
             *self.stop_requested_at.insert(now)
         });
@@ -224,7 +224,7 @@ impl BackupRun {
                             .iter()
                             .any(|status| why == *status.message)
                         {
-                            self.chain.iter_mut().for_each(|chain| chain.locked_out(requested.0));
+                            self.chain.iter_mut().for_each(|chain| chain.record_lockout(requested.0));
                         }
                         self.fail_over("read the revision", why, now.monotonic);
                     }
@@ -241,7 +241,7 @@ impl BackupRun {
                 if response.compact_revision > 0 && response.cancel_reason.is_empty() =>
             {
                 let chain = self.chain.as_mut().expect("a watch has a chain");
-                match chain.compacted(response.compact_revision) {
+                match chain.handle_compaction(response.compact_revision) {
                     Ok(()) => self.unwatch(),
                     Err(why) => self.end_chain(why, now.monotonic),
                 }
@@ -271,8 +271,8 @@ impl BackupRun {
                 }
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
-            EffectOutcome::BaseStored(result) => self.base_stored(result, now.monotonic),
-            EffectOutcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.stored(&self.config), bytes),
+            EffectOutcome::BaseStored(result) => self.handle_base_upload(result, now.monotonic),
+            EffectOutcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.upload_succeeded(&self.config), bytes),
             EffectOutcome::Stored(Err(why)) => {
                 self.outbox.upload_failed(now.monotonic);
                 self.report_failure("store changes", None, why);
@@ -289,26 +289,26 @@ impl BackupRun {
     /// Starts any work that is due, and updates the status.
     pub fn turn(&mut self, now: ClockReading) {
         let now = self.read_steady_clock(now);
-        self.turn_outbox(now.monotonic);
+        self.poll_outbox(now.monotonic);
         if !self.is_stopping {
-            self.turn_watch(now);
+            self.poll_watch_and_probe(now);
             if let Some(chain) = &self.chain
                 && let Some(leases) = self.leases.next_request(chain.received, now.monotonic)
             {
                 self.effects.push_back(RunEffect::RequestTtls(self.endpoint, leases));
             }
         }
-        self.turn_bases(now);
+        self.poll_bases(now);
         let (Some(chain), now) = (&self.chain, now.monotonic) else { return };
         // Pruning does not wait for a base, which may not fit if backup storage is full.
         if self.config.keep.is_some() && self.prune_at.take_if(|at| *at <= now).is_some() {
             self.effects.push_back(RunEffect::Prune(chain.id));
         }
         let Some((base, _)) = self.bases.last_of_chain(chain.id) else { return };
-        self.effects.extend(self.inventory.check(&self.config, now));
+        self.effects.extend(self.inventory.start_check_if_due(&self.config, now));
         let safe = match self.outbox.is_empty() && chain.bytes() == 0 {
             true => Some((chain.received, chain.complete_until)),
-            false => self.outbox.reached(chain.id),
+            false => self.outbox.stored_up_to(chain.id),
         };
         if let Some((revision, time)) = safe.filter(|(revision, _)| *revision >= base.object.last) {
             self.status.revision = revision;
@@ -327,13 +327,13 @@ impl BackupRun {
         let (unix, step) = self.clock.read(now);
         if let Some(step) = step {
             self.effects.push_back(RunEffect::Report(RunReport::ClockSet(step)));
-            self.note_clock(unix);
+            self.queue_clock_note(unix);
         }
         ClockReading { unix, ..now }
     }
 
     /// Queues a `clock` note for the current chain, if there is one, and counts the step.
-    fn note_clock(&mut self, time: BackupTime) {
+    fn queue_clock_note(&mut self, time: BackupTime) {
         if let Some(chain) = &mut self.chain {
             chain.clock_steps += 1;
             self.outbox.push_note(self.clock.note(chain.id, time, self.config.is_encrypted));
@@ -351,7 +351,7 @@ impl BackupRun {
     fn fail_over(&mut self, work: &'static str, why: String, now: Monotonic) {
         self.report_failure(work, Some(self.endpoint), why);
         self.unwatch();
-        self.chain.iter_mut().for_each(ChainTail::note_absence);
+        self.chain.iter_mut().for_each(ChainTail::record_cluster_outage);
         // A probe in flight will fail on the same server, and must not make the run skip the next server.
         if self.probing.requested.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
@@ -411,14 +411,14 @@ impl BackupRun {
             let id = ChainId { began: now.unix, cluster: probe.cluster, random: self.prng.next_u64() as u32 };
             self.effects.push_back(RunEffect::Report(RunReport::Began(id, probe.revision)));
             self.chain = Some(ChainTail::new(id, probe.revision));
-            if self.clock.shown(now.unix) != now.unix {
-                self.note_clock(now.unix);
+            if self.clock.to_wall_time(now.unix) != now.unix {
+                self.queue_clock_note(now.unix);
             }
         }
         let chain = self.chain.as_mut().expect("it has begun");
         #[cfg(feature = "testing")]
         let probe = ProbeResult { users: probe.users.filter(|_| !self.bugs.ignores_users), ..probe };
-        probe.users.into_iter().for_each(|users| chain.saw_users(users, requested));
+        probe.users.into_iter().for_each(|users| chain.record_users(users, requested));
         if self.watching.number().is_none() && !self.outbox.is_full {
             let from = match chain.watch_from(probe.revision) {
                 #[cfg(feature = "testing")]
@@ -428,7 +428,7 @@ impl BackupRun {
             };
             self.effects.push_back(RunEffect::Watch(self.endpoint, self.watching.begin(from, now.monotonic)));
         }
-        chain.probed(probe.revision, requested, now.unix);
+        chain.record_probe(probe.revision, requested, now.unix);
     }
 
     /// Adds a response's events to the chain and tracks their leases, or ends the chain if they do not continue it.
@@ -438,13 +438,13 @@ impl BackupRun {
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
         self.watching.record_delivery(now.monotonic);
         let chain = self.chain.as_mut().expect("a watch has a chain");
-        if let Err(why) = chain.watched(response, now.unix, |pair| self.leases.track_event(pair)) {
+        if let Err(why) = chain.handle_watch_response(response, now.unix, |pair| self.leases.track_event(pair)) {
             self.end_chain(why, now.monotonic);
         }
     }
 
     /// Ends a watch that is silent, unproven or no longer needs fragments, and sends the next probe if it is due.
-    fn turn_watch(&mut self, now: ClockReading) {
+    fn poll_watch_and_probe(&mut self, now: ClockReading) {
         let at = now.monotonic;
         // A watch that has lasted this long shows that the server works.
         if self.watching.age(at) > Some(PAUSE_MAX) {
@@ -469,7 +469,7 @@ impl BackupRun {
         {
             let with_users = probing.users_at <= at || self.chain.is_none();
             if with_users {
-                probing.users_at = at + USERS_INTERVAL.min(BaseSnapshots::gap(&self.config));
+                probing.users_at = at + USERS_INTERVAL.min(BaseSnapshots::min_interval(&self.config));
             }
             probing.has_users = with_users;
             probing.requested = Some((now.unix, self.chain.as_ref().map_or(0, |chain| chain.received)));
@@ -479,7 +479,7 @@ impl BackupRun {
     }
 
     /// Seals an object if one is due, starts the next upload, and pauses the watch when the queue becomes full.
-    fn turn_outbox(&mut self, now: Monotonic) {
+    fn poll_outbox(&mut self, now: Monotonic) {
         let (bytes, is_idle) = (self.chain.as_ref().map_or(0, ChainTail::bytes), self.outbox.is_empty());
         // Another run must not mistake an idle chain for an expired one.
         let quiet = self.config.keep.map_or(QUIET_INTERVAL, |keep| QUIET_INTERVAL.min(keep / 4));
@@ -516,7 +516,7 @@ impl BackupRun {
     /// Handles the object lengths that backup storage has returned. A lost object resets the restorable revision
     /// and time in the status, and ends the chain if it belongs to the current one.
     fn handle_inventory_check(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
-        let lost = self.inventory.checked(result.as_deref().ok(), now);
+        let lost = self.inventory.finish_check(result.as_deref().ok(), now);
         if let Err(why) = result {
             self.effects.push_back(RunEffect::Report(RunReport::Unchecked(why)));
             // Only an upload shows whether backup storage is unreachable, or merely denies listing.
@@ -536,10 +536,10 @@ impl BackupRun {
 
     /// Advances the base in progress by at most one [`BaseStep`], or starts one if it is due. A base is discarded
     /// if its watch or chain ends before it has been checked.
-    fn turn_bases(&mut self, moment: ClockReading) {
+    fn poll_bases(&mut self, moment: ClockReading) {
         let (now, watch) = (moment.monotonic, self.watching.number());
         let is_trusted = |chain: &&ChainTail| {
-            !chain.is_comparing() && (!chain.is_learning() || self.watching.age(now) >= Some(LEARNING_MAX))
+            !chain.is_comparing() && (!chain.awaits_first_events() || self.watching.age(now) >= Some(LEARNING_MAX))
         };
         self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(ChainTail::is_behind);
         let id = self.chain.as_ref().map(|chain| chain.id);
@@ -577,7 +577,7 @@ impl BackupRun {
     }
 
     /// Records and reports an uploaded base, or schedules another attempt to upload it.
-    fn base_stored(&mut self, result: Result<u64, String>, now: Monotonic) {
+    fn handle_base_upload(&mut self, result: Result<u64, String>, now: Monotonic) {
         let BaseStep::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
         match result {
             Ok(bytes) => {

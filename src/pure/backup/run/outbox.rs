@@ -75,7 +75,7 @@ impl UploadOutbox {
     }
 
     /// Dequeues the object whose upload has succeeded.
-    pub(crate) fn stored(&mut self, config: &RunConfig) -> BackupObject {
+    pub(crate) fn upload_succeeded(&mut self, config: &RunConfig) -> BackupObject {
         let (object, contents, complete_until) = self.objects.pop_front().expect("it was being stored");
         if object.kind == ObjectKind::Changes {
             self.stored = Some((object, complete_until));
@@ -89,7 +89,7 @@ impl UploadOutbox {
 
     /// The last stored revision of a chain, and the time up to which the stored chain is complete. `None` unless
     /// the last stored change object belongs to this chain.
-    pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, BackupTime)> {
+    pub(crate) fn stored_up_to(&self, chain: ChainId) -> Option<(Revision, BackupTime)> {
         self.stored.filter(|(object, _)| object.chain == chain).map(|(object, time)| (object.last, time))
     }
 }

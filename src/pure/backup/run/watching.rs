@@ -81,7 +81,7 @@ impl RunWatches {
         if !chain.is_behind() {
             self.heard = now;
             self.doublings = 0;
-            let is_done = self.wants_fragments && repeats_little && !chain.is_learning();
+            let is_done = self.wants_fragments && repeats_little && !chain.awaits_first_events();
             return is_done.then_some(WatchEndReason::CaughtUp);
         }
         if now.since(self.heard) <= SILENCE_MAX * (1 << self.doublings) {

@@ -31,7 +31,7 @@ fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
 }
 
 /// Makes the result of the last call unknown to its client.
-fn unheard(history: &mut History) {
+fn lose_last_response(history: &mut History) {
     last(history).outcome = CallOutcome::Unknown;
 }
 
@@ -42,7 +42,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was told of revision 5, which is lost",
         |h, _| {
             append_call(h, put("zz", "4"), 5, ResponseBody::Put(None));
-            unheard(h);
+            lose_last_response(h);
         },
         |h, _| respond(h, 9, 5, ResponseBody::Put(None)),
     )
@@ -67,7 +67,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "has a put of b\"zz\" that nobody made",
         |h, t| {
             unwatched(h, t);
-            unheard(h);
+            lose_last_response(h);
         },
         |h, _| drop(h.calls.pop()),
     ),
@@ -77,7 +77,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "has a put of b\"zz\" that nobody made",
         |h, t| {
             unwatched(h, t);
-            unheard(h);
+            lose_last_response(h);
         },
         |h, _| last(h).outcome = CallOutcome::Rejected(DefiniteError::LeaseNotFound),
     )
@@ -104,7 +104,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "nobody can have made revision 6",
         |h, t| {
             two_deleted(h, t);
-            unheard(h);
+            lose_last_response(h);
         },
         |h, _| drop(h.calls.pop()),
     ),
@@ -116,7 +116,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             two_unwatched(h, t);
             for revision in 6..8 {
                 append_call(h, put("zx", "6"), revision, ResponseBody::Put(None));
-                unheard(h);
+                lose_last_response(h);
                 publish(h, t, vec![put_change(kv("zx", 5, revision, revision - 4, "6"))]);
             }
         },
@@ -134,7 +134,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             let all = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
             for request in [RecordedRequest::Delete(all), delete("zx")] {
                 append_call(h, request, 6, ResponseBody::Compact);
-                unheard(h);
+                lose_last_response(h);
             }
             publish(h, t, vec![delete_change("zx", 6)]);
             let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
@@ -161,7 +161,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "nobody can have made revision 5",
         |h, t| {
             unwatched(h, t);
-            unheard(h);
+            lose_last_response(h);
         },
         |h, _| last(h).invoked = 116,
     ),

@@ -53,7 +53,7 @@ fn two_leaders(history: &mut History, truth: &mut GroundTruth) {
 
 /// The only call gets no response. Its key is added at 210 ns, put again at the times `between`, and deleted at
 /// 410 ns.
-fn given_up(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
+fn abandoned_call(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
     history.lock_calls = vec![lock_call(LockRpc::Lock, FIRST, [200, 205], None)];
     for at in [210].iter().chain(between) {
         change(history, truth, *at, FIRST, false);
@@ -72,7 +72,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C15",
         "the clean-up of a call deletes the key of its repetition",
         "whose client was told yes",
-        |h, t| given_up(h, t, &[]),
+        |h, t| abandoned_call(h, t, &[]),
         |h, _| h.lock_calls.push(lock_call(LockRpc::Lock, FIRST, [206, 220], Some(5))),
     ),
     pair(
@@ -80,7 +80,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "the clean-up of a call deletes a key with which another one waits",
         "which several calls have used",
         |h, t| {
-            given_up(h, t, &[310]);
+            abandoned_call(h, t, &[310]);
             h.lock_calls.push(lock_call(LockRpc::Release, FIRST, [400, 405], None));
         },
         |h, _| h.lock_calls[1] = lock_call(LockRpc::Lock, FIRST, [300, 600], None),

@@ -3,14 +3,14 @@
 use super::*;
 
 /// Response 0 of the watch has the first two revisions of the base history.
-fn together(history: &mut History, _: &mut GroundTruth) {
+fn two_revisions_in_one_response(history: &mut History, _: &mut GroundTruth) {
     let [a2, a3, _] = values();
     history.watches[0].responses.remove(1);
     history.watches[0].responses[0] = response(45, 3, events(vec![event(a2), event(a3)]));
 }
 
 /// Adds a second watch, which starts at revision 3 and gets both later events.
-fn second(history: &mut History, _: &mut GroundTruth) {
+fn second_watch(history: &mut History, _: &mut GroundTruth) {
     let [_, a3, b4] = values();
     let updates =
         [a3, b4].map(|kv| response(90 + kv.version as u64, kv.mod_revision, events(vec![event(kv)])));
@@ -54,7 +54,7 @@ fn events_of(history: &mut History, at: usize) -> &mut Vec<RecordedEvent> {
 }
 
 /// Adds a second watch that gets no event, only a progress notification at `revision`.
-fn bookmarked(history: &mut History, start: Revision, revision: Revision) {
+fn add_progress_only_watch(history: &mut History, start: Revision, revision: Revision) {
     history.watches.push(watch(start, vec![response(SECOND, revision, ResponseKind::Progress)]));
     history.watches[1].closed = Some(SECOND);
 }
@@ -66,11 +66,11 @@ fn resume(history: &mut History, responses: usize, revision: Revision) {
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[
-    pair("C3", "an event twice", "an event of revision 3 after a response with 3", second, |h, _| {
+    pair("C3", "an event twice", "an event of revision 3 after a response with 3", second_watch, |h, _| {
         let again = h.watches[1].responses[0].clone();
         h.watches[1].responses.insert(1, again);
     }),
-    pair("C3", "events out of order", "an event of revision 2 after a response with 3", together, |h, _| {
+    pair("C3", "events out of order", "an event of revision 2 after a response with 3", two_revisions_in_one_response, |h, _| {
         events_of(h, 0).swap(0, 1);
     })
     .also(&["C4", "C5"]),
@@ -100,10 +100,10 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         events_of(h, 4).swap(0, 1);
     })
     .also(&["C4"]),
-    pair("C3", "an event with a wrong value", "instead of", together, |h, _| {
+    pair("C3", "an event with a wrong value", "instead of", two_revisions_in_one_response, |h, _| {
         events_of(h, 0)[1].kv.value = "x".into();
     }),
-    pair("C3", "an event with a wrong version", "instead of", second, |h, _| {
+    pair("C3", "an event with a wrong version", "instead of", second_watch, |h, _| {
         let ResponseKind::Events { events, .. } = &mut h.watches[1].responses[0].what else {
             unreachable!("events")
         };
@@ -166,7 +166,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             h.watches[0].responses.insert(4, response(130, 5, events(vec![delete])));
         },
     ),
-    pair("C3", "an event of a key that did not change", "revision 3 did not change", together, |h, _| {
+    pair("C3", "an event of a key that did not change", "revision 3 did not change", two_revisions_in_one_response, |h, _| {
         events_of(h, 0)[1].kv.key = "c".into();
     })
     .also(&["C4"]),
@@ -197,7 +197,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         h.watches[0].responses.push(response(51, 3, events(vec![event(kv("a", 2, 3, 2, "2"))])));
     }),
     // Pairs for checker C4.
-    pair("C4", "a missing event in the middle", "revision 3 of b\"a\" is missing", together, |h, _| {
+    pair("C4", "a missing event in the middle", "revision 3 of b\"a\" is missing", two_revisions_in_one_response, |h, _| {
         events_of(h, 0).truncate(1);
     })
     .also(&["C5"]),
@@ -275,7 +275,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, _| h.watches[0].request.filters.no_delete = false,
     )
     .also(&["C5"]),
-    pair("C4", "a watch that went on leaves one out", "revision 3 of b\"a\" is missing", second, |h, _| {
+    pair("C4", "a watch that went on leaves one out", "revision 3 of b\"a\" is missing", second_watch, |h, _| {
         h.watches[1].responses.remove(0);
     }),
     pair("C4", "a missing key of a revision", "revision 5 of b\"d\" is missing", two_keys, |h, _| {
@@ -298,7 +298,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "the revision after its creation is left out",
         "revision 3 of b\"a\" is missing",
         |h, t| {
-            second(h, t);
+            second_watch(h, t);
             h.watches[1].request.start_revision = 0;
             h.watches[1].created = Some(3);
             h.watches[1].responses.remove(0);
@@ -346,7 +346,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C5",
         "a bookmark before the start",
         "a bookmark of 4 after 0, with a start at 6",
-        |h, _| bookmarked(h, 5, 4),
+        |h, _| add_progress_only_watch(h, 5, 4),
         |h, _| h.watches[1].request.start_revision = 6,
     ),
     pair(
@@ -354,7 +354,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a bookmark before its own creation",
         "a bookmark of 2 after 0, with a start at 4",
         |h, _| {
-            bookmarked(h, 0, 3);
+            add_progress_only_watch(h, 0, 3);
             h.watches[1].created = Some(3);
         },
         |h, _| h.watches[1].responses[0].revision = 2,
@@ -373,7 +373,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a bookmark above what is not filtered",
         "a bookmark of 4 before revision 4",
         |h, _| {
-            bookmarked(h, 3, 4);
+            add_progress_only_watch(h, 3, 4);
             h.watches[1].request.filters.no_put = true;
         },
         |h, _| h.watches[1].request.filters.no_put = false,
@@ -386,7 +386,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a bookmark above its interval's last event",
         "a bookmark of 4 before revision 4",
         |h, _| {
-            bookmarked(h, 4, 4);
+            add_progress_only_watch(h, 4, 4);
             h.watches[1].request.key = "c".into();
         },
         |h, _| h.watches[1].request.key = "b".into(),
@@ -422,7 +422,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a resumption beyond a catch-up response",
         "never got revision 4",
         |h, t| {
-            together(h, t);
+            two_revisions_in_one_response(h, t);
             resume(h, 1, 4);
         },
         |h, _| resume(h, 1, 5),
@@ -462,7 +462,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a resumption of a watch with a later start",
         "never got revision 3",
         |h, t| {
-            second(h, t);
+            second_watch(h, t);
             resume(h, 0, 3);
         },
         |h, _| resume(h, 0, 4),
