@@ -118,7 +118,8 @@ impl RepairMarker {
         self.peers().filter(|member| !member.is_learner)
     }
 
-    /// Like [`RepairMarker::confirm`], as if all peers were running and listed the same members.
+    /// The result of [`RepairMarker::confirm`] if all peers were running and listed the same members. `None` if the
+    /// repair could not finish even then.
     pub fn if_repairable(&self) -> Option<Self> {
         self.confirm(|_| Some(self.members.clone())).ok()
     }

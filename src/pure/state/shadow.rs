@@ -40,9 +40,9 @@ pub struct ShadowVerdict {
 }
 
 impl ShadowVerdict {
-    /// The verdict after the leader's snapshot has replaced the data at `time`. The new data is a copy, so
-    /// earlier agreement says nothing about it. A difference stays. `time` is recorded only if there was
-    /// agreement before.
+    /// The verdict after the leader's snapshot has replaced the data at `time`. It clears the record of equal
+    /// comparisons, which say nothing about the new copy, and keeps any difference. `time` is recorded only if there
+    /// was an equal comparison.
     pub fn after_snapshot(self, time: u64) -> ShadowVerdict {
         let snapshot_time = if self.equal > 0 { time } else { self.snapshot_time };
         ShadowVerdict {

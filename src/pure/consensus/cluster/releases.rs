@@ -44,24 +44,26 @@ const RULES: [ReleaseChange; 5] = [
 ];
 
 impl ReleaseChange {
-    /// True if this etcd version lacks the change, and the change matters given whether authentication is on.
+    /// True if etcd `version` lacks this change. A change to authentication counts only with `has_users`.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
         release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
     }
 
+    /// False if the change concerns only authentication and the cluster has no users.
     fn matters(&self, has_users: bool) -> bool {
         !self.needs_users || has_users
     }
 }
 
-/// The index of a version in [`MINORS`], and its patch number. A missing patch number could be any, so it counts
-/// as 0.
+/// Parses an etcd version into the index of its minor version in [`MINORS`] and its patch number. `None` for any
+/// other minor version. A missing patch number could be any, so it counts as 0.
 fn release(version: &str) -> Option<(usize, u64)> {
     let minor = MINORS.iter().position(|minor| major_minor(version) == Some((3, *minor)))?;
     Some((minor, version.split(['.', '-', '+']).nth(2).and_then(|patch| patch.parse().ok()).unwrap_or(0)))
 }
 
-/// The first releases that apply requests as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`.
+/// The first etcd releases that apply requests as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`. Changes to
+/// authentication count only with `has_users`.
 pub fn first_compatible_releases(has_users: bool) -> String {
     let first = |minor: usize| {
         let patches = RULES.iter().filter(|rule| rule.matters(has_users)).map(|rule| rule.since[minor]);
@@ -70,7 +72,8 @@ pub fn first_compatible_releases(has_users: bool) -> String {
     format!("{}, {} or {}", first(0), first(1), first(2))
 }
 
-/// Describes the requests, if any, that one of these etcd versions would apply although etchd rejects them.
+/// A warning about the requests that one of these etcd versions would apply although etchd rejects them, or `None` if
+/// there are none. Changes to authentication count only with `has_users`.
 pub fn divergence_warning(versions: &[&str], has_users: bool) -> Option<String> {
     let lacks = |rule: &ReleaseChange| versions.iter().find(|version| rule.is_missing_in(version, has_users));
     let version = RULES.iter().find_map(lacks)?;

@@ -74,15 +74,15 @@ pub fn evaluate(survivors: &[Survivor]) -> Result<SurvivorVerdict, InvalidSurviv
     })
 }
 
-/// True if every acknowledged write has reached one of the members for which `is_here` holds.
+/// True if every acknowledged write is on at least one of the surviving members, which `is_here` selects.
 pub fn has_all_writes(members: &[Member], is_here: impl Fn(&Member) -> bool) -> bool {
     let voters = || members.iter().filter(|member| !member.is_learner);
     // A write is acknowledged once a quorum has it, so the missing voters must not form one.
     voters().filter(|member| !is_here(member)).count() <= voters().count() / 2
 }
 
-/// True if the newest log can contain everything that `other` knows to be committed, as it must if they share a
-/// history. Uncommitted entries prove nothing, because a later leader may have truncated them.
+/// True if the log of `newest` can contain everything that `other` knows to be committed. Uncommitted entries prove
+/// nothing, because a later leader may have truncated them.
 fn may_precede(other: &Survivor, newest: &Survivor) -> bool {
     // An entry raises the revision by at most one.
     let leads_to = |from: (LogIndex, Revision), to: (LogIndex, Revision)| {

@@ -48,8 +48,7 @@ pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
         + bytes_field_len(12, message.context.len())
 }
 
-/// Appends a message. `snapshot_data` is that of a [`MessageEnvelope`], and has no effect if the message has
-/// no snapshot.
+/// Appends a raftpb.Message. `snapshot_data` becomes the data of its snapshot, and is ignored if it has none.
 pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl ByteSink) {
     for (number, value) in numbers(message) {
         put_uint_field(sink.buffer(), number, value);
@@ -120,7 +119,7 @@ pub(super) fn check_entries(append: &Message) -> Result<(), PeerWireError> {
     Ok(())
 }
 
-/// The fields of a message that are plain numbers.
+/// The message's varint fields, as pairs of field number and value.
 fn numbers(message: &Message) -> [(u32, u64); 9] {
     [
         (1, message.kind as u64),

@@ -71,6 +71,7 @@ impl StreamEncoder {
         put_framed(message, &[], out);
     }
 
+    /// Appends the short form of an append, with only its entries and commit index, and advances the position.
     fn encode_entries(&mut self, append: &Message, out: &mut impl ByteSink) {
         out.buffer().push(ENTRIES);
         put_u64(out, append.entries.len() as u64);

@@ -69,9 +69,9 @@ impl PeerConnection {
         call
     }
 
-    /// Returns the connection's next deadline: for connecting, a stalled write, input from the peer, or an idle
-    /// outbound stream's next heartbeat. `served` is the deadline of a request being read on it. Nothing times out
-    /// before `earliest`.
+    /// When the connection times out, or when an idle outbound stream needs its next heartbeat. `served` is the read
+    /// deadline of an accepted connection. No timeout is before `earliest`, the end of the grace period after a
+    /// pause.
     pub(super) fn due_at(
         &self,
         config: &PeerConfig,
@@ -123,13 +123,15 @@ impl PeerConnections {
         id
     }
 
-    /// Returns a connection for modification and marks it as touched. `None` if it has ended.
+    /// Returns a connection for modification, and queues it to have its output flushed and its deadline rescheduled.
+    /// `None` if it has ended.
     pub(super) fn try_touch(&mut self, id: ConnectionId) -> Option<&mut PeerConnection> {
         let state = self.all.get_mut(&id)?;
         self.touched.insert(id);
         Some(state)
     }
 
+    /// Like `try_touch`, but panics if the connection has ended.
     pub(super) fn touch(&mut self, id: ConnectionId) -> &mut PeerConnection {
         self.try_touch(id).expect("a part forgets a connection at its end")
     }

@@ -36,6 +36,7 @@ impl PeerState {
         connection
     }
 
+    /// Opens a connection to a known member, for sending it HTTP requests of this purpose.
     pub(super) fn dial_call(&mut self, now: Monotonic, to: MemberId, purpose: CallPurpose) -> ConnectionId {
         self.dial(now, to, ConnectionRole::Calling(PeerCall::new(&self.config, now, to, purpose)))
     }
@@ -46,8 +47,8 @@ impl PeerState {
         request.write(&self.config, &state.url, state.output.buffer());
     }
 
-    /// Passes a message to Raft. Returns false if it is dropped instead. Snapshots take a separate path, together
-    /// with their database.
+    /// Passes a message to Raft. Drops it and returns false if it is for another member, from a removed one, or a
+    /// snapshot, which must arrive together with its database.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
         let is_taken = self.members.is_welcome(&message) && message.kind != MessageKind::Snapshot;
         if is_taken {
@@ -65,6 +66,7 @@ impl PeerState {
         }
     }
 
+    /// Emits `PeerEffect::Gone`, once, if the member's process is now known to have exited.
     pub(super) fn report_if_gone(&mut self, id: MemberId) {
         if self.members.known.get_mut(&id).is_some_and(Peer::take_gone) {
             self.effects.push_back(PeerEffect::Gone(id));

@@ -136,7 +136,7 @@ fn admit_stream(core: &mut PeerState, rest: &str, request: &Request) -> Result<P
     Ok(PeerRoute::Stream(StreamId { member: to, channel }))
 }
 
-/// Accepts a GET, unless it names another cluster. The cluster id may be missing.
+/// Routes a HashKV query. It must be a GET, and its cluster id, if it has one, must be this cluster's.
 fn admit_hash_kv(core: &PeerState, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     require_method("GET", request)?;
     let cluster = header_text(request, "x-etcd-cluster-id");
@@ -162,7 +162,8 @@ fn admit_lease_query(request: &Request, requests: QueryKind) -> Result<PeerRoute
     }
 }
 
-/// Routes the promotion of the member with this decimal id, with the user's token. Any other id gets a 404.
+/// Routes a request to promote the learner `id`, and passes the user's token on. An id that is not a decimal number
+/// gets a 404.
 fn promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {

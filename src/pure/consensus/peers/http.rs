@@ -99,7 +99,7 @@ impl PeerHttpResponse {
         self.with("X-Server-Version", config.version.clone())
     }
 
-    /// Appends the response. `keeps_connection` says whether another one may follow it.
+    /// Appends the response, with `Connection: close` unless `keeps_connection`.
     pub(super) fn write(&self, keeps_connection: bool, out: &mut Vec<u8>) {
         self.write_head(out);
         if self.status != 204 {
@@ -123,6 +123,7 @@ impl PeerHttpResponse {
     }
 }
 
+/// The response to an invalid HTTP request: the error's status, with its reason phrase as the body.
 pub(super) fn rejection(Http1Error(status): Http1Error) -> PeerHttpResponse {
     PeerHttpResponse::error(status, reason(status))
 }
@@ -133,7 +134,7 @@ pub(super) fn parse_member_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().filter(|id| is_hex && *id != 0).map(MemberId)
 }
 
-/// Returns the cluster that a header field names.
+/// Parses the hexadecimal cluster id in a header's value. `None` if the header is missing or invalid.
 pub(super) fn cluster_of(field: Option<&[u8]>) -> Option<u64> {
     std::str::from_utf8(field?).ok().and_then(parse_member_id).map(|id| id.0)
 }

@@ -174,6 +174,7 @@ impl PeerTable {
         self.known.entry(*id).or_insert_with(|| Peer { urls: PeerUrls::new(urls), ..Peer::default() })
     }
 
+    /// True if the peer is in the replicated member list, as far as this member has applied it.
     pub(super) fn is_in_log(&self, id: MemberId) -> bool {
         self.known.get(&id).is_some_and(|peer| peer.is_in_log)
     }
@@ -182,7 +183,8 @@ impl PeerTable {
         self.removed.contains(&id)
     }
 
-    /// Returns false for a message from a removed member, or for another member that used to have this address.
+    /// True if the message is addressed to this member and its sender was not removed. The check of the receiver
+    /// matters because another member may have had this address before.
     pub(super) fn is_welcome(&self, message: &Message) -> bool {
         message.to == self.own && !self.is_removed(message.from)
     }
@@ -194,8 +196,8 @@ impl PeerTable {
         }
     }
 
-    /// Records whether any stream from a member is open, after one was opened or closed. A change is reported as an
-    /// event.
+    /// Records whether any stream from a member is still open, after one was opened or closed. Reports an event if
+    /// the member has connected or disconnected.
     pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, is_heard: bool) {
         let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;

@@ -173,8 +173,8 @@ impl PeerTransport {
         self.core.members.add_remote(remote);
     }
 
-    /// Adds a peer that was reported to this member while it joins. Its streams are requested before the log lists
-    /// it, so joining works even if the peers cannot connect to this member.
+    /// Adds a peer from the member list that a joining member got from the cluster. Its streams are requested before
+    /// the log lists it, so joining works even if the peers cannot connect to this member.
     pub fn add_reported(&mut self, reported: &MemberContact) {
         self.add_remote(reported);
         if self.core.members.known.contains_key(&reported.id) {
@@ -194,7 +194,7 @@ impl PeerTransport {
         self.core.members.known.get(&id)?.connected_since
     }
 
-    /// True if a message from a member has arrived since this process started.
+    /// True if a message or a response from the member has arrived since this process started.
     pub fn has_heard(&self, id: MemberId) -> bool {
         self.core.members.counts.get(&id).is_some_and(|counts| counts.received_bytes > 0)
     }
@@ -247,8 +247,8 @@ impl PeerTransport {
         self.requester.send_request(&mut self.core, now, to, query)
     }
 
-    /// Cancels the leader-only queries after a leader change. The old leader may be unresponsive, and its
-    /// connections would then hold them for seconds.
+    /// Fails the pending queries that only a leader can serve, by closing their connections. Call it after a leader
+    /// change: the old leader may be unresponsive, and the queries would then wait for seconds.
     pub fn withdraw_queries(&mut self, now: Monotonic) {
         self.close(now, self.requester.connections_to_leaders());
     }
@@ -279,8 +279,8 @@ impl PeerTransport {
         self.close(now, self.snapshots.connections());
     }
 
-    /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes
-    /// that the node was given are written.
+    /// Reports that `bytes` more of an incoming snapshot were written to disk. A paused transfer resumes once all of
+    /// its parts so far are written.
     pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
         if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) =
             self.served.get_mut(&connection)
@@ -530,6 +530,7 @@ impl PeerTransport {
         }
     }
 
+    /// When the connection times out or needs a heartbeat, or `None` if it has no deadline.
     fn due_at(&self, connection: ConnectionId) -> Option<Monotonic> {
         let served = self.served.get(&connection).and_then(|serving| serving.due_at(&self.core));
         self.core.connections.all[&connection].due_at(&self.core.config, served, self.pauses.grace_until)

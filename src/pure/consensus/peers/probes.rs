@@ -27,6 +27,7 @@ pub(super) struct PeerProber {
 }
 
 impl PeerProber {
+    /// Schedules the first probe of a member.
     pub(super) fn add(&mut self, now: Monotonic, member: MemberId) {
         self.probe_at.insert(member, now + Duration::from_secs(PROBE_SECONDS));
     }
@@ -36,8 +37,8 @@ impl PeerProber {
         self.warn_at.remove(&member);
     }
 
-    /// Sends the probes that are due, each on a new connection. Reports a member as silent if it has had no event
-    /// yet.
+    /// Sends the probes that are due, each on a new connection. A member without any event by its first probe has
+    /// never connected, and is reported as silent.
     pub(super) fn handle_timeout(&mut self, core: &mut PeerState, now: Monotonic) {
         for (&member, at) in &mut self.probe_at {
             if *at <= now {

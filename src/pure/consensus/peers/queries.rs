@@ -147,7 +147,6 @@ impl PeerQuery {
         }
     }
 
-    /// True if the response includes the cluster id.
     pub(super) fn concerns_cluster(&self) -> bool {
         match self {
             PeerQuery::Clock | PeerQuery::Versions => false,

@@ -179,7 +179,7 @@ impl QueryPool {
     }
 }
 
-/// Sets a connection's timeout. `awaited` is the kind of its in-flight queries, if it has any.
+/// Restarts a connection's timeout. `awaited` is the class of its in-flight queries, or `None` if it is idle.
 fn expect_response(
     core: &mut PeerState,
     now: Monotonic,

@@ -154,7 +154,7 @@ impl PeerReply {
         read_lease(&self.body).map(|lease| lease.ttl_seconds)
     }
 
-    /// Returns the state of a lease on the leader, or `None` if the response is malformed.
+    /// Decodes the response to a `LeaseTimeToLive` query. `None` if it is malformed.
     pub fn lease(&self) -> Option<LeaseLeft> {
         let mut reader = FieldReader::new(&self.body);
         while let Some(field) = reader.next().ok()? {
@@ -177,7 +177,7 @@ pub struct LeaseLeft {
     pub keys: Vec<Bytes>,
 }
 
-/// Reads a LeaseTimeToLiveResponse, or a LeaseKeepAliveResponse, which has only the first number.
+/// Decodes a LeaseTimeToLiveResponse, or a LeaseKeepAliveResponse, which sets only `ttl_seconds`.
 fn read_lease(response: &[u8]) -> Option<LeaseLeft> {
     let mut reader = FieldReader::new(response);
     let mut lease = LeaseLeft::default();

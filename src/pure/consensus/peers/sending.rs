@@ -59,8 +59,8 @@ impl MessageSender {
         self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
     }
 
-    /// The free part of the proposals' share of the message stream. Without a stream, it is the whole share while
-    /// the POST queue is less than half full, and otherwise 0.
+    /// How many more bytes of proposals may be queued for `to`. They may fill only a share of the message stream's
+    /// queue. Without a stream, the whole share is free until the POST queue is half full, and then none of it.
     pub(super) fn forwarding_budget(&self, core: &PeerState, to: MemberId) -> usize {
         let space = self.stream_bytes_max / FORWARDING_PARTS;
         match self.connection(StreamId { member: to, channel: StreamKind::Message }) {

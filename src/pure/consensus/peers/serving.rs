@@ -69,6 +69,7 @@ pub(super) enum ServingPhase {
 }
 
 impl ServingPhase {
+    /// The phase after the last response, in which input is discarded for `LINGER_SECONDS`.
     fn over(now: Monotonic) -> ServingPhase {
         ServingPhase::Over { until: now + Duration::from_secs(LINGER_SECONDS) }
     }
@@ -251,7 +252,8 @@ impl ServedConnection {
         }
     }
 
-    /// Ends the request that is being read with a response.
+    /// Responds to the request that is being read, after any pending responses, and ends an incoming snapshot.
+    /// Without `keeps_connection`, this is the connection's last response.
     fn send_response(
         &mut self,
         core: &mut PeerState,
@@ -289,8 +291,8 @@ impl ServedConnection {
     }
 }
 
-/// Handles a posted message. The response shows whether Raft received it. If the message cannot be processed, the
-/// connection is closed, as in etcd.
+/// Decodes a POSTed message, passes it to Raft, and returns the response. If the message is dropped instead, the
+/// response is an `Err`, which closes the connection, as in etcd.
 fn take_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
     let Ok(envelope) = decode_message(body) else {
         return Ok(

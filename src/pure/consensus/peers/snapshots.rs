@@ -68,7 +68,8 @@ impl SnapshotSender {
         true
     }
 
-    /// Requests the next part from the node, once per part. Called when the connection's output is empty.
+    /// The effect that requests the next part for `to` from the node, or `None` if it was already requested or the
+    /// last part was sent. Called when the connection's output is empty.
     pub(super) fn want_part(&mut self, to: MemberId) -> Option<PeerEffect> {
         self.ready.remove(&to).then_some(PeerEffect::Snapshot(SnapshotEvent::Wanted(to)))
     }
@@ -199,8 +200,8 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Consumes a part of the body, and emits the resulting effects for the node. The message at its start must be
-    /// a snapshot for this member.
+    /// Passes a piece of the request body to the node. The body begins with a Raft message, which must be a snapshot
+    /// for this member, and the database follows it.
     fn take(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
         let connection = self.connection;
         if let ReceiveStage::Head(head) = &mut self.stage {
@@ -240,7 +241,8 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Ends the transfer, which may be incomplete. `is_taken` is true if the node has accepted the snapshot.
+    /// Ends the transfer and updates its counters. If it is incomplete, the node is notified to delete the parts.
+    /// `is_taken` is true if the node has accepted the snapshot.
     pub(super) fn end(&self, core: &mut PeerState, now: Monotonic, is_taken: bool) {
         let (ReceiveStage::Parts(from) | ReceiveStage::Storing(from)) = self.stage else { return };
         if !self.is_complete() {

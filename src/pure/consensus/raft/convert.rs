@@ -75,8 +75,7 @@ pub(super) fn entry_back(entry: eraftpb::Entry) -> Entry {
     Entry { term: Term(entry.term), index: LogIndex(entry.index), kind, payload: entry.data }
 }
 
-/// Returns the change in the form in which the engine applies it, or `None` if it does not concern the
-/// engine.
+/// Converts a membership change for the engine. `None` for an update of URLs, which does not concern it.
 pub(super) fn conf_change(change: &ConfChange) -> Option<ConfChangeV2> {
     let kind = match change.kind {
         ConfChangeKind::AddNode => ConfChangeType::AddNode,
@@ -131,9 +130,11 @@ pub(super) fn message(message: Message) -> eraftpb::Message {
     out
 }
 
-/// A member that rejects a vote also reports the index and term of the last entry that it knows to be committed.
-/// Otherwise the remaining voter of two would wait forever if the other was removed while leading and its last
-/// message was lost. etcd sends 0 in these fields, and ignores them.
+/// True for responses to a vote or pre-vote, whose `commit` and `log_term` have a special meaning.
+///
+/// A member that rejects a vote reports in them the last entry that it knows to be committed. Otherwise the remaining
+/// voter of two would wait forever if the other was removed while leading and its last message was lost. etcd sends 0
+/// in these fields, and ignores them.
 fn is_vote_response(kind: MessageKind) -> bool {
     matches!(kind, MessageKind::VoteResponse | MessageKind::PreVoteResponse)
 }

@@ -237,8 +237,8 @@ pub enum TransferRejected {
 }
 
 impl Raft {
-    /// Starts a member of a new cluster. `members` lists all members, each with the context of its membership
-    /// entry. As in etcd, these entries start out committed, in id order.
+    /// Starts a member of a new cluster. `members` has the id and JSON description of every member. Each becomes a
+    /// membership entry, and as in etcd, these start out committed, in id order.
     pub fn bootstrap(config: RaftConfig, mut members: Vec<(MemberId, Bytes)>) -> Raft {
         members.sort_unstable_by_key(|(id, _)| *id);
         let voters = members.iter().map(|(id, _)| *id).collect();
@@ -448,8 +448,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Restarts the timeout of the transfer in progress if the transferee has the whole log, and so has been sent
-    /// `TimeoutNow`. Returns whether it did.
+    /// Restarts the timeout of a leadership transfer, and returns true, if the transferee has the whole log and so
+    /// has been sent `TimeoutNow`.
     pub fn extend_transfer(&mut self) -> bool {
         let is_reported = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
         if is_reported {
@@ -499,7 +499,8 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// Advances the leader's commit index as the injected bugs M2 and M5 do.
+    /// Injected bugs: commits entries that only the leader has (M2), or that a majority has but that are from an
+    /// earlier term (M5).
     #[cfg(any(test, feature = "testing"))]
     fn commit_too_early(&mut self) {
         if !self.leads() {
@@ -623,14 +624,14 @@ impl Raft {
         self.leads() && is_alone && self.term_start.max(self.shared_to) <= self.applied()
     }
 
-    /// Returns true if an entry of the leader's own term is committed. Only then does the leader know the
-    /// commit index.
+    /// True if this member leads and has committed an entry of its own term. Only then is its commit index known to
+    /// be current.
     pub(super) fn knows_committed(&self) -> bool {
         self.leads() && self.term_start <= self.committed()
     }
 
-    /// Returns true if there is no other member to send entries to. Entries then leave memory as soon as they
-    /// are handed out to be applied.
+    /// True if this member is the whole cluster: the only voter, with no learners. Entries then leave memory as soon
+    /// as they are handed out to be applied.
     pub fn is_alone(&self) -> bool {
         self.is_sole() && self.conf_state().learners.is_empty()
     }

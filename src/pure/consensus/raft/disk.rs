@@ -132,12 +132,12 @@ impl PendingWrites {
         !self.open.is_empty()
     }
 
-    /// Returns the ticket that a message has to wait for if it depends on the term and the vote.
+    /// The write in flight that every message must wait for, such as one with a new term or vote, if there is one.
     pub(super) fn vote_barrier(&self) -> Option<PersistTicket> {
         (self.done < self.promise).then_some(self.promise)
     }
 
-    /// Returns the ticket that a message has to wait for if it depends on the log.
+    /// The last write in flight, if any. A message that depends on the log must wait for it.
     pub(super) fn log_barrier(&self) -> Option<PersistTicket> {
         (self.done < self.given).then_some(self.given)
     }

@@ -96,8 +96,8 @@ impl ElectionTimer {
         self.responded.insert(member, self.now);
     }
 
-    /// Draws a new timeout after a change of term, role or leader. `calm` is true if there is a leader or an
-    /// election is in progress, which cancels a shortened timeout.
+    /// Draws a new election timeout after a change of term, role or leader, and forgets the heartbeat responses.
+    /// `calm` is true if there is a leader or an election is in progress.
     pub(super) fn restart(&mut self, calm: bool) {
         if calm {
             self.fast_election = None;
@@ -106,8 +106,8 @@ impl ElectionTimer {
         self.draw_timeout();
     }
 
-    /// Draws a timeout between one and two election timeouts, plus `reluctance`. While a fast election lasts, its
-    /// timeout is used instead.
+    /// Draws a timeout between one and two election timeouts, plus one more for a member that avoids leading. After
+    /// the leader was found dead, the short timeout of `fast_election` is used instead, while it is valid.
     fn draw_timeout(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let fast_election = self.fast_election.filter(|fast_election| self.now < fast_election.until);
@@ -272,7 +272,7 @@ impl Raft {
         self.leads() && self.disk.is_stuck(self.elections.now, timeout)
     }
 
-    /// Returns true with [`RaftConfig::avoids_leading`].
+    /// True if the member runs with `--avoid-leading`.
     pub fn avoids_leading(&self) -> bool {
         self.config.avoids_leading
     }

@@ -75,7 +75,7 @@ impl FlowControl {
         self.windows.clear();
     }
 
-    /// Notes that the engine's outgoing messages were taken.
+    /// Resets the accounting of the engine's outgoing messages, after they were taken to be sent.
     pub(super) fn collected(&mut self) {
         self.seen = 0;
         self.windows.values_mut().for_each(|window| window.uncollected = 0);
@@ -137,7 +137,8 @@ impl Raft {
         }
     }
 
-    /// Handles a tick on the leader: probes full windows and retries snapshots.
+    /// Handles a tick on the leader: requests an acknowledgement from each member whose window is full, and retries
+    /// the snapshots whose backoff has ended.
     pub(super) fn tick_windows(&mut self) {
         let ids: Vec<u64> = self.flow.windows.keys().copied().collect();
         for id in ids {

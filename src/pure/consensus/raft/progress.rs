@@ -43,8 +43,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Reports that the persisted snapshot at `index` has replaced the old state. This also ends any doubt about
-    /// the members, and the effect of `--force-new-cluster`.
+    /// Reports that the persisted snapshot at `index` has replaced the old state. The membership now comes from a
+    /// leader, so `doubts_members` and `--force-new-cluster` no longer apply.
     pub fn handle_snapshot_applied(&mut self, index: LogIndex) {
         self.installing.take_if(|newest| *newest == index);
         // The membership now comes from a leader, and not from a flag or an earlier release.
@@ -135,9 +135,9 @@ impl Raft {
         may_forget
     }
 
-    /// True if the first entry in memory may be evicted. It must be applied and durable. Within the log budget, a
-    /// member with peers keeps `log_bytes_kept` bytes, the last `catch_up_entries` within the catch-up budget, and
-    /// entries that a member still lacks.
+    /// True if the oldest entry in memory may be evicted. It must be applied and durable. Unless the log exceeds its
+    /// budget, a member with peers still keeps `log_bytes_kept` bytes, the last `catch_up_entries` within the
+    /// catch-up budget, and entries that a follower lacks.
     fn may_forget(&self) -> bool {
         let log = &self.engine.raft_log.store;
         let first = log.before().1.next();
@@ -279,9 +279,8 @@ impl Raft {
         self.effects.push_back(RaftEffect::Persist(PersistRequest { ticket, snapshot, hard_state, entries }));
     }
 
-    /// Moves the entries that the engine has appended to the log. For the engine they are stable from then on,
-    /// which does not mean that they are durable. Conflicting entries are truncated, and a snapshot that the engine
-    /// has accepted empties the log.
+    /// Moves the engine's unstable entries into the in-memory log, from which they are later written to disk.
+    /// Conflicting entries are truncated, and a snapshot that the engine has accepted empties the log.
     pub(super) fn take_appended(&mut self) {
         let log = &mut self.engine.r.raft_log;
         if let Some(snapshot) = log.unstable_snapshot() {
@@ -332,9 +331,9 @@ impl Raft {
         }
     }
 
-    /// Returns the ticket that a message must wait for. No message is sent before the term and vote that it
-    /// depends on are durable, and one that depends on the log also waits for the log. A heartbeat response does
-    /// not, because reads wait for it.
+    /// The write that must be durable before a message is sent, or `None` if it may go at once. Every message waits
+    /// for the term and vote. Acknowledgements of entries and vote requests also wait for the log. Heartbeat
+    /// responses do not, because that would delay reads.
     fn waits_for(&self, message: &Message) -> Option<PersistTicket> {
         let speaks_for_log = match message.kind {
             MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),

@@ -26,19 +26,20 @@ pub struct VoteFloor {
 }
 
 impl VoteFloor {
-    /// The floor of a member that knows its last term but not its last entry.
+    /// The floor of a member that knows its last term but not its last entry. It then votes only for candidates with
+    /// an entry of a later term.
     pub fn above_term(term: Term) -> VoteFloor {
         VoteFloor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
     }
 
-    /// The floor that covers both.
+    /// Combines two floors into one that is at least as strict as each.
     #[must_use]
     pub fn and(self, other: VoteFloor) -> VoteFloor {
         VoteFloor { term: self.term.max(other.term), last: self.last.max(other.last) }
     }
 
-    /// True if the floor may be above every existing log, so the others have to elect a leader without this
-    /// member.
+    /// True if the floor demands an entry of a later term, which may not exist yet. The others then have to elect a
+    /// leader without this member.
     pub fn blocks_next_election(self) -> bool {
         self.last.0 > self.term
     }
@@ -56,7 +57,8 @@ pub struct RepairState {
 }
 
 impl RepairState {
-    /// `voters` are all other voters, as the peers list them now.
+    /// Starts a repair. `floor` is `None` if the member has lost its term. `voters` are all other voters, as the
+    /// peers list them now.
     pub fn new(floor: Option<VoteFloor>, voters: impl Iterator<Item = MemberId>) -> RepairState {
         RepairState { floor, voters: voters.map(|id| (id, None)).collect(), outdated_leader_since: None }
     }
@@ -78,12 +80,13 @@ pub(super) fn is_probe(message: &Message) -> bool {
 }
 
 impl Raft {
-    /// The repair, until the durable log has reached its floor.
+    /// The repair in progress, if any. It ends once the durable log has reached the floor.
     pub fn repair(&self) -> Option<&RepairState> {
         self.config.repair.as_ref()
     }
 
-    /// The floor that would stand in for this member's current log. `None` while it does not know its term.
+    /// The vote floor that a repair would need if this member discarded its log now. `None` while an earlier repair
+    /// has not yet learned the term.
     pub fn present_floor(&self) -> Option<VoteFloor> {
         let own = VoteFloor { term: self.term(), last: self.engine.raft_log.store.last() };
         self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
@@ -94,9 +97,10 @@ impl Raft {
         self.engine.raft_log.store.term_at(self.persisted()).map(|term| (term, self.persisted()))
     }
 
-    /// During a repair, drops the messages whose response could break an old promise: all of them until the floor
-    /// is known, and then vote requests below the floor and messages from a leader of the floor's term or earlier.
-    /// Pre-vote responses are consumed to learn the voters' terms.
+    /// During a repair, drops the messages whose response could contradict a vote or acknowledgement that was lost
+    /// with the old log. Until the floor is known, that is all of them. Afterwards it is vote requests below the
+    /// floor, and messages from a leader of the floor's term or earlier. Pre-vote responses only supply the voters'
+    /// terms.
     ///
     /// # Errors
     /// The engine must not get the message.
@@ -133,7 +137,8 @@ impl Raft {
         if is_dropped { Err(MessageRejected::Repairing) } else { Ok(()) }
     }
 
-    /// Records a voter's term. Once all have reported theirs, an unknown floor is set above the highest.
+    /// Records a voter's term. If the floor is unknown and all voters have now reported, sets it above the highest
+    /// term.
     fn note_term(&mut self, voter: MemberId, term: Term) {
         let settles_for_majority = self.has_bug(|bugs| bugs.trusts_majority_term);
         let Some(repair) = &mut self.config.repair else { return };
@@ -169,7 +174,8 @@ impl Raft {
         }
     }
 
-    /// Requests the terms of the other voters. With a known floor, the responses only show which are running.
+    /// During a repair, sends a pre-vote to each voter whose term is still unknown, because the rejection carries
+    /// that term. If the floor is already known, the responses only show which voters are running.
     pub(super) fn probe_voters(&mut self) {
         let term = self.term();
         let is_needed = |repair: &&RepairState| repair.floor.is_none_or(|floor| term <= floor.term);
@@ -180,7 +186,8 @@ impl Raft {
         }
     }
 
-    /// Enters the floor's term, and ends the repair once the durable state alone keeps the old promises.
+    /// Advances a repair: raises the term to the floor's, and ends the repair once a later term and a log that
+    /// reaches the floor are both durable.
     pub(super) fn settle_repair(&mut self) {
         let Some(floor) = self.repair().and_then(RepairState::floor) else { return };
         if self.term() < floor.term {

@@ -54,7 +54,8 @@ impl SoleVoter {
         }
     }
 
-    /// Discards the evidence that an applied membership change explains.
+    /// Updates the signs of a stale membership after an applied change. The changed member is no longer an unknown
+    /// peer, and if the change removes the leader, a sole voter need not wait to hear from it.
     pub(super) fn note_change(&mut self, change: &ConfChange) {
         self.unknown_peer.take_if(|peer| *peer == change.member);
         if change.kind == ConfChangeKind::RemoveNode && self.announced.1 == change.member {
@@ -77,7 +78,8 @@ impl Raft {
         }
     }
 
-    /// Records what a message from another leader or candidate says about this member's membership.
+    /// Checks a message for signs that this member's membership is stale, such as an unknown candidate or another
+    /// leader. These delay a sole voter's election of itself.
     ///
     /// # Errors
     /// This member is a sole voter and has to drop the message without a response.
@@ -116,9 +118,9 @@ impl Raft {
         (self.sole_voter.listens_since, self.sole_voter.listened_before) = (Some(self.elections.now()), 0);
     }
 
-    /// True if this sole voter must drop a message from another leader or candidate. It drops all once it leads or
-    /// with `--force-new-cluster`. Before that, it drops those of a leader whose term is not later than one in
-    /// which it voted for itself, and those of an unknown candidate unless it started empty.
+    /// True if this sole voter must drop a message from another leader or candidate. Once it leads, or with
+    /// `--force-new-cluster`, it drops all of them. Before that, it drops a leader's if it has voted for itself in
+    /// that term or a later one, and an unknown candidate's unless it started without data.
     fn ignores_rival(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.responds_to_foreign_leader {
@@ -141,8 +143,9 @@ impl Raft {
         }
     }
 
-    /// Returns true if this member would win an election alone, but its membership may just be stale. A true sole
-    /// voter has every committed entry.
+    /// True if this member is the only voter but must not elect itself yet, because its membership may be stale: it
+    /// is still listening for peers, an unknown peer has made contact, or a leader has announced commits beyond its
+    /// log.
     pub(super) fn doubts_sole_vote(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.skips_listening {

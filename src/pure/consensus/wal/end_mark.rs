@@ -49,7 +49,7 @@ impl EndMark {
         (0..content.len()).step_by(BLOCK_BYTES).find(is_marked)
     }
 
-    /// True if the WAL with this salt had more batches than those up to `last_batch`.
+    /// True if the mark belongs to the WAL with this salt, and names a batch after `last_batch`.
     pub(super) fn is_past(&self, salt: u64, last_batch: u64) -> bool {
         self.salt == salt && self.batch_number > last_batch
     }

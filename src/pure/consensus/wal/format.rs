@@ -411,7 +411,7 @@ pub(crate) fn decode_frames<'a>(
     walk_frames(header, batch, true, each)
 }
 
-/// Does the work of [`decode_frames`]. Only an injected bug turns off the checksums (`checked`).
+/// Like [`decode_frames`], but verifies the frames' checksums only if `checked`. Only an injected bug passes false.
 pub(super) fn walk_frames<'a>(
     header: &BatchHeader,
     batch: &'a [u8],

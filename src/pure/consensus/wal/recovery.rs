@@ -212,8 +212,8 @@ impl NoLog {
         NoLog { number: last + 1, unused: Vec::new() }
     }
 
-    /// Creates the WAL of a new member. `salt` is random, which keeps a client's payload from looking like a
-    /// batch. Pass the second value to [`super::WalWriter::resume`] once the first is on disk.
+    /// Builds the first segment of a new member's WAL, and the point to pass to [`super::WalWriter::resume`] once
+    /// that segment is on disk. `salt` is random, which keeps a client's payload from looking like a batch.
     pub fn create(
         &self,
         config: &WalConfig,
@@ -529,8 +529,8 @@ impl WalRecovery {
         }
     }
 
-    /// Returns the verdict after the last segment, with the recovered state and a fresh segment to which the
-    /// unproven tail moves. The WAL must reach `mark`, unless that is a copy.
+    /// Ends recovery after the last segment. Returns the recovered state, and a fresh segment that repeats the last
+    /// batches, which are not proven durable. The WAL must reach the end mark, unless the directory is a copy.
     ///
     /// # Errors
     /// The WAL is corrupt at a position that was durable.
@@ -636,8 +636,8 @@ impl WalRecovery {
         })))
     }
 
-    /// True if the WAL ends before `mark`. If no segment has a header left, only the mark distinguishes the files
-    /// from those of an interrupted startup.
+    /// True if the WAL has fewer batches than `mark` says. That includes files of which none has a header left: only
+    /// the mark distinguishes them from those of an interrupted startup.
     fn ends_before(&self, mark: EndMark) -> bool {
         self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
@@ -652,7 +652,8 @@ impl WalRecovery {
         !stop.clean || stop.offset + BLOCK_BYTES as u64 > bytes || lacks_next
     }
 
-    /// Returns the value for a writer that continues in the segment where the WAL ended.
+    /// The resume point for a writer that continues in the segment where the WAL ended, instead of in a fresh one.
+    /// `highest` is the greatest segment number in the directory.
     fn in_place(&self, salt: u64, identity: WalIdentity, highest: u64) -> ResumePoint {
         let is_last = |segment: &&ScannedWalSegment| {
             segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn)
@@ -817,7 +818,8 @@ impl WalRecovery {
         }
     }
 
-    /// Scans every block after the end of the WAL for headers that claim a greater durable position.
+    /// Raises `durable_to` to the highest position that a batch header from offset `from` on records as durable. This
+    /// covers the blocks after the end of the WAL.
     fn scan_for_claims(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         for offset in (from..image.len()).step_by(BLOCK_BYTES) {
@@ -832,8 +834,8 @@ impl WalRecovery {
         }
     }
 
-    /// Scans a segment without a header. Such a segment was never part of the WAL, unless it holds a batch that
-    /// was written after its header was durable. Either way, its batches' durability claims are true.
+    /// Scans a segment without a valid header, and raises `durable_to` to what its batches record. Fails if one of
+    /// them was written after the header was durable, since the header is then corrupt and not merely unwritten.
     fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), WalError> {
         for offset in (SEGMENT_HEADER_BYTES..image.len()).step_by(BLOCK_BYTES) {
             let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
@@ -867,7 +869,8 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// Finds the segment to blame when the WAL continues neither in `segment` nor before it.
+    /// Describes a stop because no segment has the next batch. It blames a segment with a corrupt header after the
+    /// last one in use, if there is one, and otherwise reports a missing segment at `segment`.
     fn stop_at_gap(&self, segment: u64) -> ScanStop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
@@ -894,18 +897,21 @@ fn sizes_of<'a>(
         .collect()
 }
 
-/// Returns true if the rest of a segment starts with zeros, or has blocks from before its file was recycled.
+/// True if `rest`, the bytes after the last batch of segment `number`, is no torn write: it starts with zeros, or has
+/// blocks from before the file was recycled.
 pub(super) fn is_clean_end(number: u64, rest: &[u8]) -> bool {
     let mut blocks = rest.as_chunks::<BLOCK_BYTES>().0.iter();
     is_zero(&rest[..rest.len().min(BATCH_HEADER_BYTES)])
         || blocks.any(|block| BatchHeader::decode(block).is_some_and(|batch| batch.segment != number))
 }
 
+/// True for a batch that was written before its segment's header, as the batches of a fresh segment are.
 fn is_early(batch: &BatchHeader) -> bool {
     batch.flags & BATCH_EARLY != 0
 }
 
-/// Only an early batch, in which recovery rewrites older entries, can claim durability beyond its own position.
+/// False if the batch records the WAL as durable beyond its own position. Only an early batch may do that, because
+/// recovery rewrites older entries in it.
 fn claim_is_possible(batch: &BatchHeader) -> bool {
     is_early(batch) || batch.durable_to <= batch.lsn
 }

@@ -12,6 +12,7 @@ use crate::raft::{ConfChange, EntryKind, VoteFloor};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::types::Term;
 
+/// The header in the first block of segment `number`, or `None` if it is invalid or has another number.
 fn header_of(number: u64, block: &[u8]) -> Option<SegmentHeader> {
     match SegmentHeader::decode(block) {
         SegmentHead::Header(header) if header.number == number => Some(header),
@@ -127,8 +128,8 @@ impl IntactWalState {
         }
     }
 
-    /// The floor, if the WAL's end is known and reaches both `mark` and `durable_to`, up to which a manifest has
-    /// recorded the WAL as durable.
+    /// The vote floor for a repair. `None` unless the WAL's end is known and reaches both `mark` and `durable_to`,
+    /// the position up to which a manifest has recorded the WAL as durable.
     pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<VoteFloor> {
         let (last, floor) = self.end?;
         let is_short = last.lsn.plus(u64::from(last.bytes)) < durable_to

@@ -186,7 +186,8 @@ struct BatchPlan {
 }
 
 impl PendingEntries {
-    /// Returns the greatest index that no entry after the first `taken` ones of the queue overrides.
+    /// The highest index that is final once the first `taken` queued entries are written, because the rest of the
+    /// queue does not override it. It is `u64::MAX` if there is no rest.
     fn settled_before(&self, taken: usize) -> LogIndex {
         // Overrides are rare. Without any, the next entry has the lowest index.
         let look_at = if self.overrides == 0 { 1 } else { self.queue.len() };
@@ -282,7 +283,7 @@ impl WalWriter {
         self.identity
     }
 
-    /// Returns true if something is pending that must be durable before anything acts on it.
+    /// True if entries, tickets, or a new term or vote wait for a batch. A new commit index alone does not count.
     pub fn has_pending(&self) -> bool {
         let formed = &self.hard_state_formed;
         let promised = (formed.term, formed.vote) != (self.hard_state.term, self.hard_state.vote);
@@ -342,7 +343,7 @@ impl WalWriter {
         self.want_segment();
     }
 
-    /// Returns true until a checkpoint has released all abandoned segments.
+    /// True while a restart would still have to read a corrupt segment, because no checkpoint has released it yet.
     pub fn needs_corrupt_segment(&self) -> bool {
         !self.corrupt.is_empty()
     }
@@ -426,8 +427,8 @@ impl WalWriter {
         Ok(self.persisted)
     }
 
-    /// Handles a failed write. Nothing is acknowledged from here on. The process has to stop (exit code 74),
-    /// and recovery decides what is on disk.
+    /// Handles a failed write, and returns an error unless a bug is injected. Nothing is acknowledged from here on.
+    /// The process has to stop (exit code 74), and recovery decides what is on disk.
     pub fn handle_write_failed(&mut self, token: u64) -> Result<PersistedPosition, WalPoisoned> {
         if self.config.injected_bugs.believes_failed_write() {
             let bytes = self.flight.as_ref().map_or(0, |flight| flight.bytes);
@@ -468,8 +469,8 @@ impl WalWriter {
         self.spares_kept = 0;
     }
 
-    /// Returns a segment to remove: one that is not needed and can't be used for a new one either. Spares beyond
-    /// the number to keep are removed too.
+    /// Returns the number of an unused segment to delete: one that has the wrong size for recycling, or a spare
+    /// beyond the number to keep.
     pub fn poll_surplus(&mut self) -> Option<u64> {
         let bytes = self.config.segment_bytes;
         let of_use = |(_, size): &&(u64, u64)| *size == bytes;
@@ -746,8 +747,8 @@ impl WalWriter {
         write
     }
 
-    /// `claims` is the position that the write proves durable. `needs_proof` is true if it holds something to
-    /// acknowledge, and `opens` is set if it is a segment's header.
+    /// Records the write that is now in flight. `claims` is the position that it proves durable. `needs_proof` is
+    /// true if it holds something to acknowledge, and `opens` is the next segment if the write is its header.
     fn mark_in_flight(
         &mut self,
         write: &WriteBatch,
@@ -806,7 +807,7 @@ impl WalWriter {
         self.first_entry_bytes() <= next.bytes
     }
 
-    /// Returns the bytes of a segment that holds only the next entry.
+    /// The size of the smallest segment that can hold the next entry.
     fn first_entry_bytes(&self) -> u64 {
         let first = self.entries.queue.front().map_or(0, |entry| frame_bytes(entry.payload.len()));
         let batch = BATCH_HEADER_BYTES + IDENTITY_FRAME_BYTES + HARD_STATE_FRAME_BYTES + first;

@@ -59,8 +59,8 @@ impl<'a> DecodeSource<'a> {
         NestingDepth::REQUEST.levels() - self.depth.levels() + 1
     }
 
-    /// True for an operation of a bounded transaction at the depth limit: a transaction inside it could not nest
-    /// another one.
+    /// True if a transaction nested in this operation would be too deep to pass validation. Always false outside of
+    /// `decode_txn`.
     fn is_deepest_txn(self) -> bool {
         // Each nested transaction takes two levels: the `TxnRequest` and its `RequestOp`.
         self.ops_left != UNBOUNDED && self.depth.levels() <= 3
@@ -340,7 +340,7 @@ impl WriteField for WatchFilters {
 }
 
 impl WatchFilters {
-    /// The enum values on the wire. The first undefined value stands for all undefined ones.
+    /// The enum values of the filters that are set. Undefined values are all written as 2, the first undefined one.
     fn numbers(&self) -> impl Iterator<Item = u8> {
         (0..)
             .zip([self.no_put, self.no_delete, self.has_unknown])
@@ -576,7 +576,7 @@ impl Decode for RequestOp {
     }
 }
 
-/// Decodes an operation. In a bounded transaction, returns whether validation will reject it.
+/// Decodes an operation into `op`. Returns true if validation will reject it, which only `decode_txn` tracks.
 fn merge_op(op: &mut RequestOp, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     // Whether validation will reject the nested transaction decoded so far.
@@ -662,7 +662,7 @@ enum ErrorLocation {
     None,
 }
 
-/// Decodes a transaction. For a bounded one, returns whether validation will reject it.
+/// Decodes a transaction into `txn`. Returns true if validation will reject it, which only `decode_txn` tracks.
 fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     let mut first = ErrorLocation::None;
@@ -689,8 +689,8 @@ fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, Decod
     Ok(first != ErrorLocation::None)
 }
 
-/// Decodes and appends a compare, and returns the error that it causes in a bounded transaction. A list that is
-/// already too long does not grow.
+/// Decodes and appends a compare. For `decode_txn`, returns the validation error that it causes, if any, and does not
+/// grow a list that is already too long.
 #[inline(never)]
 fn push_compare(compares: &mut Vec<Compare>, from: DecodeSource<'_>) -> Result<ErrorLocation, DecodeError> {
     let compare: Compare = decode_from(from)?;
@@ -713,9 +713,9 @@ fn push_compare(compares: &mut Vec<Compare>, from: DecodeSource<'_>) -> Result<E
 const OPS_OF_LONG_LIST: usize = 16;
 const OPS_RESERVED_MAX: usize = 112;
 
-/// Adds an operation to a list. Returns the operation, the source for its contents, and whether the list is now
-/// too long. `first` is the transaction's first error so far, and `bytes_left` is the length of the rest of its
-/// message.
+/// Appends an empty operation to the branch `place`. Returns it, the source to decode it from, and whether the branch
+/// is now too long. `first` is the transaction's first error so far, and `bytes_left` is the length of the rest of
+/// its message.
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,

@@ -49,7 +49,7 @@ pub trait StoredKv: Clone {
     fn kv_len(&self) -> usize {
         self.kv_bytes().len()
     }
-    /// The record in the key space, which may be stored in a file.
+    /// The reference to this version in the store, whose bytes may be in a file. `None` if it is not from the store.
     fn record(&self) -> Option<&mvcc::RecordRef> {
         None
     }

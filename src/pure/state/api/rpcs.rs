@@ -76,13 +76,15 @@ pub enum SchedulingClass {
 }
 
 impl SchedulingClass {
-    /// True if a long read of this class lists keys for a client. The others are snapshots, hashes and sizes.
+    /// True for ranges and transactions, whose long reads list keys for a client. Other long reads are snapshots,
+    /// hashes and sizes.
     #[inline]
     pub fn lists_keys(self) -> bool {
         matches!(self, SchedulingClass::List | SchedulingClass::Transaction)
     }
 
-    /// True if a long response of this class must be the only one that its connection is building.
+    /// True if a long response of this class is built in one piece. Its connection may then build no other long
+    /// response at the same time.
     #[inline]
     pub fn is_made_in_one_piece(self) -> bool {
         matches!(self, SchedulingClass::Transaction | SchedulingClass::LeaseList)

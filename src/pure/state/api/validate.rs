@@ -142,7 +142,7 @@ pub fn is_read_only(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// True if a read-only transaction has no linearizable read. That holds for an empty one, too.
+/// True if every operation in both branches is a serializable range, or if there are no operations.
 pub fn is_serializable(txn: &TxnRequest) -> bool {
     txn.success
         .iter()

@@ -57,7 +57,7 @@ impl Alarms {
         };
     }
 
-    /// The alarms of one kind, or all of them.
+    /// The active alarms of one kind, or all of them for `kind::NONE`.
     pub fn list(&self, kind: i32) -> Vec<AlarmMember> {
         self.active.iter().filter(|alarm| kind == kind::NONE || alarm.alarm == kind).copied().collect()
     }

@@ -58,7 +58,8 @@ fn decode_operation(entry: &Entry) -> Option<LogOperation> {
     }
 }
 
-/// Compares entries with transactions, both newest first. Returns how many match, or `None` on a contradiction.
+/// Pairs log operations with the revisions that they could have written, both newest first. Returns the number of
+/// pairs, or `None` if an operation that always writes does not match its revision.
 fn count_matches(
     operations: &[(LogIndex, Option<LogOperation>)],
     transactions: &VecDeque<Option<Vec<RecordRef>>>,

@@ -73,7 +73,6 @@ impl std::error::Error for EntryError {}
 /// A request that etcd's own tests write to the log. It changes nothing.
 const VERSION_TEST: u32 = 9900;
 
-/// True if the operation contains a password that still has to be hashed.
 fn has_password(operation: &LogOperation) -> bool {
     let (password, hash) = match operation {
         // A user without a password needs no hash.

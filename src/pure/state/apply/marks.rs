@@ -35,20 +35,23 @@ fn push_bounded(revisions: &mut VecDeque<Revision>, revision: Revision) {
 }
 
 impl LockMarks {
+    /// Records that this revision only marked a lock key: it put the key again with the same value and lease.
     pub(super) fn add_mark(&mut self, revision: Revision) {
         push_bounded(&mut Arc::make_mut(&mut self.0).marked, revision);
     }
 
+    /// Records that the cleanup of a failed Lock or Campaign call has deleted the key with this create revision.
     pub(super) fn add_withdrawn(&mut self, created: Revision) {
         push_bounded(&mut Arc::make_mut(&mut self.0).withdrawn, created);
     }
 
-    /// True if this revision was a mark. Old marks are forgotten.
+    /// True if this revision only marked a lock key, so election observers must skip it. Old marks are forgotten.
     pub fn contains(&self, revision: Revision) -> bool {
         self.0.marked.binary_search(&revision).is_ok()
     }
 
-    /// True if the key that was created at this revision has been withdrawn. Old withdrawals are forgotten.
+    /// True if the lock key with this create revision was deleted by the cleanup of a failed Lock or Campaign call,
+    /// and not by Unlock or the end of its lease. Old withdrawals are forgotten.
     pub fn is_withdrawn(&self, created: Revision) -> bool {
         self.0.withdrawn.contains(&created)
     }

@@ -132,7 +132,7 @@ impl Applier {
         self.store.discard();
     }
 
-    /// Takes the last revoked lease that has so many keys that freeing them would take longer than a slice.
+    /// Takes the last revoked lease if it has many keys, so that the caller can free it outside the event loop.
     pub fn take_revoked(&mut self) -> Option<Arc<Lease>> {
         self.revoked.take()
     }
@@ -148,7 +148,7 @@ impl Applier {
         if let Some(RunningOperation::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
     }
 
-    /// The key space, for cleaning and counting. Only entries may change what it contains.
+    /// The key space, for maintenance such as freeing compacted records. Only entries may change what it contains.
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -163,7 +163,7 @@ impl Applier {
         &self.leases
     }
 
-    /// The newest marks and withdrawals on lock keys.
+    /// The recent puts and deletes that Lock and Campaign calls have made for their own bookkeeping.
     pub fn marks(&self) -> &LockMarks {
         &self.marks
     }
@@ -216,7 +216,7 @@ impl Applier {
         self.auth = auth;
     }
 
-    /// Injected bug; see [`AuthState::skips_nested`].
+    /// Injected bug: skips the permission checks in nested transactions. See [`AuthState::skips_nested`].
     #[cfg(any(test, feature = "testing"))]
     pub fn inject_skips_nested(&mut self, skips: bool) {
         self.auth.skips_nested = skips;

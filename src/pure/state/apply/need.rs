@@ -97,7 +97,8 @@ fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
 }
 
 impl Applier {
-    /// The estimate for an operation. A lease revocation counts as 0 here, because it can't be rejected.
+    /// Estimates the memory needed to apply an operation. A lease revocation counts as 0, because it can't be
+    /// rejected.
     pub fn need(&self, operation: &LogOperation, estimate_context: EstimateContext) -> MemoryEstimate {
         match operation {
             LogOperation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
@@ -109,7 +110,7 @@ impl Applier {
         }
     }
 
-    /// The estimate for a put that follows at most `ahead` other entries.
+    /// Estimates the memory needed to apply a put, if at most `ahead` other entries are applied first.
     pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> MemoryEstimate {
         let kept = put.ignore_value.then(|| self.store.live(put.key)).flatten();
         let value_bytes = kept.map_or(put.value.len(), |version| self.store.record(version.addr).kv_len());

@@ -9,8 +9,8 @@ use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_stdx::types::LeaseId;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 
-/// Applies an entry as the cluster's members did. If the leases were lost, `lost_ttl` is the TTL in seconds with
-/// which those that the entry needs are granted again.
+/// Applies an entry as the cluster's members did. Pass `lost_ttl` if the lease table was lost: each unknown lease
+/// that the entry uses is then first granted with that TTL in seconds.
 ///
 /// # Errors
 /// The entry can't be decoded. Nothing was changed.

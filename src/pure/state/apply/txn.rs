@@ -314,8 +314,8 @@ impl TxnRun {
     }
 }
 
-/// Evaluates one compare, or takes the next element of `todo`. Once a transaction's compares are decided, its
-/// branch goes to `path`, by way of `todo` from the first nested transaction on. Done when nothing is left.
+/// Runs one step of the first pass, which evaluates the compares and appends the chosen branches to `path`. `todo` is
+/// the stack of nested transactions and the operations after them. Done when it is empty.
 fn compare_some(
     todo: &mut Vec<TxnTask>,
     current: &mut Option<CompareRun>,
@@ -417,6 +417,7 @@ pub(super) fn compare_result_if_known(compare: &Compare, state: &impl TxnState) 
     Some(holds_for_numbers(compare, found))
 }
 
+/// Evaluates a compare of a key's version, revisions or lease, which needs only its index entry.
 fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
     operator_holds(
         compare.result,
@@ -424,12 +425,13 @@ fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
     )
 }
 
-/// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
-/// always false for it.
+/// Evaluates a compare for a key that does not exist. Its numbers all count as 0, but a VALUE compare is always
+/// false.
 fn holds_for_missing(compare: &Compare) -> bool {
     compare.target != VALUE && operator_holds(compare.result, compare_target_number(compare, 0, 0, 0, 0))
 }
 
+/// Evaluates a compare of any target against a key's record.
 fn holds(compare: &Compare, record: &RecordRef) -> bool {
     if compare.target == VALUE {
         let operand: &[u8] = match &compare.operand {
@@ -468,7 +470,8 @@ fn compare_target_number(
     }
 }
 
-/// The operators are EQUAL 0, GREATER 1, LESS 2 and NOT_EQUAL 3. An unknown operator is always true.
+/// True if `ordering` satisfies the operator `result`: EQUAL 0, GREATER 1, LESS 2 or NOT_EQUAL 3. An unknown operator
+/// is always true.
 fn operator_holds(result: i32, ordering: std::cmp::Ordering) -> bool {
     match result {
         0 => ordering.is_eq(),

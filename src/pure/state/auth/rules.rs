@@ -54,8 +54,8 @@ pub fn check_range(auth: &AuthState, caller: Caller<'_>, key: &[u8], range_end: 
     check_keys(auth, caller, AccessKind::Read, key, range_end)
 }
 
-/// Checks that a token has this member's auth revision, before a read of its current state. If the token has a
-/// newer one, some permissions here may already have been revoked. A caller without a user passes.
+/// Rejects a token whose auth revision differs from this member's, before a read of the current state. If the token's
+/// is newer, permissions that this member still has may have been revoked. A caller without a user passes.
 ///
 /// # Errors
 /// AuthOldRevision.

@@ -105,7 +105,8 @@ impl Manifest {
         self.encode_with(marks.map(|dead| dead.as_bytes().len()).sum::<usize>() > MARKS_BYTES_MAX)
     }
 
-    /// Encodes the manifest. With `has_lists` it uses `LISTS_VERSION`, in which marks may be stored as lists.
+    /// Encodes the manifest. With `has_lists` it uses `LISTS_VERSION`, which may store a segment's dead records as a
+    /// list instead of a bitmap.
     fn encode_with(&self, has_lists: bool) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::with_capacity(1 << 12);
         let segments: Vec<WIPOffset<disk::Segment<'_>>> = self
@@ -284,13 +285,13 @@ impl ReplicatedState {
     }
 }
 
-/// Encodes marks in the shorter of their two forms, which the first byte names.
+/// Encodes a segment's dead records as a list or a bitmap, whichever is shorter. The first byte says which.
 fn encode_marks(dead: &DeadRecords) -> Vec<u8> {
     let (bits, list) = (dead.as_bytes(), dead.to_list());
     if list.len() < bits.len() { [&[AS_LIST], &list[..]].concat() } else { [&[AS_BITS], bits].concat() }
 }
 
-/// Decodes a segment's marks, or returns `None` if they are malformed. Before `LISTS_VERSION` they are a plain
+/// Decodes a segment's dead records, or returns `None` if they are malformed. Before `LISTS_VERSION` they are a plain
 /// bitmap, without a first byte that names the form.
 fn decode_marks(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRecords> {
     match (version, marks) {

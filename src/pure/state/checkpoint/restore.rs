@@ -282,7 +282,8 @@ impl CheckpointReader {
         next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
     }
 
-    /// Adds the versions in the segments added since the last call to their keys. See [`StoreLoader::gather`].
+    /// Indexes the segments that were added since the last call, by attaching each version to its key. See
+    /// [`StoreLoader::gather`].
     pub fn gather(&mut self, workers: Workers) {
         self.loader.gather(workers);
     }

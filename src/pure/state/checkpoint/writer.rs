@@ -108,13 +108,14 @@ impl Checkpointer {
             || self.running.as_ref().is_some_and(|running| running.has_completed(name))
     }
 
-    /// True if rewritten segments wait for further checkpoints.
+    /// True if the disk was too full for all segments that cleaning has rewritten, so that they are being spread over
+    /// several checkpoints.
     pub fn is_stepping(&self) -> bool {
         self.step_bytes.is_some()
     }
 
-    /// Splits the rewritten segments whose originals can stand in for them into those to write now and those to
-    /// defer. The smallest are written first.
+    /// Returns the rewritten segments to write now, smallest first and within `step_bytes`, and those to defer. Only
+    /// segments whose originals still have files are in either list, because the manifest can name those instead.
     fn plan_step<'a>(
         &self,
         segments: &'a [SealedSegment],
@@ -195,7 +196,7 @@ impl Checkpointer {
         self.running.is_some()
     }
 
-    /// The next job, or `None` if one is in flight or none is left. `is_urgent` is passed on in the job.
+    /// The next job, or `None` if one is in flight or none is left. With `is_urgent`, the job is not throttled.
     pub fn poll_job(&mut self, is_urgent: bool) -> Option<FileJob> {
         if self.is_waiting {
             return None;

@@ -144,8 +144,8 @@ const P384: KeyKind = KeyKind { name: "ECDSA", detail: "curve P-384" };
 const P521: KeyKind = KeyKind { name: "ECDSA", detail: "curve P-521" };
 const ED25519: KeyKind = KeyKind { name: "Ed25519", detail: "PKCS#8" };
 
-/// Accepts long salts. By the standard, a salt is as long as the hash, but older libraries made it as long as
-/// possible.
+/// The RSA-PSS parameters `usual`, but with the longest possible salt, which older libraries used. By the standard, a
+/// salt is as long as the hash.
 const fn long_salt(usual: RsaParameters) -> RsaParameters {
     usual.with_pss_salt_length(RsaPssSaltLength::Max)
 }
@@ -300,8 +300,8 @@ impl JwtVerifier {
     }
 }
 
-/// Reads the keys of an asymmetric method. The public key alone is sufficient. `read_private` parses a private
-/// key, and returns its public key together with the signer.
+/// Reads the keys of an asymmetric method. The signer is `None` if there is only a public key. `read_private` parses
+/// a private key, and returns its public key together with the signer.
 fn read_keys(
     options: &JwtOptions<'_>,
     kind: KeyKind,

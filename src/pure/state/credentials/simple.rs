@@ -24,8 +24,8 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
-    /// The stored token and its user. An etcd member before 3.5.3 issues the same token with the next index as its
-    /// suffix, which is accepted too.
+    /// Looks up a token, and returns its stored form and its user. The token's index suffix may also be one higher
+    /// than the stored one, because etcd before 3.5.3 issues it that way.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
         let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
         stored(token).or_else(|| {

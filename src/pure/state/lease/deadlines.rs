@@ -107,8 +107,9 @@ impl LeaseDeadlines {
         LeaseDeadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
     }
 
-    /// The remaining TTLs to record now, rounded up, or none if that is not due. One call examines at most
-    /// `CHECKPOINTS_PER_SECOND_MAX` leases, and skips those that are expired, short, or still at their full TTL.
+    /// The remaining TTLs to record in the log now, rounded up; empty if that is not due. One call examines at most
+    /// `CHECKPOINTS_PER_SECOND_MAX` leases. It skips those that are expired, still at their full TTL, or whose TTL is
+    /// no longer than the checkpoint interval.
     pub fn poll_checkpoints(&mut self, now: Monotonic) -> Vec<LeaseCheckpoint> {
         let Some((_, from)) = self.checkpoints.filter(|(at, _)| *at <= now) else { return Vec::new() };
         let mut rest = self.by_id.range(from..);

@@ -55,7 +55,8 @@ pub struct CrowdingState {
 }
 
 impl CrowdingState {
-    /// True if there are both greedy and modest clients.
+    /// True if a client has recently used more than its share of a core while another, within its share, sent
+    /// requests.
     #[inline]
     pub fn has_greedy_and_modest(&self, now: Monotonic) -> bool {
         self.greedy.is_set(now) && self.modest.is_set(now)

@@ -120,7 +120,7 @@ impl UsageRow {
         UsageRow { name: name.to_vec(), requests, bytes, nanoseconds, watches, events, open_watches: 0 }
     }
 
-    /// The measures as rates per second, over a `window` in nanoseconds. The time is in CPU seconds.
+    /// Requests, bytes, CPU seconds, watches and events per second, over a `window` in nanoseconds.
     pub fn per_second(&self, window: u64) -> [f64; 5] {
         let [requests, bytes, watches, events] =
             [self.requests, self.bytes, self.watches, self.events].map(|count| count as f64 * 1e9);

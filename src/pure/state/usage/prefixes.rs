@@ -2,9 +2,9 @@
 
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 
-/// The first `levels` prefixes of a key that are longer than `skipped` bytes. A leading slash is not a level of
-/// its own. A key without such a prefix counts under its first `skipped` bytes or its leading slash, or else under
-/// the empty prefix.
+/// The prefixes under which a key is counted: the first `levels` that end with a `/` after the first `skipped` bytes,
+/// not counting a leading slash. If there is none, returns those `skipped` bytes, or else the leading slash or the
+/// empty prefix.
 pub fn of_key(key: &[u8], skipped: usize, levels: usize) -> impl Iterator<Item = &[u8]> {
     let key = &key[..key.len().min(skipped + NAME_BYTES_MAX)];
     let skipped = skipped.max(usize::from(key.first() == Some(&b'/'))).min(key.len());

@@ -40,7 +40,7 @@ impl SizeWalk {
         }
     }
 
-    /// Begins a walk that counts only bytes, for all levels of all keys.
+    /// Begins a walk to find the largest prefixes. It covers all keys and levels, but does not count live keys.
     pub fn for_largest(revision: Revision) -> SizeWalk {
         SizeWalk::new(SizeRequest::for_largest(), revision)
     }

@@ -82,7 +82,7 @@ impl Default for PeriodCounters {
 }
 
 impl PeriodCounters {
-    /// The period of a core without clients.
+    /// Counters with only the WAL's load, for a core that serves no clients.
     pub fn of_log(log: LogLoad) -> PeriodCounters {
         PeriodCounters { log, ..PeriodCounters::default() }
     }
@@ -125,7 +125,8 @@ pub struct Contention {
 struct LastSeen(Vec<u8>, Monotonic);
 
 impl LastSeen {
-    /// Records a client's activity, and extends `competition` for as long as another client counts as active.
+    /// Records that client `name` is active. If the previous one was another client, extends `competition` until that
+    /// one no longer counts as active.
     fn note(&mut self, name: &[u8], now: Monotonic, competition: &mut Monotonic) {
         if self.0 != name {
             *competition = self.1.max(*competition);
@@ -213,9 +214,9 @@ impl UsageStats {
         client
     }
 
-    /// Adds a core's counters since its last call, during which it used `cpu`. That time is apportioned by the
-    /// units of work in `period`. `writers` is a sample of the clients that wrote, with two if there were
-    /// several. Returns until when clients count as competing.
+    /// Adds the counters of a core since its last call, and divides its `cpu` time among clients and prefixes by
+    /// their units of work. `writers` are clients that wrote; two are enough if there were several. Returns until
+    /// when clients count as competing for the cores and for the WAL.
     pub fn add(
         &self,
         core: usize,

@@ -62,7 +62,7 @@ impl<R: StoredKv> LongList<R> {
         LongList { range: range.clone(), records, measured: 0, bytes: 0 }
     }
 
-    /// The records that are left. Each may be replaced by a copy of itself.
+    /// The records that were not written yet. The caller may replace each with an equal copy.
     pub fn records_mut(&mut self) -> &mut [R] {
         self.records.as_mut_slice()
     }
@@ -140,7 +140,8 @@ impl<R: StoredKv> LongTxn<R> {
         RANGE_BYTES + records * size_of::<R>()
     }
 
-    /// The lists that are left, and the parts between them. After [`LongTxn::measure`] they hold all records.
+    /// The record lists that were not written yet, and the encoded bytes between them. After [`LongTxn::measure`]
+    /// these hold all of the response's records.
     pub fn parts_mut(&mut self) -> (&mut [LongList<R>], &mut [UnsentPieces<R>]) {
         (self.lists.make_contiguous(), self.between.make_contiguous())
     }
@@ -200,8 +201,8 @@ fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongLi
     }
 }
 
-/// Writes a response without the records of its ranges. The result has one part before each of the lists, and
-/// one for the end.
+/// Encodes everything in a response except the records of its ranges. Returns the part before each range's records,
+/// followed by the part after the last range's.
 fn write_between<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut dyn Iterator<Item = usize>,

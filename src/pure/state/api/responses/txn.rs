@@ -85,7 +85,7 @@ impl<R: StoredKv> RangeResponse<R> {
         self.encode_with(&self.records, body);
     }
 
-    /// Appends the encoded message as if these were its records.
+    /// Like `encode`, but with `records` in place of the response's own.
     #[inline]
     pub fn encode_with(&self, records: &[R], body: &mut BodyBuilder<R>) {
         self.encode_head(body);
@@ -102,7 +102,7 @@ impl<R: StoredKv> RangeResponse<R> {
         }
     }
 
-    /// Appends one record as if it were among `records`.
+    /// Appends one record as an element of the field `kvs`, without its value for a `keys_only` range.
     #[inline]
     pub fn encode_record(&self, record: &R, body: &mut BodyBuilder<R>) {
         match self.values {

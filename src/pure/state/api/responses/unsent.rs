@@ -10,8 +10,8 @@ use etchd_store::mvcc::{RecordRef, require_some};
 pub struct RequiredRecords(usize);
 
 impl RequiredRecords {
-    /// Reads `next` from its file, if it is stored in one. Returns false if it must be fetched first, in a batch
-    /// with some of the following records. `all` starts at `next`.
+    /// Reads `next` from its file, if it is stored in one. Returns false if that would wait for the disk. It is then
+    /// scheduled to be fetched, together with some of the following records. `all` starts at `next`.
     #[inline]
     pub(super) fn read<'a>(
         &mut self,
@@ -49,7 +49,7 @@ impl<R: StoredKv> UnsentPieces<R> {
         self.0.as_slice().iter().map(|piece| size_of::<BodyPiece<R>>() + owned(piece)).sum()
     }
 
-    /// The pieces that are left. A record may be replaced by a copy of itself.
+    /// The pieces that were not written yet. The caller may replace a record with an equal copy.
     pub fn pieces_mut(&mut self) -> &mut [BodyPiece<R>] {
         self.0.as_mut_slice()
     }

@@ -49,8 +49,9 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
     })
 }
 
-/// Checks many operations without nested transactions. Keys often share a long prefix, so they are sorted by hash.
-/// If a client makes the hashes collide, the keys break the tie, which costs no more than a set of keys.
+/// True if a put conflicts with another put or a delete, for long lists without nested transactions. Keys often share
+/// a long prefix, so they are sorted by hash. If a client makes the hashes collide, the keys break the tie, which
+/// costs no more than a set of keys.
 fn clash_in_flat(ops: &[RequestOp]) -> bool {
     let mut deletes = TouchedKeys::default();
     deletes.add_deletes(ops);
@@ -129,6 +130,7 @@ impl<'a> TouchedKeys<'a> {
 /// sorts before `(k, true)`, and no other key lies between them.
 type IntervalEnd<'a> = (&'a [u8], bool);
 
+/// The start and exclusive end of a delete. As in etcd's check, a range end of `\0` has no special meaning here.
 fn deleted_interval(delete: &DeleteRangeRequest) -> (&[u8], IntervalEnd<'_>) {
     let end =
         if delete.range_end.is_empty() { (&delete.key[..], true) } else { (&delete.range_end[..], false) };
