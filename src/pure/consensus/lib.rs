@@ -35,7 +35,7 @@
 //! | Peer clock drift warnings | `peers/probes.rs` |
 //! | Handling a closed peer connection, and detecting a dead member | `end` in `peers/mod.rs`; `take_gone` in `peers/members.rs` |
 //! | Rejected peer requests | `peers/gate.rs` |
-//! | Retaining entries for lagging members | `may_forget` in `raft/progress.rs`; `pure/sequencer/node/storage/memory.rs` sets their memory budget |
+//! | Retaining entries for lagging members | `may_evict_first` in `raft/progress.rs`; `pure/sequencer/node/storage/memory.rs` sets their memory budget |
 //! | Sending a snapshot instead of entries | `raft/log.rs` tells the `raft` crate that the entries are gone |
 //! | The `/version` response | `versions` in `cluster/mod.rs` |
 //! | Validating peer messages before Raft sees them | `raft/check.rs` |

@@ -68,7 +68,7 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
         hash.update(url.as_bytes());
     }
     hash.update(cluster_token.as_bytes());
-    first_eight(&hash.finish())
+    id_from_digest(&hash.finish())
 }
 
 /// Derives the id of a cluster: the first 8 bytes, big-endian, of the SHA-1 of its initial members' ids. These are
@@ -80,7 +80,7 @@ pub fn cluster_id(member_ids: &[u64]) -> u64 {
     for id in sorted {
         hash.update(&id.to_be_bytes());
     }
-    first_eight(&hash.finish())
+    id_from_digest(&hash.finish())
 }
 
 /// The response to `/version`, for clients and peers: this member's version, and the cluster version once it is
@@ -105,7 +105,7 @@ pub fn version_text((major, minor): (u64, u64)) -> String {
     format!("{major}.{minor}.0")
 }
 
-fn first_eight(digest: &Digest) -> u64 {
+fn id_from_digest(digest: &Digest) -> u64 {
     u64::from_be_bytes(digest.as_ref()[..8].try_into().expect("SHA-1 has 20 bytes"))
 }
 

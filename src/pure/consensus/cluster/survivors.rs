@@ -62,28 +62,28 @@ pub fn evaluate(survivors: &[Survivor]) -> Result<SurvivorVerdict, InvalidSurviv
     }
     let newest =
         (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(InvalidSurvivors::Nobody)?;
-    if let Some(other) = survivors.iter().position(|other| !may_precede(other, &survivors[newest])) {
+    if let Some(other) = survivors.iter().position(|other| !may_share_history(other, &survivors[newest])) {
         return Err(InvalidSurvivors::Histories(newest.min(other), newest.max(other)));
     }
     let members = &survivors[newest].members;
-    let is_here = |member: &Member| survivors.iter().any(|survivor| survivor.id == member.id);
+    let is_survivor = |member: &Member| survivors.iter().any(|survivor| survivor.id == member.id);
     Ok(SurvivorVerdict {
         newest,
-        missing: members.iter().filter(|member| !is_here(member)).cloned().collect(),
-        is_complete: has_all_writes(members, is_here),
+        missing: members.iter().filter(|member| !is_survivor(member)).cloned().collect(),
+        is_complete: has_all_writes(members, is_survivor),
     })
 }
 
-/// True if every acknowledged write is on at least one of the surviving members, which `is_here` selects.
-pub fn has_all_writes(members: &[Member], is_here: impl Fn(&Member) -> bool) -> bool {
+/// True if every acknowledged write is on at least one of the surviving members, which `is_survivor` selects.
+pub fn has_all_writes(members: &[Member], is_survivor: impl Fn(&Member) -> bool) -> bool {
     let voters = || members.iter().filter(|member| !member.is_learner);
     // A write is acknowledged once a quorum has it, so the missing voters must not form one.
-    voters().filter(|member| !is_here(member)).count() <= voters().count() / 2
+    voters().filter(|member| !is_survivor(member)).count() <= voters().count() / 2
 }
 
 /// True if the log of `newest` can contain everything that `other` knows to be committed. Uncommitted entries prove
 /// nothing, because a later leader may have truncated them.
-fn may_precede(other: &Survivor, newest: &Survivor) -> bool {
+fn may_share_history(other: &Survivor, newest: &Survivor) -> bool {
     // An entry raises the revision by at most one.
     let leads_to = |from: (LogIndex, Revision), to: (LogIndex, Revision)| {
         from.0 <= to.0 && from.1 <= to.1 && to.1.abs_diff(from.1) <= to.0.0 - from.0.0

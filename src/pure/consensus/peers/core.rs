@@ -50,7 +50,7 @@ impl PeerState {
     /// Passes a message to Raft. Drops it and returns false if it is for another member, from a removed one, or a
     /// snapshot, which must arrive together with its database.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
-        let is_taken = self.members.is_welcome(&message) && message.kind != MessageKind::Snapshot;
+        let is_taken = self.members.accepts_message(&message) && message.kind != MessageKind::Snapshot;
         if is_taken {
             self.effects.push_back(PeerEffect::Deliver(message));
         }

@@ -185,7 +185,7 @@ impl PeerTable {
 
     /// True if the message is addressed to this member and its sender was not removed. The check of the receiver
     /// matters because another member may have had this address before.
-    pub(super) fn is_welcome(&self, message: &Message) -> bool {
+    pub(super) fn accepts_message(&self, message: &Message) -> bool {
         message.to == self.own && !self.is_removed(message.from)
     }
 
@@ -198,10 +198,10 @@ impl PeerTable {
 
     /// Records whether any stream from a member is still open, after one was opened or closed. Reports an event if
     /// the member has connected or disconnected.
-    pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, is_heard: bool) {
+    pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, has_open_stream: bool) {
         let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;
-        if is_heard {
+        if has_open_stream {
             peer.connected_since.get_or_insert(now);
             peer.was_reached = true;
             self.note_event(id, PeerEvent::Heard(id));

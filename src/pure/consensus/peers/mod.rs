@@ -285,7 +285,7 @@ impl PeerTransport {
         if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) =
             self.served.get_mut(&connection)
         {
-            incoming.handle_kept(&mut self.core, now, bytes);
+            incoming.handle_part_written(&mut self.core, now, bytes);
         }
     }
 

@@ -147,7 +147,7 @@ impl PeerQuery {
         }
     }
 
-    pub(super) fn concerns_cluster(&self) -> bool {
+    pub(super) fn response_has_cluster_id(&self) -> bool {
         match self {
             PeerQuery::Clock | PeerQuery::Versions => false,
             PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => false,

@@ -93,7 +93,7 @@ impl PeerQueryClient {
         let pool = self.pools.get_mut(&key).expect("it has a connection");
         pool.opening = None;
         pool.open.insert(connection, VecDeque::new());
-        expect_response(core, now, connection, None);
+        restart_timeout(core, now, connection, None);
         pool.send_waiting(core, now, key);
     }
 
@@ -114,7 +114,7 @@ impl PeerQueryClient {
         if !done.keeps_connection {
             return AfterInput::Close;
         }
-        expect_response(core, now, done.connection, (!requested.is_empty()).then_some(kind));
+        restart_timeout(core, now, done.connection, (!requested.is_empty()).then_some(kind));
         pool.send_waiting(core, now, key);
         AfterInput::Keep
     }
@@ -172,7 +172,7 @@ impl QueryPool {
             requested.push_back(first.id);
             core.request(connection, &first.query.http_request());
             if requested.len() == 1 {
-                expect_response(core, now, connection, Some(kind));
+                restart_timeout(core, now, connection, Some(kind));
             }
             self.waiting.pop_front();
         }
@@ -180,7 +180,7 @@ impl QueryPool {
 }
 
 /// Restarts a connection's timeout. `awaited` is the class of its in-flight queries, or `None` if it is idle.
-fn expect_response(
+fn restart_timeout(
     core: &mut PeerState,
     now: Monotonic,
     connection: ConnectionId,

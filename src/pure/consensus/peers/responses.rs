@@ -97,7 +97,7 @@ impl PeerResponse {
             }
             PeerResponse::LeaseTimeToLive { lease, ttl_seconds, granted_ttl_seconds, keys } => {
                 let numbers = [(2, *lease), (3, *ttl_seconds), (4, *granted_ttl_seconds)];
-                PeerHttpResponse::ok("application/protobuf", time_to_live(numbers, keys))
+                PeerHttpResponse::ok("application/protobuf", encode_time_to_live(numbers, keys))
             }
             PeerResponse::Failed { status, text } => PeerHttpResponse::error(*status, text),
             PeerResponse::InternalError => PeerHttpResponse {
@@ -207,7 +207,7 @@ fn members_json(members: &[Member]) -> Vec<u8> {
 
 /// Encodes a LeaseInternalResponse: an envelope around a LeaseTimeToLiveResponse with an empty header. `numbers`
 /// are its integer fields, each with its field number.
-fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
+fn encode_time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
     let header_bytes = 2;
     let length = header_bytes
         + numbers.iter().map(|(field, value)| int_field_len(*field, *value)).sum::<usize>()

@@ -201,7 +201,7 @@ impl ServedConnection {
                 Err(response) => self.send_response(core, now, response, keeps_connection),
             },
             PeerRoute::Message => {
-                let response = take_message(core, &body)?;
+                let response = deliver_posted_message(core, &body)?;
                 self.send_response(core, now, response, keeps_connection);
             }
             PeerRoute::Stream(_) | PeerRoute::Snapshot => unreachable!("they have phases of their own"),
@@ -213,7 +213,7 @@ impl ServedConnection {
     fn query_node(&mut self, core: &mut PeerState, query: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
-        let is_named = query.concerns_cluster();
+        let is_named = query.response_has_cluster_id();
         let is_pipelined = query.class().is_pipelined();
         self.pending.push_back(PendingResponse { response: None, keeps_connection, is_named, is_pipelined });
         self.phase = ServingPhase::Head;
@@ -293,7 +293,7 @@ impl ServedConnection {
 
 /// Decodes a POSTed message, passes it to Raft, and returns the response. If the message is dropped instead, the
 /// response is an `Err`, which closes the connection, as in etcd.
-fn take_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
+fn deliver_posted_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttpResponse, PeerHttpResponse> {
     let Ok(envelope) = decode_message(body) else {
         return Ok(
             PeerHttpResponse::error(400, "error unmarshalling raft message").with_cluster_id(&core.config)

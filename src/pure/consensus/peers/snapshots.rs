@@ -214,7 +214,7 @@ impl IncomingSnapshot {
             let Some(MessageEnvelope { message, snapshot_data: data }) = envelope else {
                 return Err(PeerHttpResponse::error(400, "wrong raft message type"));
             };
-            if !core.members.is_welcome(&message) {
+            if !core.members.accepts_message(&message) {
                 return Err(PeerHttpResponse::error(500, "failed to process raft message"));
             }
             self.stage = ReceiveStage::Parts(message.from);
@@ -229,7 +229,7 @@ impl IncomingSnapshot {
     }
 
     /// Records that `bytes` were written to disk, and resumes a paused connection once all are.
-    pub(super) fn handle_kept(&mut self, core: &mut PeerState, now: Monotonic, bytes: usize) {
+    pub(super) fn handle_part_written(&mut self, core: &mut PeerState, now: Monotonic, bytes: usize) {
         if self.is_complete() {
             return;
         }
@@ -242,14 +242,14 @@ impl IncomingSnapshot {
     }
 
     /// Ends the transfer and updates its counters. If it is incomplete, the node is notified to delete the parts.
-    /// `is_taken` is true if the node has accepted the snapshot.
-    pub(super) fn end(&self, core: &mut PeerState, now: Monotonic, is_taken: bool) {
+    /// `is_accepted` is true if the node has accepted the snapshot.
+    pub(super) fn end(&self, core: &mut PeerState, now: Monotonic, is_accepted: bool) {
         let (ReceiveStage::Parts(from) | ReceiveStage::Storing(from)) = self.stage else { return };
         if !self.is_complete() {
             core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Lost(self.connection)));
         }
         if let Some(since) = self.counted_since {
-            let took = is_taken.then(|| now.since(since));
+            let took = is_accepted.then(|| now.since(since));
             core.members.count(from, |counts| counts.snapshots_received.end(took));
         }
     }

@@ -89,9 +89,9 @@ pub(super) fn check_content(message: &Message, own: OwnState<'_>) -> Result<(), 
     }
 }
 
-/// Unless `is_so` holds, rejects the message as one that no correct member sends.
-fn ensure_possible(is_so: bool, why: &'static str) -> Result<(), MessageRejected> {
-    if is_so { Ok(()) } else { Err(MessageRejected::Impossible(why)) }
+/// Unless `condition` holds, rejects the message as one that no correct member sends.
+fn ensure_possible(condition: bool, why: &'static str) -> Result<(), MessageRejected> {
+    if condition { Ok(()) } else { Err(MessageRejected::Impossible(why)) }
 }
 
 fn check_known_sender(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {

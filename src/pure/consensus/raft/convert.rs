@@ -1,6 +1,5 @@
 //! Conversions between our types and the engine's protobuf messages. Payloads are shared, never copied or parsed.
-//! The engine only inspects proposals, and those never reach it. A conversion whose name ends in `_back` is from
-//! the engine's type, and the others are to it.
+//! The engine only inspects proposals, and those never reach it.
 
 use ::raft::eraftpb::{
     self, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType, MessageType, SnapshotMetadata,
@@ -11,7 +10,7 @@ use super::message::{Message, MessageKind, SnapshotMeta};
 use super::types::{Entry, EntryKind, HardState, MemberId};
 use etchd_stdx::types::{LogIndex, Term};
 
-pub(super) fn hard_state(state: &HardState) -> eraftpb::HardState {
+pub(super) fn hard_state_to_engine(state: &HardState) -> eraftpb::HardState {
     eraftpb::HardState {
         term: state.term.0,
         vote: state.vote.0,
@@ -20,12 +19,12 @@ pub(super) fn hard_state(state: &HardState) -> eraftpb::HardState {
     }
 }
 
-pub(super) fn conf_state(conf: &ConfState) -> eraftpb::ConfState {
+pub(super) fn conf_state_to_engine(conf: &ConfState) -> eraftpb::ConfState {
     let ids = |members: &[MemberId]| members.iter().map(|id| id.0).collect();
     eraftpb::ConfState { voters: ids(&conf.voters), learners: ids(&conf.learners), ..Default::default() }
 }
 
-pub(super) fn conf_state_back(conf: &eraftpb::ConfState) -> ConfState {
+pub(super) fn conf_state_from_engine(conf: &eraftpb::ConfState) -> ConfState {
     let ascending = |ids: &[u64]| {
         let mut ids: Vec<MemberId> = ids.iter().copied().map(MemberId).collect();
         ids.sort_unstable();
@@ -34,25 +33,25 @@ pub(super) fn conf_state_back(conf: &eraftpb::ConfState) -> ConfState {
     ConfState { voters: ascending(&conf.voters), learners: ascending(&conf.learners) }
 }
 
-pub(super) fn snapshot(term: Term, index: LogIndex, conf: &ConfState) -> eraftpb::Snapshot {
+pub(super) fn snapshot_to_engine(term: Term, index: LogIndex, conf: &ConfState) -> eraftpb::Snapshot {
     let mut meta = SnapshotMetadata { term: term.0, index: index.0, ..Default::default() };
-    meta.set_conf_state(conf_state(conf));
+    meta.set_conf_state(conf_state_to_engine(conf));
     let mut out = eraftpb::Snapshot::default();
     out.set_metadata(meta);
     out
 }
 
-pub(super) fn snapshot_back(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
+pub(super) fn snapshot_from_engine(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
     let meta = snapshot.get_metadata();
     SnapshotMeta {
-        conf_state: conf_state_back(meta.get_conf_state()),
+        conf_state: conf_state_from_engine(meta.get_conf_state()),
         index: LogIndex(meta.index),
         term: Term(meta.term),
     }
 }
 
 #[inline]
-pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
+pub(super) fn entry_to_engine(entry: Entry) -> eraftpb::Entry {
     eraftpb::Entry {
         term: entry.term.0,
         index: entry.index.0,
@@ -66,7 +65,7 @@ pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
     }
 }
 
-pub(super) fn entry_back(entry: eraftpb::Entry) -> Entry {
+pub(super) fn entry_from_engine(entry: eraftpb::Entry) -> Entry {
     let kind = match entry.entry_type {
         EntryType::EntryNormal => EntryKind::Normal,
         EntryType::EntryConfChange => EntryKind::ConfChange,
@@ -76,7 +75,7 @@ pub(super) fn entry_back(entry: eraftpb::Entry) -> Entry {
 }
 
 /// Converts a membership change for the engine. `None` for an update of URLs, which does not concern it.
-pub(super) fn conf_change(change: &ConfChange) -> Option<ConfChangeV2> {
+pub(super) fn conf_change_to_engine(change: &ConfChange) -> Option<ConfChangeV2> {
     let kind = match change.kind {
         ConfChangeKind::AddNode => ConfChangeType::AddNode,
         ConfChangeKind::RemoveNode => ConfChangeType::RemoveNode,
@@ -108,7 +107,7 @@ fn message_type(kind: MessageKind) -> MessageType {
     }
 }
 
-pub(super) fn message(message: Message) -> eraftpb::Message {
+pub(super) fn message_to_engine(message: Message) -> eraftpb::Message {
     let mut out = eraftpb::Message { msg_type: message_type(message.kind), ..Default::default() };
     out.to = message.to.0;
     out.from = message.from.0;
@@ -119,10 +118,10 @@ pub(super) fn message(message: Message) -> eraftpb::Message {
         false => out.log_term = message.log_term.0,
     }
     out.index = message.index.0;
-    out.entries = message.entries.into_iter().map(entry).collect();
+    out.entries = message.entries.into_iter().map(entry_to_engine).collect();
     out.commit = message.commit.0;
     if let Some(meta) = message.snapshot {
-        out.set_snapshot(snapshot(meta.term, meta.index, &meta.conf_state));
+        out.set_snapshot(snapshot_to_engine(meta.term, meta.index, &meta.conf_state));
     }
     out.reject = message.reject;
     out.reject_hint = message.reject_hint.0;
@@ -141,7 +140,7 @@ fn is_vote_response(kind: MessageKind) -> bool {
 
 /// Converts an outgoing message to the form that etcd would send. Omits fields that only the engine has, and the
 /// commit index where etcd sends none.
-pub(super) fn message_back(mut message: eraftpb::Message) -> Message {
+pub(super) fn message_from_engine(mut message: eraftpb::Message) -> Message {
     let kind = MessageKind::from_u64(message.msg_type as u64).expect("the engine sends what may travel");
     let is_vote_response = is_vote_response(kind);
     let commits = is_vote_response || matches!(kind, MessageKind::Append | MessageKind::Heartbeat);
@@ -152,9 +151,9 @@ pub(super) fn message_back(mut message: eraftpb::Message) -> Message {
         term: Term(message.term),
         log_term: Term(if is_vote_response { message.commit_term } else { message.log_term }),
         index: LogIndex(message.index),
-        entries: message.take_entries().into_iter().map(entry_back).collect(),
+        entries: message.take_entries().into_iter().map(entry_from_engine).collect(),
         commit: LogIndex(if commits { message.commit } else { 0 }),
-        snapshot: message.snapshot.as_ref().map(snapshot_back),
+        snapshot: message.snapshot.as_ref().map(snapshot_from_engine),
         reject: message.reject,
         reject_hint: LogIndex(message.reject_hint),
         context: message.context,

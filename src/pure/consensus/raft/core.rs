@@ -267,7 +267,7 @@ impl Raft {
         log.set_applied(applied);
         let mut raft = Raft::new(config, log);
         raft.engine.commit_apply(applied.0);
-        while raft.forget_one() {}
+        while raft.try_evict_first() {}
         raft.settle();
         raft.probe_voters();
         Ok(raft)
@@ -372,7 +372,7 @@ impl Raft {
             MessageKind::TimeoutNow if !self.may_campaign() || self.commits_change_after(self.applied()) => {
                 return Err(MessageRejected::NotReady);
             }
-            MessageKind::AppendResponse if self.take_late_response(&message) => return Ok(()),
+            MessageKind::AppendResponse if self.handle_if_late_response(&message) => return Ok(()),
             // Backpressure, unless nothing can be applied: then only more entries can lead to a commit and free
             // space.
             MessageKind::Append
@@ -383,8 +383,8 @@ impl Raft {
             MessageKind::HeartbeatResponse => self.elections.note_response(sender),
             _ => {}
         }
-        self.take_accepted_probe(&message);
-        self.step(convert::message(message));
+        self.handle_accepted_probe(&message);
+        self.step(convert::message_to_engine(message));
         self.settle();
         Ok(())
     }
@@ -406,10 +406,10 @@ impl Raft {
             self.send_last_probe(removal.member);
         }
         change.into_iter().for_each(|change| self.sole_voter.note_change(change));
-        if let Some(change) = change.and_then(convert::conf_change) {
+        if let Some(change) = change.and_then(convert::conf_change_to_engine) {
             self.shared_to = self.committed();
             let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
-            let conf = convert::conf_state_back(&conf);
+            let conf = convert::conf_state_from_engine(&conf);
             // A member that has just joined applies changes from before the leader joined.
             let before = self.engine.raft_log.store.conf();
             let was_removed =
@@ -488,7 +488,7 @@ impl Raft {
             let before = std::mem::replace(&mut self.leadership, leadership);
             self.leadership_changed(before);
         }
-        self.count_committed();
+        self.subtract_committed_bytes();
         self.serve_reads();
         self.forward_deferred();
         if !self.leads() {
@@ -533,7 +533,7 @@ impl Raft {
     }
 
     /// Subtracts the newly committed entries from the leader's `uncommitted_bytes`.
-    fn count_committed(&mut self) {
+    fn subtract_committed_bytes(&mut self) {
         let committed = LogIndex(self.engine.raft_log.committed);
         if self.counted == committed {
             return;
@@ -626,7 +626,7 @@ impl Raft {
 
     /// True if this member leads and has committed an entry of its own term. Only then is its commit index known to
     /// be current.
-    pub(super) fn knows_committed(&self) -> bool {
+    pub(super) fn has_committed_in_own_term(&self) -> bool {
         self.leads() && self.term_start <= self.committed()
     }
 

@@ -97,9 +97,9 @@ impl ElectionTimer {
     }
 
     /// Draws a new election timeout after a change of term, role or leader, and forgets the heartbeat responses.
-    /// `calm` is true if there is a leader or an election is in progress.
-    pub(super) fn restart(&mut self, calm: bool) {
-        if calm {
+    /// `cancels_fast_election` is true if there is a leader or an election is in progress.
+    pub(super) fn restart(&mut self, cancels_fast_election: bool) {
+        if cancels_fast_election {
             self.fast_election = None;
         }
         self.responded.clear();

@@ -194,7 +194,7 @@ impl Raft {
 
     /// Moves a member to the `Replicate` state if it has accepted an empty probe. The engine would wait for a
     /// response that acknowledges something new.
-    pub(super) fn take_accepted_probe(&mut self, response: &Message) {
+    pub(super) fn handle_accepted_probe(&mut self, response: &Message) {
         let is_accepted = response.kind == MessageKind::AppendResponse && !response.reject;
         if is_accepted
             && self.leads()

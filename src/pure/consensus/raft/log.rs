@@ -130,7 +130,7 @@ impl RaftLog {
     }
 
     /// Removes the first entry, which must have been applied.
-    pub(super) fn forget_first(&mut self) {
+    pub(super) fn evict_first(&mut self) {
         let first = self.entries.pop_front().filter(|first| first.index <= self.applied);
         let first = first.expect("only applied entries are forgotten");
         self.before = (first.term, first.index);
@@ -161,7 +161,7 @@ impl RaftLog {
 
 impl Storage for RaftLog {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
-        Ok(RaftState::new(convert::hard_state(&self.hard_state), convert::conf_state(&self.conf)))
+        Ok(RaftState::new(convert::hard_state_to_engine(&self.hard_state), convert::conf_state_to_engine(&self.conf)))
     }
 
     fn entries(
@@ -183,7 +183,7 @@ impl Storage for RaftLog {
             fits
         };
         let range = self.range(LogIndex(low - 1), LogIndex(high - 1)).enumerate().take_while(fits);
-        Ok(range.map(|(_, entry)| convert::entry(entry.clone())).collect())
+        Ok(range.map(|(_, entry)| convert::entry_to_engine(entry.clone())).collect())
     }
 
     fn term(&self, index: u64) -> ::raft::Result<u64> {
@@ -206,7 +206,7 @@ impl Storage for RaftLog {
     /// covers.
     fn snapshot(&self, _at_least: u64, _to: u64) -> ::raft::Result<eraftpb::Snapshot> {
         match self.term_at(self.applied) {
-            Some(term) if term > Term(0) => Ok(convert::snapshot(term, self.applied, &self.conf)),
+            Some(term) if term > Term(0) => Ok(convert::snapshot_to_engine(term, self.applied, &self.conf)),
             // Nothing was applied yet, or this member was alone and has not applied all the entries that it
             // handed out.
             _ => Err(StorageError::SnapshotTemporarilyUnavailable.into()),

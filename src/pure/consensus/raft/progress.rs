@@ -61,7 +61,7 @@ impl Raft {
         self.engine.raft_log.store.set_applied(index);
         self.notify_engine_applied();
         // Evict two entries for each one applied, so that the log shrinks under any load.
-        _ = self.forget_one() && self.forget_one();
+        _ = self.try_evict_first() && self.try_evict_first();
         if !self.leads() {
             self.campaign_if_sole();
         }
@@ -118,27 +118,27 @@ impl Raft {
             self.settle();
         }
         let before = self.engine.raft_log.store.bytes();
-        while before - self.engine.raft_log.store.bytes() < FORGOTTEN_BYTES && self.forget_one() {}
+        while before - self.engine.raft_log.store.bytes() < FORGOTTEN_BYTES && self.try_evict_first() {}
     }
 
     /// Returns true if [`Raft::resume`] has work.
     pub fn is_busy(&self) -> bool {
-        self.flow.is_paused || self.may_forget()
+        self.flow.is_paused || self.may_evict_first()
     }
 
     /// Removes the first entry from memory if it is no longer needed. Returns whether it did.
-    pub(super) fn forget_one(&mut self) -> bool {
-        let may_forget = self.may_forget();
-        if may_forget {
-            self.engine.raft_log.store.forget_first();
+    pub(super) fn try_evict_first(&mut self) -> bool {
+        let may_evict_first = self.may_evict_first();
+        if may_evict_first {
+            self.engine.raft_log.store.evict_first();
         }
-        may_forget
+        may_evict_first
     }
 
     /// True if the oldest entry in memory may be evicted. It must be applied and durable. Unless the log exceeds its
     /// budget, a member with peers still keeps `log_bytes_kept` bytes, the last `catch_up_entries` within the
     /// catch-up budget, and entries that a follower lacks.
-    fn may_forget(&self) -> bool {
+    fn may_evict_first(&self) -> bool {
         let log = &self.engine.raft_log.store;
         let first = log.before().1.next();
         if first > log.applied().min(self.persisted()) {
@@ -173,7 +173,7 @@ impl Raft {
     /// Handles an append response that was overtaken by a later one from the same member. A late rejection resumes
     /// after the last acknowledged entry, and a late acknowledgement only raises the match index. Returns false if
     /// the response is not late.
-    pub(super) fn take_late_response(&mut self, response: &Message) -> bool {
+    pub(super) fn handle_if_late_response(&mut self, response: &Message) -> bool {
         if !self.leads() || response.term != self.term() {
             return false;
         }
@@ -284,7 +284,7 @@ impl Raft {
     pub(super) fn take_appended(&mut self) {
         let log = &mut self.engine.r.raft_log;
         if let Some(snapshot) = log.unstable_snapshot() {
-            let meta = convert::snapshot_back(snapshot);
+            let meta = convert::snapshot_from_engine(snapshot);
             log.stable_snap(meta.index.0);
             log.store.restart((meta.term, meta.index), meta.conf_state.clone());
             self.applying = meta.index;
@@ -306,7 +306,7 @@ impl Raft {
         }
         // This does the same as the engine's `stable_entries`, but without a copy of each entry.
         for entry in log.unstable.entries.drain(..) {
-            log.store.append(convert::entry_back(entry));
+            log.store.append(convert::entry_from_engine(entry));
         }
         log.unstable.offset = log.store.last().1.next().0;
         log.unstable.entries_size = 0;
@@ -319,11 +319,11 @@ impl Raft {
         }
         self.flow.collected();
         for message in std::mem::take(&mut self.engine.msgs) {
-            let mut message = convert::message_back(message);
+            let mut message = convert::message_from_engine(message);
             if message.kind == MessageKind::ReadIndexResponse {
                 reads::restore_context(&mut message);
             }
-            let after = self.waits_for(&message);
+            let after = self.barrier_for(&message);
             self.effects.push_back(match message.kind {
                 MessageKind::Snapshot => RaftEffect::SendSnapshot { message, after },
                 _ => RaftEffect::Send { message, after },
@@ -334,7 +334,7 @@ impl Raft {
     /// The write that must be durable before a message is sent, or `None` if it may go at once. Every message waits
     /// for the term and vote. Acknowledgements of entries and vote requests also wait for the log. Heartbeat
     /// responses do not, because that would delay reads.
-    fn waits_for(&self, message: &Message) -> Option<PersistTicket> {
+    fn barrier_for(&self, message: &Message) -> Option<PersistTicket> {
         let speaks_for_log = match message.kind {
             MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),
             MessageKind::Vote | MessageKind::PreVote => true,

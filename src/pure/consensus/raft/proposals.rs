@@ -52,7 +52,7 @@ impl Raft {
         if changes > 1 || changes == 1 && self.engine.has_pending_conf() {
             return Err(MessageRejected::ConfChangePending);
         }
-        self.may_append().map_err(|rejected| match rejected {
+        self.check_can_append().map_err(|rejected| match rejected {
             ProposeRejected::Full => MessageRejected::Full,
             ProposeRejected::NoLeader => MessageRejected::NoLeader,
             ProposeRejected::ConfChangePending => MessageRejected::ConfChangePending,
@@ -141,7 +141,7 @@ impl Raft {
     /// and stops after the entry that uses up the forwarding budget.
     fn propose_entries(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), ProposeRejected> {
         if self.leads() {
-            self.may_append()?;
+            self.check_can_append()?;
             self.append(entries);
             return Ok(());
         }
@@ -169,7 +169,7 @@ impl Raft {
     }
 
     /// Fails if this leader is transferring leadership, is no longer a voter, or has too many uncommitted bytes.
-    fn may_append(&self) -> Result<(), ProposeRejected> {
+    fn check_can_append(&self) -> Result<(), ProposeRejected> {
         let is_voter = self.conf_state().voters.contains(&self.config.id);
         if self.engine.lead_transferee.is_some() || !is_voter {
             return Err(ProposeRejected::NoLeader);

@@ -109,10 +109,10 @@ impl Raft {
     /// Passes the queued reads to the engine once the leader knows the commit index, and reports the read indexes
     /// that have arrived for this member's own reads.
     pub(super) fn serve_reads(&mut self) {
-        if !self.reads.early.is_empty() && self.knows_committed() {
+        if !self.reads.early.is_empty() && self.has_committed_in_own_term() {
             for mut message in std::mem::take(&mut self.reads.early) {
                 self.reads.prefix_context(self.term(), &mut message);
-                self.step(convert::message(message));
+                self.step(convert::message_to_engine(message));
             }
         }
         // A leader's results for its own reads still have the prefix. Those that a follower receives do not.

@@ -541,7 +541,7 @@ impl WalWriter {
         let mut need = self.new_segment_request(failed.number);
         if need.recycled.is_none() {
             let half = block_aligned((failed.bytes / 2) as usize) as u64;
-            need.bytes = half.max(self.config.segment_bytes_first).max(self.first_entry_bytes());
+            need.bytes = half.max(self.config.segment_bytes_first).max(self.segment_bytes_for_next_entry());
         }
         self.next = NextSegment::Wanted(need);
     }
@@ -797,18 +797,18 @@ impl WalWriter {
     /// Builds the request for the segment `number`, large enough for the next entry. A spare of that size is taken
     /// for recycling.
     fn new_segment_request(&mut self, number: u64) -> NeedSegment {
-        let bytes = self.config.segment_bytes.max(self.first_entry_bytes());
+        let bytes = self.config.segment_bytes.max(self.segment_bytes_for_next_entry());
         let spare = self.spare.iter().position(|(_, size)| *size == bytes);
         let recycled = spare.map(|position| self.spare.remove(position).0);
         NeedSegment { number, bytes, recycled }
     }
 
     fn holds_next_entry(&self, next: NeedSegment) -> bool {
-        self.first_entry_bytes() <= next.bytes
+        self.segment_bytes_for_next_entry() <= next.bytes
     }
 
     /// The size of the smallest segment that can hold the next entry.
-    fn first_entry_bytes(&self) -> u64 {
+    fn segment_bytes_for_next_entry(&self) -> u64 {
         let first = self.entries.queue.front().map_or(0, |entry| frame_bytes(entry.payload.len()));
         let batch = BATCH_HEADER_BYTES + IDENTITY_FRAME_BYTES + HARD_STATE_FRAME_BYTES + first;
         (SEGMENT_HEADER_BYTES + block_aligned(batch)) as u64

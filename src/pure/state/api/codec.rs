@@ -586,7 +586,7 @@ fn merge_op(op: &mut RequestOp, from: DecodeSource<'_>) -> Result<bool, DecodeEr
         match number {
             1..=3 => merge_leaf(op, number, from.nested(message)?)?,
             4 if from.is_deepest_txn() => {
-                skim_txn(op, message, from.levels())?;
+                skip_too_deep_txn(op, message, from.levels())?;
                 is_rejected = true;
             }
             4 => {
@@ -629,7 +629,7 @@ fn merge_leaf(op: &mut RequestOp, number: u32, from: DecodeSource<'_>) -> Result
 /// For a transaction that is nested too deeply, only checks that it is decodable. An empty one replaces it,
 /// because its presence is enough to get the request rejected.
 #[inline(never)]
-fn skim_txn(op: &mut RequestOp, message: &[u8], levels: usize) -> Result<(), DecodeError> {
+fn skip_too_deep_txn(op: &mut RequestOp, message: &[u8], levels: usize) -> Result<(), DecodeError> {
     *op = RequestOp::Txn(TxnRequest::default());
     canonical::check_decodable(&canonical::TXN, message, levels)
 }
@@ -754,8 +754,8 @@ fn push_op<'t, 's>(
 
 /// Empties an operation that follows the first error, because validation never reaches it.
 #[inline(never)]
-fn discard_if_after_error(op: &mut RequestOp, is_after_fault: bool) {
-    if is_after_fault {
+fn discard_if_after_error(op: &mut RequestOp, is_after_error: bool) {
+    if is_after_error {
         *op = RequestOp::None;
     }
 }

@@ -73,7 +73,7 @@ impl std::error::Error for EntryError {}
 /// A request that etcd's own tests write to the log. It changes nothing.
 const VERSION_TEST: u32 = 9900;
 
-fn has_password(operation: &LogOperation) -> bool {
+fn has_unhashed_password(operation: &LogOperation) -> bool {
     let (password, hash) = match operation {
         // A user without a password needs no hash.
         LogOperation::Auth(AuthOperation::UserAdd(request))
@@ -108,7 +108,7 @@ pub fn decode(entry: &Entry) -> Result<EntryContent, EntryError> {
         return content.ok_or(error(EntryErrorReason::Undecodable));
     }
     match log_payload::decode(&entry.payload) {
-        Ok(request) if has_password(&request.operation) => Err(error(EntryErrorReason::Password)),
+        Ok(request) if has_unhashed_password(&request.operation) => Err(error(EntryErrorReason::Password)),
         Ok(request) => Ok(EntryContent::Operation(request.operation)),
         Err(PayloadError::Unsupported(VERSION_TEST)) => Ok(EntryContent::Nothing),
         Err(PayloadError::Unsupported(field)) => Err(error(EntryErrorReason::Unsupported(field))),

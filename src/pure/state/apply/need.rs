@@ -84,7 +84,7 @@ pub fn auth_bytes(auth: &AuthState) -> u64 {
     of_users.chain(of_roles).sum()
 }
 
-fn need_of_auth(operation: &AuthOperation) -> MemoryEstimate {
+fn memory_for_auth(operation: &AuthOperation) -> MemoryEstimate {
     let data = match operation {
         AuthOperation::UserAdd(add) => auth_item_bytes(add.name.len() + add.hashed_password.0.len()),
         AuthOperation::UserChangePassword(change) => auth_item_bytes(change.hashed_password.0.len()),
@@ -102,10 +102,10 @@ impl Applier {
     pub fn need(&self, operation: &LogOperation, estimate_context: EstimateContext) -> MemoryEstimate {
         match operation {
             LogOperation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
-            LogOperation::DeleteRange(delete) => self.need_of_deletes(vec![delete], estimate_context),
-            LogOperation::Txn(txn) => self.need_of_txn(txn, estimate_context),
+            LogOperation::DeleteRange(delete) => self.memory_for_deletes(vec![delete], estimate_context),
+            LogOperation::Txn(txn) => self.memory_for_txn(txn, estimate_context),
             LogOperation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
-            LogOperation::Auth(operation) => need_of_auth(operation),
+            LogOperation::Auth(operation) => memory_for_auth(operation),
             _ => MemoryEstimate::default(),
         }
     }
@@ -124,7 +124,7 @@ impl Applier {
     }
 
     /// The larger of the two branches' estimates. A branch is skipped if the compares already rule it out.
-    fn need_of_txn(&self, txn: &TxnRequest, estimate_context: EstimateContext) -> MemoryEstimate {
+    fn memory_for_txn(&self, txn: &TxnRequest, estimate_context: EstimateContext) -> MemoryEstimate {
         let foreseen = |result| {
             let is_result = |compare| txn::compare_result_if_known(compare, self) == Some(result);
             estimate_context.ahead == 0
@@ -134,7 +134,7 @@ impl Applier {
             if is_ruled_out {
                 MemoryEstimate::default()
             } else {
-                self.need_of_branch(branch, estimate_context)
+                self.memory_for_branch(branch, estimate_context)
             }
         };
         let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
@@ -145,7 +145,7 @@ impl Applier {
         }
     }
 
-    fn need_of_branch(&self, branch: &[RequestOp], estimate_context: EstimateContext) -> MemoryEstimate {
+    fn memory_for_branch(&self, branch: &[RequestOp], estimate_context: EstimateContext) -> MemoryEstimate {
         // Loose estimates must not add up to more than the budget.
         let estimate_context = EstimateContext {
             space: estimate_context.space / branch.len().max(1) as u64,
@@ -158,7 +158,7 @@ impl Applier {
                 response: self.list_bytes(range, estimate_context),
                 ..MemoryEstimate::default()
             },
-            RequestOp::Txn(nested) => self.need_of_txn(nested, estimate_context),
+            RequestOp::Txn(nested) => self.memory_for_txn(nested, estimate_context),
             RequestOp::DeleteRange(delete) => {
                 deletes.push(delete);
                 MemoryEstimate::default()
@@ -166,12 +166,12 @@ impl Applier {
             RequestOp::None => MemoryEstimate::default(),
         });
         let others = others.sum();
-        [others, self.need_of_deletes(deletes, estimate_context)].into_iter().sum()
+        [others, self.memory_for_deletes(deletes, estimate_context)].into_iter().sum()
     }
 
     /// The estimate for the tombstones and `prev_kv` lists of some deletes. Where ranges overlap, a key counts
     /// once.
-    fn need_of_deletes(
+    fn memory_for_deletes(
         &self,
         mut deletes: Vec<&DeleteRangeRequest>,
         estimate_context: EstimateContext,

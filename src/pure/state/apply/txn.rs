@@ -282,7 +282,7 @@ impl TxnRun {
             work.charge(1);
             let path = &mut self.path;
             let step = match &mut self.pass {
-                TxnPass::Compare { todo, current } => compare_some(todo, current, path, state, work),
+                TxnPass::Compare { todo, current } => step_compares(todo, current, path, state, work),
                 TxnPass::Check { next } => match check_one(path, next, state) {
                     Ok(step) => step,
                     Err(error) => return SliceStep::Done(Err(error)),
@@ -316,7 +316,7 @@ impl TxnRun {
 
 /// Runs one step of the first pass, which evaluates the compares and appends the chosen branches to `path`. `todo` is
 /// the stack of nested transactions and the operations after them. Done when it is empty.
-fn compare_some(
+fn step_compares(
     todo: &mut Vec<TxnTask>,
     current: &mut Option<CompareRun>,
     path: &mut Vec<PathStep>,

@@ -56,7 +56,7 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
             }
             // No element before the range is greater than one inside it, so the pivot is the range's minimum.
             if from > 0 && !self.less(from - 1, pivot) {
-                from = self.skip_equals(from, to, pivot);
+                from = self.partition_equal(from, to, pivot);
                 continue;
             }
             let middle;
@@ -185,7 +185,7 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
 
     /// Moves all elements that equal the pivot to the front, when the pivot is the smallest element. Returns
     /// the position after them.
-    fn skip_equals(&mut self, from: usize, to: usize, pivot: usize) -> usize {
+    fn partition_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
         self.items.swap(from, pivot);
         let (mut left, mut right) = (from + 1, to - 1);
         loop {

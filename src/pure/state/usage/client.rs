@@ -83,7 +83,7 @@ impl ClientTotals {
     }
 
     /// True if recent requests still count against the client's rate limit, so its entry must be kept.
-    pub(super) fn has_debts(&self, now: Monotonic) -> bool {
+    pub(super) fn counts_against_rate_limit(&self, now: Monotonic) -> bool {
         self.paid_until.load(Ordering::Relaxed) > now.0
     }
 

@@ -170,7 +170,7 @@ fn queries_are_understood() {
         let mut network = Network::new(2, 1);
         let requested = network.members[1].send_request(network.now, id(0), query.clone());
         network.run(SECOND);
-        let cluster = query.concerns_cluster().then_some(0xc1);
+        let cluster = query.response_has_cluster_id().then_some(0xc1);
         let reply = Ok(PeerReply { status, cluster, body: Bytes::copy_from_slice(body) });
         let responded = PeerEffect::Responded { query: requested, reply };
         assert!(network.was_reported(1, &responded), "{query:?}: {:?}", network.reported[1]);

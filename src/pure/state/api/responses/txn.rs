@@ -199,22 +199,22 @@ impl<R: StoredKv> TxnResponse<R> {
 // As for requests (`codec`), one pass records the lengths in the order in which the writing pass needs them, so
 // that the work does not grow with the depth. A response's length precedes those of its nested responses.
 
-/// Records the lengths of all nested messages, and returns the total. `elsewhere` is called once per range, in
+/// Records the lengths of all nested messages, and returns the total. `moved_records_len` is called once per range, in
 /// order, and returns the size of the records that were moved out of it.
 pub(super) fn measure<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut Vec<usize>,
-    elsewhere: &mut dyn FnMut() -> usize,
+    moved_records_len: &mut dyn FnMut() -> usize,
 ) -> usize {
     let mut total = txn.header.field_len(1) + txn.succeeded.field_len(2);
     for op in &txn.responses {
         let slot = lengths.len();
         lengths.push(0);
         let (number, length) = match op {
-            ResponseOp::Range(range) => (1, range.encoded_len() + elsewhere()),
+            ResponseOp::Range(range) => (1, range.encoded_len() + moved_records_len()),
             ResponseOp::Put(put) => (2, put.encoded_len()),
             ResponseOp::DeleteRange(delete) => (3, delete.encoded_len()),
-            ResponseOp::Txn(txn) => (4, measure(txn, lengths, elsewhere)),
+            ResponseOp::Txn(txn) => (4, measure(txn, lengths, moved_records_len)),
         };
         lengths[slot] = length;
         total += pb::message_field_len(3, pb::message_field_len(number, length));

@@ -25,8 +25,8 @@ pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
     let nested = ops.iter().any(|op| matches!(op, RequestOp::Txn(_)));
     let clash = match ops.len() {
         _ if nested => touched(ops).is_none(),
-        ..=PAIRWISE_OPS_MAX => clash_in_pairs(ops),
-        _ => clash_in_flat(ops),
+        ..=PAIRWISE_OPS_MAX => has_conflict_pairwise(ops),
+        _ => has_conflict_by_sorting(ops),
     };
     if clash { Err(status::DUPLICATE_KEY) } else { Ok(()) }
 }
@@ -35,7 +35,7 @@ pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
 const PAIRWISE_OPS_MAX: usize = 16;
 
 /// True if a put conflicts with another put or a delete. Nested transactions are not checked.
-fn clash_in_pairs(ops: &[RequestOp]) -> bool {
+fn has_conflict_pairwise(ops: &[RequestOp]) -> bool {
     ops.iter().enumerate().any(|(index, op)| {
         let RequestOp::Put(put) = op else { return false };
         let put_twice = |other: &RequestOp| matches!(other, RequestOp::Put(other) if other.key == put.key);
@@ -52,7 +52,7 @@ fn clash_in_pairs(ops: &[RequestOp]) -> bool {
 /// True if a put conflicts with another put or a delete, for long lists without nested transactions. Keys often share
 /// a long prefix, so they are sorted by hash. If a client makes the hashes collide, the keys break the tie, which
 /// costs no more than a set of keys.
-fn clash_in_flat(ops: &[RequestOp]) -> bool {
+fn has_conflict_by_sorting(ops: &[RequestOp]) -> bool {
     let mut deletes = TouchedKeys::default();
     deletes.add_deletes(ops);
     let hasher = FixedState::default();
