@@ -111,7 +111,8 @@ impl TransportStream {
         }
     }
 
-    /// Explains an error that occurred before the server's first bytes arrived.
+    /// Converts an I/O error from before the server's first bytes into an open error, which says so if the TLS
+    /// settings seem not to match.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
             TransportStream::Plain(_) => {
@@ -201,8 +202,8 @@ impl AuthenticatedConnection {
         Ok(connection)
     }
 
-    /// Tries the addresses of a name in turn. The kernel accepts connections even for a hung process, so an
-    /// address counts only once the server has sent its first bytes.
+    /// Tries the addresses of `authority` in turn, and returns the first connection on which `greet` succeeds.
+    /// Connecting alone proves nothing, because the kernel accepts connections even for a hung process.
     fn first_to_respond(
         authority: &str,
         dial_timeout: Duration,
@@ -287,7 +288,7 @@ impl AuthenticatedConnection {
         Ok(())
     }
 
-    /// Makes one call.
+    /// Makes a unary call. The inner result is the server's response or error status.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -313,8 +314,8 @@ impl AuthenticatedConnection {
         self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
     }
 
-    /// Starts a server-streaming call with an empty request, and waits for the first response as
-    /// [`AuthenticatedConnection::next_message`] does.
+    /// Starts a server-streaming call with an empty request, and waits for the first response. It pings the server
+    /// after each `quiet` period, as [`AuthenticatedConnection::next_message`] does.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -359,7 +360,8 @@ impl AuthenticatedConnection {
         }
     }
 
-    /// Makes the next connection prefer another address, because a partitioned member still accepts connections.
+    /// Records this connection's address as failed, so that the next connection tries others first. A partitioned
+    /// member still accepts connections.
     fn note_failure(&self) {
         self.address.into_iter().for_each(addresses::note_failure);
     }

@@ -139,7 +139,7 @@ pub enum CloseCause {
 }
 
 impl CloseCause {
-    /// Returns true if nothing can be sent any more either.
+    /// True if the connection has failed, and false if the peer has only finished sending and may still read.
     pub fn is_break(&self) -> bool {
         !matches!(self, CloseCause::EndOfStream)
     }
@@ -225,9 +225,9 @@ pub trait WakeBackend: Send + Sync {
     /// Makes the current wait, or else the next one, return with [`Completion::Woken`].
     fn wake(&self);
 
-    /// Wakes the loop on behalf of a caller that has a ring. If the loop sleeps in a ring of its own, this
-    /// returns the ring's file descriptor, and the caller has to send a message to it now. `None` means that
-    /// nothing is left to do.
+    /// Wakes the loop for a caller that has an io_uring. If the loop sleeps in an io_uring too, this only returns
+    /// that ring's descriptor, and the caller must send it a `MSG_RING` message now. `None` means that nothing is
+    /// left to do.
     fn wake_by_message(&self) -> Option<i32> {
         self.wake();
         None
@@ -251,12 +251,13 @@ impl Waker {
         self.0.wake();
     }
 
-    /// Calls [`WakeBackend::wake_by_message`].
+    /// Wakes the loop, or returns the descriptor of its io_uring, which the caller must then send a message. See
+    /// [`WakeBackend::wake_by_message`].
     pub fn wake_by_message(&self) -> Option<i32> {
         self.0.wake_by_message()
     }
 
-    /// Calls [`WakeBackend::wake_now`].
+    /// Wakes the loop after a ring message to it has failed. See [`WakeBackend::wake_now`].
     pub fn wake_now(&self) {
         self.0.wake_now();
     }
@@ -317,7 +318,8 @@ pub trait SocketIo {
     /// Accepts no more connections, and frees the listeners' addresses.
     fn stop_accepting(&mut self);
 
-    /// Accepts no more connections for now. New ones wait until the member has restarted in this process.
+    /// Stops accepting, but keeps the listening sockets open. New connections wait in the backlog until the member
+    /// has restarted in this process.
     fn keep_listeners(&mut self) {}
 }
 
@@ -337,7 +339,7 @@ pub trait WalIo {
         Duration::ZERO
     }
 
-    /// Injected bug M1: the next [`WalIo::log_write`] completes without having been synced.
+    /// Injects a bug for tests (M1): the next [`WalIo::log_write`] completes without having been synced.
     #[cfg(any(test, feature = "testing"))]
     fn log_skip_sync(&mut self) {}
 }
@@ -415,7 +417,7 @@ pub enum SetupError {
 }
 
 impl SetupError {
-    /// Classifies the error of a step.
+    /// Wraps the error of a setup step, such as "create an eventfd". Running out of descriptors gets its own variant.
     pub fn of_step(step: &'static str, error: io::Error) -> SetupError {
         match error.raw_os_error() {
             Some(libc::EMFILE | libc::ENFILE) => SetupError::Descriptors(error),
@@ -423,7 +425,8 @@ impl SetupError {
         }
     }
 
-    /// Classifies the error of a step that calls io_uring. A seccomp filter may block any of these calls.
+    /// Wraps the error of a setup step that calls io_uring, and recognizes when io_uring is forbidden, absent or
+    /// out of memory. A seccomp filter may block any of these calls.
     pub(crate) fn of_uring(step: &'static str, error: io::Error) -> SetupError {
         match error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => SetupError::Forbidden(step, error),

@@ -119,7 +119,8 @@ impl BulkFile {
         Ok(())
     }
 
-    /// Sends dirty pages to the disk without a journal commit. Returns false if that is not supported.
+    /// Starts writeback of the dirty pages, and waits for it if `mode` says so, without a journal commit. Returns
+    /// false if `sync_file_range` is not usable here.
     fn write_back(&self, mode: WritebackMode) -> io::Result<bool> {
         if !self.has_range_writeback {
             return Ok(false);

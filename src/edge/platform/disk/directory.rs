@@ -161,7 +161,8 @@ impl DiskError {
     }
 }
 
-/// See [`DiskError::is_unreadable`]. ext4 and XFS report a failed checksum as `EBADMSG` or `EUCLEAN`.
+/// True if a file is missing or truncated, or could not be read from the disk. ext4 and XFS report a failed
+/// checksum as `EBADMSG` or `EUCLEAN`.
 pub(super) fn is_unreadable(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
         || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN))
@@ -181,8 +182,8 @@ impl Error for DiskError {
     }
 }
 
-/// Returns true if `member/snap/db` was deleted from a directory that has been served. With etcd, deleting `snap`
-/// and `wal` deletes the data.
+/// True if a server has run with this directory, and the placeholder at `member/snap/db` was deleted since. The
+/// operator may have meant to delete the data, because with etcd, deleting `snap` and `wal` does that.
 pub fn is_placeholder_deleted_after_serving(data_dir: &Path) -> bool {
     placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
@@ -278,7 +279,7 @@ impl DataDirectory {
         data
     }
 
-    /// The WAL in its default location, if the directory was never served.
+    /// The WAL's default location, or `None` once a server has run with this directory and recorded its WAL path.
     fn unserved_log(&self) -> Option<LogFiles> {
         let inner = LogFiles { path: self.log_note.with_file_name("log"), ..self.log.clone() };
         (!is_there(&self.log_note)).then_some(inner)
@@ -290,12 +291,12 @@ impl DataDirectory {
         self.has_checked_members() && self.unserved_log().is_some()
     }
 
-    /// The unserved WAL, if startup would move it to `--wal-dir`.
+    /// The WAL that an import left in the default location, if startup has yet to move it to `--wal-dir`.
     fn imported_log(&self) -> Option<LogFiles> {
         self.unserved_log().filter(|inner| imported_log::needs_move(inner, &self.log))
     }
 
-    /// Checks that no other WAL is used instead of the one that an import wrote.
+    /// Fails if the data was just imported, but the WAL directory in use holds another WAL than the import wrote.
     ///
     /// # Errors
     /// [`DiskError::OutdatedLog`].
@@ -322,7 +323,7 @@ impl DataDirectory {
         self.write_log_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))
     }
 
-    /// Durably writes the WAL's absolute path to the file `note`, unless it is already there.
+    /// Durably writes the WAL's absolute path to the file `note`, unless the file already has that path.
     fn write_log_path(&self, note: &Path) -> Result<(), DiskError> {
         let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());
         if read_path(note)?.as_ref() == Some(&path) {
@@ -372,8 +373,8 @@ impl DataDirectory {
         &self.warnings
     }
 
-    /// Returns the WAL's path when the directory was last served, or `None` if it never was. The data is
-    /// incomplete without that WAL, and before the first checkpoint nothing else would reveal that it is missing.
+    /// The WAL directory that the last server recorded, or `None` if none has run here. The data is incomplete
+    /// without that WAL, and before the first checkpoint nothing else would reveal that it is missing.
     pub fn former_log(&self) -> Result<Option<PathBuf>, DiskError> {
         read_path(&self.log_note)
     }
@@ -387,7 +388,7 @@ impl DataDirectory {
         Ok(imported_log::are_distinct_wals(&former, &self.log).then_some(former.path))
     }
 
-    /// Records the WAL's path. From then on the directory is not served without that WAL.
+    /// Durably records the WAL's path, so that later starts can detect that the WAL is missing.
     pub fn note_log(&self) -> Result<(), DiskError> {
         self.write_log_path(&self.log_note)
     }
@@ -410,8 +411,8 @@ impl DataDirectory {
         removed.map_err(|error| DiskError::Failed { action: "remove", path, error })
     }
 
-    /// The note that this data comes from a restore, a recovery or a forced start, and has had a single voter
-    /// since. It belongs to this data, and moves with it.
+    /// The marker file that exists if this data comes from a restore, a recovery or a forced start, and has had a
+    /// single voter since. It is inside etchd's own directory, so it moves with the data.
     pub fn restored_note(&self) -> NoteFile {
         NoteFile(self.log_note.with_file_name(RESTORED_NOTE))
     }
@@ -438,7 +439,7 @@ impl DataDirectory {
         CorruptionEvidence::new(home, self.files.path(), self.log.path())
     }
 
-    /// Returns the directory for snapshots from peers.
+    /// The directory that stores a snapshot received from a peer.
     pub fn received(&self) -> &ReceivedFiles {
         &self.received
     }
@@ -463,12 +464,12 @@ impl DataDirectory {
         self.installer = Some(installer);
     }
 
-    /// Returns a receiver for snapshots from peers, if they can be installed.
+    /// A new runner for the jobs that store a peer's snapshot, or `None` if no installer is set.
     pub(super) fn receive_runner(&self) -> Option<ReceiveRunner> {
         Some(ReceiveRunner::new(self, self.installer.clone()?))
     }
 
-    /// Returns a function that wraps an I/O error on a checkpoint file.
+    /// Returns a `map_err` closure that reports a failure to do `action` on the checkpoint file `name`.
     pub fn file_failed<E: Into<io::Error>>(
         &self,
         action: &'static str,
@@ -500,9 +501,8 @@ impl DataDirectory {
         self.log.assumed_kind = Some(kind);
     }
 
-    /// Returns the descriptors of the lock files. A ring that registers them keeps the locks until its last
-    /// write has reached the disk, even if the process is killed. The kernel releases an ordinary lock at
-    /// once, but the files of a ring only together with the ring.
+    /// The descriptors of the lock files, to register with io_uring. If the process is killed, the ring then holds
+    /// the locks until its last write has reached the disk. Otherwise the kernel would release them at once.
     pub(crate) fn lock_descriptors(&self) -> Vec<RawFd> {
         self.locks.iter().map(AsRawFd::as_raw_fd).collect()
     }

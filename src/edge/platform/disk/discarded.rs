@@ -21,7 +21,7 @@ impl TrashDir {
         TrashDir { directory: home.join(DISCARDED) }
     }
 
-    /// Moves a directory or file here if it exists, or deletes it at once if the move fails.
+    /// Moves a directory or file into the trash if it exists, or deletes it at once if the move fails.
     pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
         if !directory.exists() {
             return Ok(());

@@ -15,7 +15,8 @@ use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 /// The identity written at shutdown. It matches every copy.
 const ANY_FILE: [u8; 24] = [0; 24];
 
-/// The inode number, plus the creation time because inode numbers are reused.
+/// Bytes that distinguish a file from its copies: the inode number, plus the creation time because inode numbers
+/// are reused.
 fn identity(file: &File) -> io::Result<Vec<u8>> {
     let metadata = file.metadata()?;
     let created = metadata.created().unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -23,8 +24,8 @@ fn identity(file: &File) -> io::Result<Vec<u8>> {
 }
 
 impl LogFiles {
-    /// Returns the mark, unless it is missing or unreadable. Its `is_copy` is set if the file was copied from a
-    /// running member.
+    /// Reads the record of where the WAL ends, or returns `None` if it is missing or unreadable. Its `is_copy` is
+    /// set if the file was copied from a running member.
     pub fn read_end_mark(&self) -> Option<EndMark> {
         let mut file = File::open(self.path.join(END_MARK_FILE)).ok()?;
         let mut content = [0; EndMark::BYTES + ANY_FILE.len()];
@@ -35,7 +36,8 @@ impl LogFiles {
         Some(mark)
     }
 
-    /// Overwrites the mark durably. `is_last` is true at shutdown. Does nothing if syncs are off, because no part
+    /// Durably overwrites the record of where the WAL ends. With `is_last` (at shutdown) it omits the file's
+    /// identity, so that copies of the file count as the original. Does nothing if syncs are off, because no part
     /// of the WAL is then known to be durable.
     pub(super) fn write_end_mark(&self, mark: &[u8], is_last: bool) -> io::Result<()> {
         if self.syncs == SyncPolicy::Off {

@@ -53,19 +53,20 @@ fn parts(evidence: &Path) -> [PathBuf; 2] {
     [CHECKPOINTS, "log"].map(|name| evidence.join(MEMBER).join(OWN).join(name))
 }
 
-/// The values of the report's `keep:` lines, or `None` while the data is still being moved.
+/// The `keep:` values in a `corrupt.N` directory's report, which name the files to preserve after the repair.
+/// `None` if there is no report yet, because the data is still being moved.
 fn keep_lines(evidence: &Path) -> Option<Vec<String>> {
     let report = fs::read_to_string(evidence.join(REPORT)).ok()?;
     Some(report.lines().filter_map(|line| line.strip_prefix(KEEP)).map(str::to_owned).collect())
 }
 
-/// True if this is the evidence of a hash mismatch, which is kept whole.
+/// True if this `corrupt.N` directory was created for a hash mismatch. All its files are then kept.
 fn is_mismatch(evidence: &Path) -> bool {
     keep_lines(evidence).is_some_and(|kept| kept == [EVERYTHING])
 }
 
-/// The files that are deleted once the repair is complete. These are all but the manifests, the state files and
-/// those that the report names.
+/// The files in a `corrupt.N` directory that are deleted once the repair is complete: all except manifests, state
+/// files and those that the report names. Empty after a hash mismatch, or without a report.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
     let Some(kept) = keep_lines(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
     let is_small =
@@ -85,7 +86,7 @@ impl CorruptionEvidence {
         CorruptionEvidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.to_owned()] }
     }
 
-    /// The two copies of the marker. Either proves a repair if the other is lost.
+    /// The paths of the repair marker's two copies. Either shows that a repair has begun if the other is lost.
     pub fn marker_paths(&self) -> [PathBuf; 2] {
         [self.sources[1].join(StoredFile::Wal(REPAIR_SEGMENT).to_string()), self.home.join(MARKER)]
     }
@@ -104,7 +105,7 @@ impl CorruptionEvidence {
         self.marker_paths().into_iter().filter(|path| is_there(path)).map(read).collect()
     }
 
-    /// Replaces both copies of the marker durably, or removes them.
+    /// Durably writes both copies of the repair marker, or removes them if `content` is `None`.
     pub fn write_marker(&self, content: Option<&[u8]>) -> io::Result<()> {
         self.marker_paths().iter().try_for_each(|path| match content {
             Some(content) => write_file(path, content),
@@ -117,7 +118,7 @@ impl CorruptionEvidence {
         remove_if_there(&self.sources[0].join(RESERVE))
     }
 
-    /// All evidence directories, oldest first.
+    /// The `corrupt.N` directories, oldest first.
     pub fn directories(&self) -> Vec<PathBuf> {
         self.numbered().into_iter().map(|(_, path)| path).collect()
     }
@@ -131,7 +132,8 @@ impl CorruptionEvidence {
         numbered
     }
 
-    /// Creates the next directory, or completes the one that a crash has left without a report.
+    /// Creates the next `corrupt.N` directory and returns its path. If a crash left the last one without a report,
+    /// that one is reused.
     fn create_next_directory(&self) -> io::Result<PathBuf> {
         let number = match self.numbered().pop() {
             Some((number, path)) => number.saturating_add(u64::from(is_there(&path.join(REPORT)))),
@@ -207,7 +209,8 @@ impl CorruptionEvidence {
         Ok(())
     }
 
-    /// The intact revision files, which may be deleted to free space for a verified snapshot.
+    /// The uncorrupted revision files in all `corrupt.N` directories. They may be deleted to free space for a
+    /// verified snapshot.
     pub fn intact_records(&self) -> Vec<PathBuf> {
         let files = self.directories().into_iter().flat_map(|evidence| intact_files(&evidence));
         files.filter(|path| path.extension().is_some_and(|extension| extension == "records")).collect()

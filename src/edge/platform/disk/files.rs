@@ -114,9 +114,9 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Reads a record segment into the same kind of memory that it was written from, or maps it if `maps_with`
-    /// provides a scan buffer. Reads `bytes` bytes, or one more if the file is longer. `scan` sees each chunk
-    /// while it is still in the CPU cache.
+    /// Loads a record segment: into the store's memory, or as a file mapping if `maps_with` is a buffer to scan the
+    /// file through and mapping is possible. Reads `bytes` bytes, or one more if the file is longer. `scan` sees
+    /// each chunk while it is still in the CPU cache.
     fn read_image(
         &self,
         name: FileName,
@@ -147,8 +147,8 @@ impl DataFiles {
         read().map_err(|error| DiskError::Failed { action: "read", path: path.clone(), error })
     }
 
-    /// Maps a segment's file over its memory, unless the file is missing or differs in size. The memory must come
-    /// from [`STORE_PAGES`].
+    /// Replaces the memory of `image` with a mapping of its checkpoint file, so that the kernel can evict it. Does
+    /// nothing if the file is missing or differs in size. The memory must come from [`STORE_PAGES`].
     ///
     /// # Errors
     /// The file can't be opened.
@@ -166,8 +166,8 @@ impl DataFiles {
         }
     }
 
-    /// Writes files. Their contents are durable afterwards, their names are not. Returns how long each chunk
-    /// and the final sync took, without the pauses.
+    /// Writes and fsyncs a batch of files, but not their directory. Returns how long each chunk and the final sync
+    /// took, without the throttle's pauses.
     ///
     /// # Errors
     /// A write or a sync failed. All files of the batch are removed then.
@@ -239,7 +239,7 @@ impl DataFiles {
         fs::rename(self.path_of(source), self.path_of(target)).map_err(classify_file_error)
     }
 
-    /// Makes the names of all files durable.
+    /// Fsyncs the checkpoint directory, which makes the names of all its files durable.
     pub fn sync_names(&self) -> Result<(), FileError> {
         match self.syncs {
             // Even `ENOSPC` counts as a failure, because the on-disk state is unknown after a failed fsync.
@@ -264,8 +264,8 @@ impl DataFiles {
     }
 }
 
-/// Scans a file through a buffer. That is cheaper than reading its mapping, and a disk error does not raise
-/// `SIGBUS`.
+/// Reads the first `bytes` bytes of a file into `buffer`, and feeds them to `scan`. That is cheaper than reading
+/// its mapping, and a disk error does not raise `SIGBUS`.
 fn scan_file(
     mut file: &File,
     bytes: usize,

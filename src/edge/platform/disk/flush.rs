@@ -44,7 +44,8 @@ pub(crate) enum DurabilityMethod {
 }
 
 impl DurabilityMethod {
-    /// Writes, and blocks until the data is durable by this method. A short write is not durable.
+    /// Writes at `offset`, blocks until the data is durable by this method, and returns the number of bytes
+    /// written. A short write is not durable.
     pub(crate) fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
         loop {
             let result = system::write_at(file.as_fd(), bytes, offset, self.write_flags());
@@ -61,7 +62,7 @@ impl DurabilityMethod {
         }
     }
 
-    /// Returns the flags of the write.
+    /// The `RWF_*` flags to pass with a write that uses this method.
     pub(crate) fn write_flags(self) -> i32 {
         match self {
             DurabilityMethod::Write => libc::RWF_DSYNC,
@@ -129,12 +130,13 @@ impl FlushSelector {
         }
     }
 
-    /// Returns the method for a blocking write, which needs no kernel worker. `None` before the first write.
+    /// The method for a blocking write on the loop's thread, which needs no kernel worker. `None` means not to
+    /// write inline yet, because it is still unknown whether `RWF_DSYNC` works.
     pub(super) fn inline_durability(&self) -> Option<DurabilityMethod> {
         self.flag_works.map(|works| if works { DurabilityMethod::Write } else { DurabilityMethod::Sync })
     }
 
-    /// Returns true until the first `RWF_DSYNC` write has completed.
+    /// True while it is unknown whether `RWF_DSYNC` works on the WAL's file system.
     pub(super) fn is_untried(&self) -> bool {
         self.flag_works.is_none()
     }
@@ -155,7 +157,7 @@ impl FlushSelector {
         }
     }
 
-    /// Adds a write to the recent ones, and returns how many of them were slow.
+    /// Records a write, and returns how many of the last 64 with the current method were slow.
     fn count_write(&mut self, is_slow: bool) -> u32 {
         self.tally.writes = self.tally.writes.saturating_add(1);
         self.tally.slow = self.tally.slow.saturating_add(u32::from(is_slow));
@@ -163,7 +165,7 @@ impl FlushSelector {
         self.slow.count_ones()
     }
 
-    /// Counts an `RWF_DSYNC` write, and begins a pause if too many of the recent ones were slow.
+    /// Counts an `RWF_DSYNC` write, and switches to `fdatasync` for a while if too many recent ones were slow.
     fn record_dsync_write(&mut self, is_slow: bool) {
         self.tolerated = self.tolerated.saturating_sub(1);
         self.quick = if is_slow { 0 } else { self.quick.saturating_add(1) };
@@ -179,8 +181,8 @@ impl FlushSelector {
         }
     }
 
-    /// Counts an `fdatasync` write during a pause. Ends the pause if its length is reached, or if `fdatasync` is
-    /// about as slow as the `RWF_DSYNC` writes in `flagged`.
+    /// Counts an `fdatasync` write while `RWF_DSYNC` is paused. Ends the pause if its length is reached, or if
+    /// `fdatasync` is about as slow as `flagged`, the `RWF_DSYNC` writes before the pause.
     fn record_fdatasync_write(&mut self, is_slow: bool, flagged: WriteTally) {
         let slow = self.count_write(is_slow);
         if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {

@@ -30,7 +30,8 @@ pub fn has_database_of_etcd(data_dir: &Path) -> bool {
     is_there(&database) && !is_placeholder(&database)
 }
 
-/// The files below `member` that have etcd's data, including those that were copied into the placeholder.
+/// The etcd data files below `member`: its database, Raft snapshots and WAL. Files that someone has copied into the
+/// placeholder directory at `snap/db` count, too.
 pub fn files_of_etcd(data_dir: &Path) -> Vec<PathBuf> {
     let (snap, wal) = (snap_dir(data_dir), default_wal_dir(data_dir));
     let database = snap.join(DATABASE);
@@ -59,9 +60,9 @@ pub fn wals_of_etcd(layout: &DataDirLayout) -> Vec<PathBuf> {
     layout.etcd_wal_dirs().into_iter().filter(|directory| has_wal_of_etcd(directory)).collect()
 }
 
-/// Blocks until no other process is taking over this directory, and excludes others until the result is dropped.
-/// The locks in etchd's own directories can't do that, because a takeover moves them. Returns `None` if the
-/// directory can't be locked.
+/// Waits for the lock that keeps other processes from converting this directory's etcd data, and holds it until the
+/// result is dropped. The locks in etchd's own directories can't do that, because a takeover moves them. Returns
+/// `None` if the directory can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
     lock_member(data_dir, Duration::MAX).ok()?
 }

@@ -29,7 +29,8 @@ fn read_generation(own: &Path) -> Option<u64> {
     fs::read_to_string(own.join(FILE)).ok()?.trim_end().parse().ok()
 }
 
-/// Returns the file that proves that an older copy has overwritten a part of the data.
+/// Detects that an older copy was unpacked over the data. If so, returns the `generation-NUMBER` file that remains
+/// of the newer data.
 pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
     let own = own_directory(data_dir);
     // The names are read first, because a running server may raise the number meanwhile.
@@ -39,7 +40,7 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
         .then_some(proof)
 }
 
-/// Returns the file that proves that the separate WAL directory is older than the rest of the data.
+/// Detects that the separate WAL directory is older than the rest of the data. If so, returns its `generation` file.
 pub fn outdated_wal(layout: &DataDirLayout) -> Option<PathBuf> {
     let wal_dir = layout.wal_dir.as_ref()?;
     // A running server may raise the number between these two reads.
@@ -47,7 +48,7 @@ pub fn outdated_wal(layout: &DataDirLayout) -> Option<PathBuf> {
     (read_generation(wal_dir)? < of_data).then(|| wal_dir.join(FILE))
 }
 
-/// False if no release after 0.6.0 has served this data.
+/// True if the data has a `generation` file, which only releases after 0.6.0 write.
 pub fn has_generation(data_dir: &Path) -> bool {
     read_generation(&own_directory(data_dir)).is_some()
 }

@@ -33,7 +33,8 @@ struct MoveDestination {
     to: PathBuf,
 }
 
-/// The destination of `snap`, followed by those of the WAL directories.
+/// Where a takeover moves etcd's files: the first entry is for `member/snap`, and the others are for its WAL
+/// directories.
 fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     let outside = data_dir.join(IMPORTED);
@@ -53,9 +54,9 @@ fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     std::iter::once((snap_dir(data_dir), "snap")).chain(wals).map(destination).collect()
 }
 
-/// Moves etcd's files to where etcd does not find them, and returns the directory with the database. The copies
-/// from an earlier takeover are renamed. `is_expendable` is false if the files may contain v2 keys that the
-/// operator has not agreed to discard.
+/// Moves etcd's files into `imported` directories, where etcd does not find them, and returns the one with the
+/// database. Those of an earlier takeover are renamed first. `is_expendable` allows deleting the files later; it is
+/// false if they may contain v2 keys that the operator has not agreed to discard.
 ///
 /// # Errors
 /// The disk has failed. Calling this again resumes the move.
@@ -102,7 +103,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
     Ok(snap.root.clone())
 }
 
-/// Durably creates the [`EXPENDABLE`] file in `root`.
+/// Durably creates the [`EXPENDABLE`] file, which allows deleting `root` later.
 fn mark_expendable(root: &Path) -> io::Result<()> {
     if !is_there(&root.join(EXPENDABLE)) {
         File::create_new(root.join(EXPENDABLE))?;

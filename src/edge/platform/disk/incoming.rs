@@ -68,13 +68,14 @@ impl TransientDatabase {
 
 /// The steps that turn a received database into the member's state. `mark` is the text that the job carries.
 pub trait SnapshotInstall: Send + Sync {
-    /// Checks a database that is converted only after Raft has accepted it, when the old WAL is gone.
+    /// Validates a database without converting it, for one that is converted only after Raft has accepted it. By
+    /// then the old WAL is gone, so corruption has to be found now.
     ///
     /// # Errors
     /// The database is corrupt.
     fn check(&self, database: &[u8], mark: &str) -> io::Result<()>;
 
-    /// Writes a durable checkpoint beside the member's own.
+    /// Converts the database to a durable checkpoint, which is stored beside the member's current one.
     ///
     /// # Errors
     /// The database is corrupt, or a write or sync failed.
@@ -83,13 +84,16 @@ pub trait SnapshotInstall: Send + Sync {
     /// Frees the memory that the last conversion has kept.
     fn discard(&self);
 
-    /// Performs [`ReceiveJob::Accept`].
+    /// Performs [`ReceiveJob::Accept`]: writes the marker file with the text `mark`, so that the next start uses
+    /// the snapshot, and replaces the WAL with an empty one.
     ///
     /// # Errors
     /// The disk is full or has failed.
     fn accept(&self, mark: &str) -> io::Result<()>;
 
-    /// Performs [`ReceiveJob::Install`].
+    /// Performs [`ReceiveJob::Install`]: makes the accepted snapshot the member's checkpoint, and loads it. With
+    /// `has_old_state`, the old state is still in memory, so this stops before any step that does not fit beside
+    /// it.
     ///
     /// # Errors
     /// The database is corrupt, or the disk is full or has failed.
@@ -123,7 +127,7 @@ pub struct ReceiveRunner {
 }
 
 impl ReceiveRunner {
-    /// Receives into [`DataDirectory::received`].
+    /// Creates a runner that stores snapshots in [`DataDirectory::received`].
     pub fn new(data: &DataDirectory, installer: Arc<dyn SnapshotInstall>) -> ReceiveRunner {
         let (files, evidence) = (data.received().clone(), data.evidence());
         ReceiveRunner { files, evidence, installer, buffer: ReceiveBuffer::Empty, outgrown: 0 }
@@ -154,7 +158,8 @@ impl ReceiveRunner {
     }
 
     /// Discards any earlier snapshot, and creates the directory for a new one. Fails if there is no memory for the
-    /// transfer, or if `follows_failure` is set and the memory limit is still too low for the last database.
+    /// transfer. If this is a retry (`follows_failure`), it also fails if the last database did not fit in memory
+    /// and the limit has not been raised since.
     fn begin(&mut self, follows_failure: bool) -> io::Result<()> {
         self.discard()?;
         let memory = memory::measure();
@@ -233,7 +238,9 @@ impl ReceiveRunner {
         sync_parent(self.files.directory())
     }
 
-    /// Makes the file durable. Returns the database if the disk could never hold it next to its conversion.
+    /// Fsyncs the received database, and checks that it fits in memory. If the disk can hold both it and its
+    /// converted form, this validates it and returns `None`. Otherwise it unlinks the file and returns it, to be
+    /// converted now while its space is freed.
     fn finish_file(&mut self, file: BulkFile, mark: &str) -> io::Result<Option<TransientDatabase>> {
         sync_together(&[file])?;
         let file = File::options().read(true).write(true).open(self.files.database())?;

@@ -32,7 +32,7 @@ pub(super) struct InlineWrites {
 }
 
 impl InlineWrites {
-    /// Creates a counter that has already seen enough fast writes.
+    /// Creates a counter that allows inline writes from the start.
     #[cfg(test)]
     pub(super) fn assumed() -> InlineWrites {
         InlineWrites { writes: INLINE_WRITE_THRESHOLD }
@@ -43,12 +43,12 @@ impl InlineWrites {
         self.writes >= INLINE_WRITE_THRESHOLD
     }
 
-    /// Records that something arrived during a write, or that several writes were in flight.
+    /// Suspends inline writes, because other work arrived during a write or several writes were in flight.
     pub(super) fn record_contention(&mut self) {
         self.writes = 0;
     }
 
-    /// Records how long a write took.
+    /// Records how long a write took. A fast one counts towards allowing inline writes, and a slow one suspends them.
     pub(super) fn record_write(&mut self, time: Duration) {
         let is_quick = time < Duration::from_nanos(INLINE_WRITE_NANOSECONDS_MAX);
         self.writes = if is_quick {

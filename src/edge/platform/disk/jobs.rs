@@ -73,7 +73,7 @@ impl FileThreads {
         jobs.try_send((token, job, throttle)).expect("the loop has few jobs at a time, and the threads live");
     }
 
-    /// Returns a result, if there is one.
+    /// The token, the result and the checkpoint write durations of a finished job, or `None` if none is ready.
     pub(crate) fn try_next_result(&self) -> Option<JobDone> {
         self.results.as_ref()?.try_recv().ok()
     }

@@ -63,8 +63,9 @@ pub struct DataDirLayout {
 }
 
 impl DataDirLayout {
-    /// Inspects the directories without changing them. `flag` is the value of `--wal-dir`. Normally, the WAL is
-    /// separate if etcd's WAL directory is outside `member`, is on another mount, or already has etchd's segments.
+    /// Works out where the WAL is, without changing anything. `flag` is the value of `--wal-dir`. Normally, etchd
+    /// uses etcd's WAL directory if that is outside `member`, is on another mount, or already has etchd's segments.
+    /// Otherwise the WAL is in etchd's own directory.
     pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> DataDirLayout {
         let member = data_dir.join(MEMBER);
         let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
@@ -90,7 +91,8 @@ impl DataDirLayout {
         std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
     }
 
-    /// The database, if it is a symlink or a mount point, which a placeholder could not replace permanently.
+    /// The path of `member/snap/db` if it is a symlink or a mount point, and otherwise `None`. A takeover could not
+    /// permanently replace such a file with the placeholder.
     pub fn detached_database(&self) -> Option<PathBuf> {
         let snap = snap_dir(&self.data_dir);
         Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))
@@ -107,13 +109,14 @@ pub fn default_wal_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("wal")
 }
 
-/// The candidates for [`home`] in the current layout, innermost first.
+/// The two directories that [`home`] chooses from in the current layout: `member/snap` and `member`.
 pub(super) fn homes(data_dir: &Path) -> [PathBuf; 2] {
     [snap_dir(data_dir), data_dir.join(MEMBER)]
 }
 
-/// Returns the parent of etchd's directories, whether or not they exist yet. It is normally `member`. It is
-/// `member/snap` if that is in use or on its own volume, and the data directory in the former layout.
+/// The directory that contains `etchd/` and its siblings, whether or not they exist yet. It is normally `member`.
+/// It is `member/snap` if they are already there or that is on its own volume, and the data directory itself in the
+/// layout of releases up to 0.3.
 pub fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) {
         return data_dir.to_owned();
@@ -124,12 +127,13 @@ pub fn home(data_dir: &Path) -> PathBuf {
     if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }
 }
 
-/// Returns the directory with the lock, the WAL and the checkpoints. It need not exist.
+/// The `etchd` directory, which has the lock, the checkpoints and normally the WAL. It need not exist.
 pub fn own_directory(data_dir: &Path) -> PathBuf {
     home(data_dir).join(OWN)
 }
 
-/// Returns true if the member's data is not below `member`.
+/// True for the layout of releases up to 0.3, with etchd's data directly in the data directory instead of below
+/// `member`.
 pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
     let is_data =
@@ -149,6 +153,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
+/// The relative target of the `etchd` symlink that releases up to 0.6 created.
 fn link_target() -> PathBuf {
     Path::new(MEMBER).join(OWN)
 }

@@ -30,8 +30,8 @@ pub fn load_workers(bytes: u64) -> Workers {
     Workers::new(threads, |threads, work| on_threads(threads, &|| load_into_huge_pages(work)))
 }
 
-/// Runs `load`, which builds about `bytes` bytes of records on this thread, with huge pages if that is large
-/// enough.
+/// Runs `load`, which builds about `bytes` bytes of records on this thread. If that is large enough, the store's
+/// memory comes from huge pages meanwhile.
 pub fn while_loading<T>(bytes: u64, load: impl FnOnce() -> T) -> T {
     if bytes < HUGE_PAGES_FROM_BYTES as u64 { load() } else { load_into_huge_pages(load) }
 }

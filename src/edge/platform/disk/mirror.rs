@@ -43,7 +43,7 @@ pub struct WalMirror {
     records: Vec<u8>,
 }
 
-/// Returns true if the directory looks like etcd's data but is a mirror.
+/// True if `member/wal` holds the copy that `--mirror-wal` writes, rather than a real etcd WAL.
 pub fn is_mirrored(data_dir: &Path) -> bool {
     let note = read_note(&data_dir.join("member").join(MIRROR_NOTE));
     note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
@@ -98,7 +98,7 @@ impl WalMirror {
     }
 }
 
-/// Creates the file with its header.
+/// Creates the mirror's WAL file with its header, and the note that marks it as a mirror.
 fn begin(path: &Path, identity: WalIdentity) -> io::Result<(File, EtcdWalWriter)> {
     let directory = path.parent().expect("it is in a folder");
     let member = directory.parent().expect("and that in another");

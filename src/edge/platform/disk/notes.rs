@@ -28,6 +28,7 @@ impl NoteKind {
     pub(super) const ALL: [NoteKind; 5] =
         [NoteKind::Verdict, NoteKind::ForcedStart, NoteKind::Quota, NoteKind::Expiry, NoteKind::Repairs];
 
+    /// The note's file name.
     pub(super) fn name(self) -> &'static str {
         match self {
             NoteKind::Verdict => "shadow.json",
@@ -38,7 +39,7 @@ impl NoteKind {
         }
     }
 
-    /// The file in this data directory. It need not exist.
+    /// The file of this note in a data directory. It need not exist.
     pub fn file(self, data_dir: &Path) -> NoteFile {
         NoteFile(home(data_dir).join(self.name()))
     }

@@ -14,7 +14,7 @@ pub fn is_there(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// The absolute path without symlinks, as far as it exists.
+/// The absolute path, with the symlinks resolved in the part of it that exists.
 fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let real = |known: &Path| Some(known.canonicalize().ok()?.join(path.strip_prefix(known).ok()?));
@@ -27,8 +27,8 @@ pub fn is_inside(path: &Path, directory: &Path) -> bool {
     resolved(path).starts_with(resolved(directory))
 }
 
-/// Identifies the mount that has `path`, or would have it. Bind mounts differ only in the mount ID, and btrfs
-/// subvolumes only in the device.
+/// The device number and mount ID of `path`, or of its nearest existing ancestor. Both are needed: bind mounts
+/// differ only in the mount ID, and btrfs subvolumes only in the device.
 fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
     let open = |path| OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path).ok();
     let path = resolved(path);
@@ -37,15 +37,16 @@ fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
     Some((file.metadata().ok()?.dev(), system::field(&info, "mnt_id:")))
 }
 
-/// True if a symlink or a mount point takes `path` out of the storage of `directory`. Either may then outlive
-/// the other, and no rename works between them.
+/// True if `path` is a dangling symlink, resolves to somewhere outside `directory`, or is on another mount. Either
+/// may then outlive the other, and a rename between them may fail.
 pub(super) fn is_apart(path: &Path, directory: &Path) -> bool {
     path.is_symlink() && !path.exists()
         || !is_inside(path, directory)
         || mount_of(path) != mount_of(directory)
 }
 
-/// True if a file in `directory` is a mount point. The device is ignored, because on overlayfs it is the layer's.
+/// True if `file`, an entry of `directory`, is a mount point. Only mount IDs are compared, because on overlayfs a
+/// file reports the device of its layer.
 pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
     mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
 }
@@ -125,7 +126,7 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
     sync_parent(from)
 }
 
-/// Renames a directory to the first free name of `NAME.1`, `NAME.2` and so on, and returns that.
+/// Renames a directory to the first free name of `NAME.1`, `NAME.2` and so on, and returns the new path.
 pub(super) fn rename_to_numbered(path: &Path) -> io::Result<PathBuf> {
     let mut names = (1_u64..).map(|number| with_suffix(path, &format!(".{number}")));
     let aside = names.find(|name| !is_there(name)).expect("numbers do not end");

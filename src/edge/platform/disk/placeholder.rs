@@ -65,25 +65,26 @@ fn placeholder_path(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join(DATABASE)
 }
 
-/// Returns true if a placeholder says that the data belongs to etchd. A file named `member` counts as one.
+/// True if `member/snap/db` is etchd's placeholder, which stops etcd from starting here. A regular file named
+/// `member` counts as one, too.
 pub fn has_placeholder(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).is_file() || is_placeholder(&placeholder_path(data_dir))
 }
 
-/// Returns true if a release with the former layout was the last to start here. Each release writes its own
-/// note at a start.
+/// True if the placeholder has the text of a release up to 0.3. Each release rewrites that text at startup, so such
+/// a release was the last to start here.
 pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
     begins_with(&placeholder_path(data_dir), EARLIER)
 }
 
-/// True if a release up to 0.6.0 has written the marker.
+/// True if `member/etchd-mirror` has the text that releases up to 0.6.0 wrote.
 pub(super) fn has_earlier_marker(data_dir: &Path) -> bool {
     let text = fs::read_to_string(data_dir.join(MEMBER).join(MIRROR_NOTE));
     text.is_ok_and(|text| text.starts_with("No data of etcd"))
 }
 
-/// True if a placeholder existed and was deleted. Earlier releases wrote the marker even if they failed to write
-/// the placeholder.
+/// True if the placeholder is gone although `member/etchd-mirror` shows that it was written. That file proves
+/// nothing if it is from a release up to 0.6.0, which wrote it even after failing to write the placeholder.
 pub(super) fn is_deleted(data_dir: &Path) -> bool {
     is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
         && !is_mirrored(data_dir)
@@ -98,7 +99,7 @@ pub(super) fn is_placeholder(path: &Path) -> bool {
     path.is_dir() || begins_with(path, BELONGS)
 }
 
-/// The foreign files inside a placeholder directory.
+/// The files that someone else has put into a placeholder directory: all except its README.
 pub(super) fn added_files(placeholder: &Path) -> Vec<PathBuf> {
     entries(placeholder, |name| !name.starts_with(README))
 }
@@ -119,7 +120,9 @@ fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
     if fs::read(path).is_ok_and(|found| found == text.as_bytes()) { Ok(()) } else { write_file(path, text) }
 }
 
-/// Writes whatever is missing or outdated. An etcd database, a mirror and a foreign file are left alone.
+/// Creates or updates the placeholder at `member/snap/db`, which stops etcd from starting here, along with
+/// `member/etchd-mirror` and `member/wal`. Does nothing if there is a WAL mirror, an etcd database or another
+/// foreign file in the way.
 ///
 /// # Errors
 /// The disk is full or has failed. Calling this again resumes the work.

@@ -50,7 +50,8 @@ impl ReceivedFiles {
         sync_directory(&self.directory)
     }
 
-    /// Replaces the member's checkpoints by the converted one. Its `manifest` stays here until that is complete.
+    /// Replaces the member's checkpoints with the one converted from the snapshot. Its `manifest` file leaves the
+    /// snapshot's directory last, so it shows that the replacement is incomplete.
     pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
         let [converted, own] = [&self.directory, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
         if !is_apart(&own, self.home()) {
@@ -71,8 +72,9 @@ impl ReceivedFiles {
         sync_directory(&converted)
     }
 
-    /// Resolves an install in which a release up to 0.6 was killed while it exchanged etchd's whole directory. If
-    /// the new directory is in place, the snapshot is unmarked. Otherwise the old directory is moved back.
+    /// Recovers from a snapshot install by a release up to 0.6 that was killed while it swapped the `etchd`
+    /// directory. If the new directory is in place, this removes the snapshot's marker. Otherwise it moves the old
+    /// directory back.
     pub fn resolve_exchange(&self) -> io::Result<()> {
         let own = self.directory.with_file_name(OWN);
         let former = self.directory.with_file_name(UNFINISHED_IMPORT).join(REPLACED);
@@ -83,7 +85,8 @@ impl ReceivedFiles {
         }
     }
 
-    /// Removes the directory and the data that it replaced, mostly in the background.
+    /// Moves the snapshot's directory to the trash, and empties the trash in the background, including the data
+    /// that the snapshot replaced.
     pub fn clear(&self) -> io::Result<()> {
         let discarded = self.trash();
         discarded.add(&self.directory)?;
@@ -120,7 +123,7 @@ impl ReceivedFiles {
         system::available_bytes(File::open(&self.directory)?.as_fd())
     }
 
-    /// The additional disk space needed to convert the rest of the database.
+    /// How many bytes of free disk space are lacking to convert the rest of the database; 0 if there is enough.
     ///
     /// # Errors
     /// The database is missing, or free space can't be measured.
@@ -130,24 +133,26 @@ impl ReceivedFiles {
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
 
-    /// The disk space that deleting the records of the old state would free, also if a repair has set it aside.
+    /// The disk space that deleting the member's old revision files would free, including the intact ones that a
+    /// repair has moved to `evidence`.
     pub fn reclaimable_bytes(&self, evidence: &CorruptionEvidence) -> u64 {
         self.freed_by([records_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
     }
 
-    /// The size of the files, except those on another file system or with hard links.
+    /// The bytes that deleting these files would free here. Those on another file system or with further hard links
+    /// do not count.
     fn freed_by(&self, files: Vec<PathBuf>) -> u64 {
         let device = fs::metadata(&self.directory).map(|directory| directory.dev()).ok();
         let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
         files.filter(|file| Some(file.dev()) == device && file.nlink() == 1).map(|file| file.len()).sum()
     }
 
-    /// Writes the marker atomically and durably.
+    /// Atomically and durably writes the marker file, which declares the snapshot complete and valid.
     pub fn set_mark(&self, text: &str) -> io::Result<()> {
         write_file(&self.directory.join(MARK), text)
     }
 
-    /// Returns the text of the marker, if there is one.
+    /// The text of the marker file, or `None` if the snapshot is not marked as complete.
     pub fn mark(&self) -> io::Result<Option<String>> {
         read_note(&self.directory.join(MARK))
     }

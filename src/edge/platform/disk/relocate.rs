@@ -64,8 +64,8 @@ pub struct Relocation {
 type OnStep<'a> = &'a mut dyn FnMut(&'static str);
 
 impl Relocation {
-    /// Takes the lock of a directory. Returns `None` if there is nothing to move. Also clears the destination of an
-    /// earlier copy or an outdated state.
+    /// Locks a directory whose data must move below `member`, or returns `None` if it need not. Also clears the
+    /// destination of an earlier copy or of outdated data.
     ///
     /// # Errors
     /// A server is using the directory, or it has two different states (see [`has_two_states`]).
@@ -85,7 +85,7 @@ impl Relocation {
         Ok(Some(relocation))
     }
 
-    /// Returns true if the data probably has to be copied, which takes long.
+    /// True if `member` is on another device, so that the move probably needs a slow copy instead of a rename.
     pub fn is_long(&self) -> bool {
         device(&self.member).is_ok_and(|member| device(&self.from).is_ok_and(|from| from != member))
     }
@@ -116,9 +116,9 @@ impl Relocation {
         Ok(RelocationOutcome::Moved)
     }
 
-    /// Clears the destination: deletes an identical copy, or renames one that an earlier release has outdated. Any
-    /// other data there is an error. This must precede rewriting the note, which shows which of two states is
-    /// newer.
+    /// Clears `member/etchd`: deletes it if it is an identical copy, or renames it if a release up to 0.3 has run
+    /// since. Any other data there is an error. This must precede rewriting the placeholder, whose text shows which
+    /// release ran last.
     fn clear_destination(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
@@ -158,8 +158,8 @@ impl Relocation {
         remove_if_there(&unfinished)
     }
 
-    /// Rewrites the note, moves `imported` out of etchd's directory, and removes leftovers. Fails first if the data
-    /// is behind a symlink or a mount point.
+    /// Rewrites the placeholder, moves `imported` out of etchd's directory, and removes leftovers. Fails first if
+    /// the data is behind a symlink or a mount point.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
@@ -220,9 +220,9 @@ impl Relocation {
     }
 }
 
-/// Returns true if the old and the new location hold different data, and it is unknown which is current. That
-/// happens only if one was put there by hand. If the note is from an earlier release, that release ran last, and
-/// it serves only the old location.
+/// True if `etchd` and `member/etchd` hold different data, and it is unknown which is current. That happens only if
+/// one was put there by hand. It is known if the placeholder is from a release up to 0.3: that release ran last,
+/// and uses only `etchd`.
 pub fn has_two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)
@@ -231,8 +231,8 @@ pub fn has_two_states(data_dir: &Path) -> bool {
         && !are_equal(&from, &to).unwrap_or(false)
 }
 
-/// Returns true if `member` was deleted from a directory with the former layout, which does not delete its
-/// data.
+/// True if `member` was deleted but the data remains, because the layout of releases up to 0.3 keeps it outside
+/// `member`.
 pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_placeholder(data_dir) && !is_there(&data_dir.join(MEMBER))
 }

@@ -40,7 +40,8 @@ const WAL_SPACE_BYTES: u64 = 128 << 20;
 /// bbolt grows its file in steps of this size.
 const DATABASE_SPACE_BYTES: u64 = 16 << 20;
 
-/// True if neither server can start until a rollback is run again.
+/// True if a rollback to etcd has begun to move etchd's data away, but has not installed etcd's database yet.
+/// Neither server can start until the rollback is run again.
 pub fn is_rolling_back(data_dir: &Path) -> bool {
     let has_begun = |retired: PathBuf| is_there(&partial_path(&retired)) || is_there(&retired);
     // Once the two are swapped, the placeholder directory has the name of the staged database.
@@ -48,7 +49,7 @@ pub fn is_rolling_back(data_dir: &Path) -> bool {
         && homes(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
 }
 
-/// Removes staged files, which are outdated once etchd has run again.
+/// Removes the files that a rollback has staged for etcd. They are outdated once etchd has run again.
 pub(super) fn discard_staged(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     let [snap, wal] = [snap_dir(data_dir), default_wal_dir(data_dir)];
     for parent in [&*snap, &*wal].into_iter().chain(wal_dir) {
@@ -98,7 +99,7 @@ impl RollbackDirectory {
         })
     }
 
-    /// The directories that keep the replaced files.
+    /// The existing `rolled-back` directories, which keep the files that a rollback replaced.
     pub fn backups(&self) -> Vec<PathBuf> {
         [&self.member, &self.snap, &self.wal]
             .into_iter()
@@ -107,7 +108,7 @@ impl RollbackDirectory {
             .collect()
     }
 
-    /// Writes etcd's files and retires etchd's. [`RollbackDirectory::finish`] has to follow.
+    /// Stages etcd's files, and moves etchd's data to `rolled-back`. [`RollbackDirectory::finish`] has to follow.
     ///
     /// # Errors
     /// Space is short or the disk has failed. etchd can still start, unless [`is_rolling_back`] is true.
@@ -230,7 +231,7 @@ impl RollbackDirectory {
     }
 }
 
-/// Moves etchd's directory to where no server finds it, or finishes such a move.
+/// Moves `etchd` to `rolled-back` inside `home`, where no server finds it, or finishes such a move.
 fn retire(home: &Path) -> Result<(), DiskError> {
     let own = home.join(OWN);
     move_directory(&own, &home.join(ROLLED_BACK)).map_err(failed("move", &own))
@@ -240,6 +241,7 @@ fn retire(home: &Path) -> Result<(), DiskError> {
 struct FileOwner(Metadata);
 
 impl FileOwner {
+    /// Reads the owner and mode of a directory that the server has created.
     fn of(directory: &Path) -> io::Result<FileOwner> {
         directory.metadata().map(FileOwner)
     }

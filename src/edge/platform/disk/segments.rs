@@ -179,7 +179,8 @@ impl LogFiles {
         recycle().map_err(classify_file_error)
     }
 
-    /// Like `recycle_segment`, but with the error type that startup needs.
+    /// Renames the obsolete segment `old` to `number` like `recycle_segment`, but with the error type that startup
+    /// needs.
     pub fn reuse_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
         self.recycle_segment(old, number).map_err(|error| DiskError::Failed {
             action: "use WAL segment",
@@ -231,7 +232,7 @@ impl LogFiles {
         self.sync_if_enabled(&File::open(&self.path)?)
     }
 
-    /// Opens a segment for WAL writes, with O_DIRECT if the file system supports it.
+    /// Opens a segment for WAL writes, with O_DIRECT if syncs are on and the file system supports it.
     pub(crate) fn open_segment(&self, number: u64) -> io::Result<SegmentFile> {
         let path = self.segment_path(number);
         let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);

@@ -27,6 +27,7 @@ pub(super) struct WalPacer {
 }
 
 impl WalPacer {
+    /// Records a WAL write's size and latency, and publishes the resulting pacing to the file I/O threads.
     pub(super) fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.pacing.note_wal_write(bytes, took, now);
         // The loop must not wait for a preempted thread. The next write publishes this one, too.
@@ -35,13 +36,13 @@ impl WalPacer {
         }
     }
 
-    /// The throttle for a job that becomes urgent after `urgent_after` more bytes of WAL.
+    /// Creates the throttle for a file job that becomes urgent once `urgent_after` more bytes of WAL are written.
     pub(super) fn throttle(&self, urgent_after: u64) -> JobThrottle {
         let urgent_at = self.pacing.wal_bytes().saturating_add(urgent_after);
         JobThrottle { shared: Arc::clone(&self.shared), urgent_at }
     }
 
-    /// Fails all further steps, so that a long job does not delay a shutdown.
+    /// Makes every further throttled step of any job fail, so that a long job does not delay a shutdown.
     pub(super) fn cancel(&self) {
         self.shared.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -55,8 +56,8 @@ pub struct JobThrottle {
 }
 
 impl JobThrottle {
-    /// Runs one step of I/O, which is given its size in bytes, and pauses if the WAL needs that. Returns how long
-    /// the step took. Fails without running it once the jobs are cancelled.
+    /// Calls `step` with the number of bytes that it may write, and then sleeps if WAL writes need the disk.
+    /// Returns how long `step` took. Fails without calling it once the jobs are cancelled.
     pub(super) fn step(&self, step: impl FnOnce(usize) -> io::Result<()>) -> io::Result<Duration> {
         let begun = Clock.now();
         let pace = self.pacing()?.pace(self.urgent_at, begun);

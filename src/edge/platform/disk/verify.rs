@@ -18,7 +18,8 @@ use etchd_stdx::append::BufAppender;
 use etchd_stdx::limits::files::WRITE_BYTES;
 use etchd_store::files::StoredFile;
 
-/// Checks that a file holds what was written. For `bytes`, see [`etchd_store::files::FileJob::Check`].
+/// Reads a file from the disk and checks that it is not corrupt. As in [`etchd_store::files::FileJob::Check`],
+/// `bytes` is a checkpoint file's size if it is known, or a WAL segment's durable length.
 pub(super) fn verify(
     data: &DataDirectory,
     file: StoredFile,

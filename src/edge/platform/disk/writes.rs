@@ -143,13 +143,15 @@ impl LogWrites {
         pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
     }
 
-    /// Counts a turn of the loop. `may_sleep` is false if the loop continues at once.
+    /// Counts the consecutive loop iterations without sleep, which decide between `RWF_DSYNC` and `fdatasync`.
+    /// `may_sleep` resets the count.
     pub(crate) fn note_turn(&mut self, may_sleep: bool) {
         self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
     }
 
-    /// Begins a turn of the loop, and returns what to do with a write that was held back to be written inline. If
-    /// the loop has other work (`may_sleep` is false) while a write is queued, inline writes are suspended.
+    /// Begins a loop iteration, and returns whether a write that was held back is now written inline or submitted
+    /// normally. If the loop has other work (`may_sleep` is false) while a write is queued, inline writes are
+    /// suspended.
     pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> HeldWriteAction {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
@@ -229,6 +231,8 @@ impl LogWrites {
         is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_allowed()
     }
 
+    /// The method for a blocking write on the loop's thread. `None` means not to write inline: syncs are off, or it
+    /// is still unknown whether `RWF_DSYNC` works.
     fn inline_durability(&self) -> Option<DurabilityMethod> {
         match self.data.log().syncs() {
             SyncPolicy::Off => None,
@@ -236,7 +240,8 @@ impl LogWrites {
         }
     }
 
-    /// Performs the only queued write, blocking until it completes. Tests can change the result with `pass`.
+    /// Performs the only queued write, blocking until it completes. Its result goes through `pass`, with which
+    /// tests inject faults.
     pub(crate) fn write_inline(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
         assert!(self.should_write_inline(), "the loop makes no write itself but the only one");
         let durability = self.inline_durability().expect("just looked at");
@@ -261,8 +266,8 @@ impl LogWrites {
         self.blocked
     }
 
-    /// Suspends inline writes if other work arrived during a write. Call this at the start of a turn, after
-    /// collecting all completions.
+    /// Suspends inline writes if a write was pending during the wait, and `came` has any event other than a disk
+    /// completion. Call this after collecting the wait's completions.
     pub(crate) fn check_for_contention<S>(&mut self, came: &[Completion<S>]) {
         let waits = |completion: &Completion<S>| match completion {
             Completion::Incoming { .. }
@@ -304,9 +309,9 @@ impl LogWrites {
         (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
     }
 
-    /// Handles a write's result: the number of bytes made durable by the submitted method, or an error. The write
-    /// is queued again after a transient error, or if the file system rejects `RWF_DSYNC`. Its duration updates the
-    /// choice of method, inline writes, and the pacer.
+    /// Handles a write's result: the number of bytes made durable, or an error. The write is queued again after a
+    /// transient error, or if the file system rejects `RWF_DSYNC`. Its duration feeds into the choice of durability
+    /// method, the use of inline writes, and the throttling of file jobs.
     pub(crate) fn handle_write_result(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
@@ -353,10 +358,11 @@ impl LogWrites {
         write.state = WriteState::Done(result);
     }
 
-    /// Yields the CPU if a write is queued or in flight, but at most once per [`YIELD_INTERVAL`] if that write is
-    /// slow. A loop that continues without sleeping calls this, because the thread that finishes the write may need
-    /// this CPU. The kernel's worker may even be pinned to it (see `flush`), and would wait until the next tick.
-    /// Returns true if it yielded.
+    /// Yields the CPU if a write is queued or in flight, and returns true if it did. While a write is slow, it
+    /// yields at most once per [`YIELD_INTERVAL`].
+    ///
+    /// A busy loop calls this because the kernel worker that finishes the write may need this CPU. It may even be
+    /// pinned to it (see `flush`), and would then wait until the next tick.
     pub(crate) fn yield_to_writer(&mut self) -> bool {
         let Some(write) = self.writes.front() else { return false };
         let now = Clock.now();
@@ -434,8 +440,7 @@ impl LogWrites {
         Ok(())
     }
 
-    /// Closes all segments but the newest one once their last write is done, because they are not written to
-    /// again.
+    /// Closes all segments but the newest once no write is pending, because they are not written to again.
     fn close_former_segments(&mut self) {
         if self.writes.is_empty() && self.segments.len() > 1 {
             self.segments.drain(..self.segments.len() - 1);

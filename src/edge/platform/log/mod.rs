@@ -59,7 +59,7 @@ pub fn write_for_people() {
     TERMINAL.get_or_init(TerminalState::default);
 }
 
-/// True after [`write_for_people`].
+/// True if the log uses the human-readable format, which [`write_for_people`] turns on.
 pub fn is_for_people() -> bool {
     TERMINAL.get().is_some()
 }

@@ -78,6 +78,7 @@ impl LogOutput {
         names.iter().map(place).collect()
     }
 
+    /// Opens this output. `rotation` applies only to a file, and `None` lets the file grow.
     fn open(&self, rotation: Option<LogRotation>) -> Result<OpenOutput, String> {
         match self {
             LogOutput::Stderr => duplicate(&io::stderr()),

@@ -57,7 +57,7 @@ pub struct ProgressDisplay {
 }
 
 impl ProgressDisplay {
-    /// A display for work that has not begun yet.
+    /// Creates a display that draws a bar if standard error is a terminal, and logs its progress otherwise.
     pub fn of(unit: ProgressUnit) -> ProgressDisplay {
         let now = Clock.now();
         ProgressDisplay {
@@ -72,13 +72,14 @@ impl ProgressDisplay {
         }
     }
 
-    /// A display for a program whose output scripts may read. Without a terminal it shows nothing.
+    /// Creates a display that draws a bar on a terminal and shows nothing otherwise, for a program whose output
+    /// scripts may read.
     pub fn on_terminal(unit: ProgressUnit) -> ProgressDisplay {
         ProgressDisplay { is_logged: false, ..ProgressDisplay::of(unit) }
     }
 
-    /// Shows that `done` of `total` units of the work `what` are done, if an update is due. Also notifies systemd
-    /// if `done` has changed.
+    /// Shows that `done` of `total` units are complete, if an update is due. `what` describes the current phase.
+    /// Also notifies systemd if `done` has changed.
     pub fn update(&mut self, what: &'static str, done: u64, total: u64) {
         let now = Clock.now();
         let every = if self.on_terminal { BAR_EVERY } else { LINE_EVERY };
@@ -190,7 +191,8 @@ struct ProgressEstimate {
     seconds_left: u64,
 }
 
-/// Extrapolates from the rate since `from`.
+/// Estimates the percentage, rate and remaining time, given that the count went from `from` to `done` in the time
+/// `taken`.
 fn estimate(taken: Duration, from: u64, done: u64, total: u64) -> ProgressEstimate {
     let total = total.max(1);
     let done = done.min(total);

@@ -77,7 +77,7 @@ impl LineQueue {
         self.has_written.notify_all();
     }
 
-    /// Waits until all lines are written. Returns false if no line was written for `wait_max`.
+    /// Waits until all lines are written. Gives up and returns false if the output makes no progress for `wait_max`.
     pub(super) fn flush(&self, wait_max: Duration) -> bool {
         let mut state = self.lock();
         while state.is_writing || !state.lines.is_empty() {

@@ -38,7 +38,7 @@ impl Acceptors {
         self.0.len() - 1
     }
 
-    /// Returns the number of positions.
+    /// The number of listeners ever added, including closed ones.
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -91,8 +91,8 @@ impl Acceptors {
         }
     }
 
-    /// Ends the pauses that are over and passes their positions to `resumed`. Returns the time until the next
-    /// pause ends.
+    /// Ends the pauses that are over, and calls `resumed` with the index of each such listener. Returns the time
+    /// until the next pause ends, or `None` if no listener is paused.
     pub(crate) fn resume(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
         let mut next: Option<Duration> = None;
         for (index, acceptor) in self.0.iter_mut().enumerate() {
@@ -120,8 +120,8 @@ impl Acceptors {
         !std::mem::replace(&mut acceptor.stopped, true)
     }
 
-    /// Stops accepting like [`Acceptors::stop`], but new connections wait until they are accepted from the
-    /// listeners that [`Acceptors::take_kept`] returns.
+    /// Stops accepting like [`Acceptors::stop`], but keeps the socket listening, for [`Acceptors::take_kept`]. New
+    /// connections wait in its backlog. Returns false if the listener was already stopped.
     pub(crate) fn keep(&mut self, index: usize) -> bool {
         let acceptor = &mut self.0[index];
         acceptor.paused_until = None;
@@ -129,7 +129,7 @@ impl Acceptors {
         !std::mem::replace(&mut acceptor.stopped, true)
     }
 
-    /// Returns the listeners that were kept.
+    /// Removes and returns the listeners that were stopped but kept open.
     pub(crate) fn take_kept(&mut self) -> Vec<Listener> {
         let kept = self.0.iter_mut().filter(|acceptor| acceptor.is_kept);
         kept.filter_map(|acceptor| acceptor.listener.take()).collect()

@@ -115,7 +115,7 @@ impl Dialler {
         Ok(orders)
     }
 
-    /// Collects the results.
+    /// Appends a completion to `out` for each connection attempt that has finished.
     pub(crate) fn take_done(&self, out: &mut Vec<Completion<OwnedFd>>) {
         out.extend(self.done.try_iter().map(|(token, result)| Completion::Dialled { token, result }));
     }
@@ -278,8 +278,8 @@ impl DialAttempt {
             .then(|| Err(self.failure.take().unwrap_or_else(|| DialFailed::Other.into())))
     }
 
-    /// Records the failure of one address, and makes the next one due at once. The result is
-    /// `DialFailed::ConnectionRefused` only if that is so for all addresses.
+    /// Records the failure of one address, and makes the next one due at once. The attempt ends with
+    /// `DialFailed::ConnectionRefused` only if all its addresses fail that way.
     fn fail(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
         if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::ConnectionRefused) {

@@ -32,8 +32,8 @@ pub fn services(name: &str) -> Result<Vec<SrvRecord>, String> {
     Err(failed)
 }
 
-/// True if any name of an address satisfies `is_wanted`. Names have no trailing dot, and a failed lookup
-/// yields none.
+/// Does a reverse lookup, and returns true if any name of the address satisfies `is_wanted`. Names have no trailing
+/// dot, and a failed lookup yields none.
 ///
 /// libc picks the source according to `nsswitch.conf`, but returns only its first name. The other names come
 /// from the same source, so that DNS cannot override `/etc/hosts`.

@@ -195,15 +195,15 @@ impl Drop for Listener {
     }
 }
 
-/// Returns how many clients may be connected with this limit of open files, of which the server needs
-/// `reserved` itself. Returns `None` if nothing is left.
+/// How many clients may be connected under the open file `limit`, if the server itself needs `reserved`
+/// descriptors. `None` if that leaves none.
 pub fn connections_max(limit: u64, reserved: u64) -> Option<u64> {
     let left = limit.saturating_sub(reserved).min(CONNECTIONS_MAX);
     (left > 0).then_some(left)
 }
 
-/// Binds once. As in etcd, `0.0.0.0` and `[::]` both stand for all IPv4 and IPv6 addresses, if the machine
-/// has IPv6.
+/// Binds a socket, without retrying. `shares_port` sets `SO_REUSEPORT`. As in etcd, `0.0.0.0` and `[::]` both stand
+/// for all IPv4 and IPv6 addresses, if the machine has IPv6.
 fn bind(address: &ListenAddress, shares_port: bool) -> io::Result<OwnedFd> {
     match address {
         ListenAddress::Tcp(address) if address.ip().is_unspecified() => {
@@ -221,6 +221,7 @@ fn bind(address: &ListenAddress, shares_port: bool) -> io::Result<OwnedFd> {
 }
 
 /// Checks whether startup could listen on an address, without accepting connections or changing any file.
+/// `shares_port` sets `SO_REUSEPORT`.
 pub fn try_address(address: &ListenAddress, shares_port: bool) -> Result<(), ListenError> {
     let result = match address {
         ListenAddress::Tcp(_) => bind(address, shares_port).map(drop),
@@ -260,7 +261,7 @@ pub fn peer_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
     canonical(system::with_socket(socket, TcpStream::peer_addr))
 }
 
-/// Returns the address of this end of a TCP connection, in the same form.
+/// The address of this end of a TCP connection, with an IPv4-mapped address converted to IPv4.
 pub fn local_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
     canonical(system::with_socket(socket, TcpStream::local_addr))
 }
@@ -272,6 +273,7 @@ pub(crate) fn limit_unacknowledged(socket: BorrowedFd<'_>, time: std::time::Dura
     _ = system::set_socket_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, milliseconds);
 }
 
+/// Converts an IPv4-mapped IPv6 address to IPv4, and an error to `None`.
 fn canonical(address: io::Result<SocketAddr>) -> Option<SocketAddr> {
     let address = address.ok()?;
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()))

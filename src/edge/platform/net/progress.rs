@@ -15,7 +15,7 @@ pub(crate) struct SendProgress {
 }
 
 impl SendProgress {
-    /// Starts with the content of `pieces`, which receives an empty value in exchange.
+    /// Begins a send by taking the content of `pieces`, which is left empty. The previous send must have ended.
     pub(crate) fn start(&mut self, pieces: &mut SendPieces) {
         assert!(self.remaining == 0 && !pieces.is_empty());
         self.pieces.clear();

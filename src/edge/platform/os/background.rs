@@ -41,7 +41,7 @@ pub fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs an event loop on this thread. Meanwhile, this thread's jobs go to the background thread.
+/// Calls `run` with this thread marked as an event loop, so that its slow jobs go to the background thread.
 pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
     IS_LOOP.set(true);
     let result = run();

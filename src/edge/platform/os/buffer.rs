@@ -48,7 +48,8 @@ impl AlignedBlock {
         AlignedBlock { address, bytes, alignment, is_mapped: false }
     }
 
-    /// Maps a long-lived block that may never be used. Its pages take memory only once they are written to.
+    /// Allocates a block with `mmap`, so that its pages take memory only once they are written to. This suits
+    /// long-lived blocks that may never be used.
     pub(crate) fn untouched(bytes: usize) -> AlignedBlock {
         let bytes = bytes.max(1).next_multiple_of(BLOCK_BYTES);
         let Some(address) = system::map_pages(bytes) else {
@@ -170,7 +171,8 @@ impl AlignedBuffer {
         AlignedBuffer { block: Some(AlignedBlock::new(capacity)), length: 0, home: None }
     }
 
-    /// Creates a buffer that returns to its pool when it is dropped.
+    /// Wraps a block whose first `length` bytes are content. When the buffer is dropped, the block returns to the
+    /// free list `home` with its `number`.
     pub(crate) fn pooled(block: AlignedBlock, length: usize, home: FreeList, number: u16) -> AlignedBuffer {
         assert!(length <= block.bytes());
         AlignedBuffer { block: Some(block), length, home: Some((home, number)) }

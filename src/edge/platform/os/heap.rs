@@ -83,7 +83,7 @@ fn is_for_nodes(layout: Layout) -> bool {
     layout.align() == NODES_ALIGNMENT && layout.size() >= NODES_BYTES_MIN
 }
 
-/// Allocates a block that is not in the free lists. It is not inlined, so that the fast path saves no registers.
+/// Allocates a block without using the free lists. It is not inlined, so that the fast path saves no registers.
 ///
 /// # Safety
 /// The layout is not empty.
@@ -93,6 +93,7 @@ unsafe fn alloc_new(layout: Layout) -> *mut u8 {
     if is_for_nodes(layout) { map(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
 }
 
+/// Allocates a block of index nodes from the store's memory, or returns null.
 #[cold]
 fn map(layout: Layout) -> *mut u8 {
     huge_pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
@@ -174,7 +175,7 @@ impl ThreadFreeLists {
 }
 
 // SAFETY: a block of nodes is a zeroed, page-aligned mapping. Every other block comes from the system allocator
-// with the layout `outer(layout)`, which is at least as large and as aligned as `layout`, and is freed with the
+// with `system_layout(layout)`, which is at least as large and as aligned as `layout`, and is freed with the
 // same one. A block is in at most one list, and only while it is unused.
 unsafe impl GlobalAlloc for HeapAllocator {
     #[inline]

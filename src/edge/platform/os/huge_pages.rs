@@ -111,7 +111,7 @@ impl UnusedRegion {
         })
     }
 
-    /// Has the background thread prefault the huge pages that cover the next [`HUGE_PAGE_BYTES`].
+    /// Requests that the background thread prefault the huge pages that cover the region's next [`HUGE_PAGE_BYTES`].
     fn prepare_ahead(&mut self) {
         let start = self.start.addr().get();
         let from = self.requested_to.max(start);
@@ -128,7 +128,8 @@ impl UnusedRegion {
         });
     }
 
-    /// Carves out a mapping if it is prefaulted, or at least its first [`HUGE_PAGE_BYTES`] are.
+    /// Takes `bytes` bytes from the front of the region if they, or at least the first [`HUGE_PAGE_BYTES`] of them,
+    /// are prefaulted. Otherwise returns `None`. Either way it requests further prefaulting.
     fn cut_prepared(&mut self, bytes: usize) -> Option<NonNull<u8>> {
         self.prepare_ahead();
         let end = self.start.addr().get() + bytes.min(HUGE_PAGE_BYTES);
@@ -137,7 +138,7 @@ impl UnusedRegion {
         Some(start)
     }
 
-    /// Carves out the first `bytes` bytes, which the region must have.
+    /// Takes `bytes` bytes from the front of the region, which must have that many.
     fn cut(&mut self, bytes: usize) -> NonNull<u8> {
         self.bytes = self.bytes.checked_sub(bytes).expect("the caller has looked at the room");
         // SAFETY: the region had at least this many bytes, so the result is inside of it or at its end.
@@ -165,8 +166,9 @@ fn whole_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(system::page_bytes())
 }
 
-/// Maps zeroed, page-aligned memory, or returns `None` if there is no memory. It uses huge pages during a load, and
-/// once the store is large, unless they are paused or not prefaulted yet.
+/// Maps zeroed, page-aligned memory for the store, or returns `None` if there is no memory. It uses huge pages
+/// while a checkpoint is loaded. A large store uses them too, unless a recent huge page fault was slow or none is
+/// prefaulted yet.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
@@ -178,7 +180,7 @@ pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-/// Pauses the use of huge pages if the fault was slow.
+/// Switches to small pages for a while if faulting in a huge page took too much CPU time.
 fn note_huge_fault(took: Duration) {
     if took > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
         SMALL_BYTES_LEFT.store(SMALL_BYTES_AFTER_SLOW_FAULT, Ordering::Relaxed);
@@ -198,7 +200,8 @@ fn map_small(bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-/// Returns a mapping in huge pages, if some can be used at once.
+/// Takes `bytes` bytes from this thread's region of huge pages, and maps a new region if it is too small. Returns
+/// `None` if that fails or, unless `is_loading`, if the pages are not prefaulted yet.
 fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<UnusedRegion>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(UnusedRegion::new)?;
@@ -226,7 +229,7 @@ pub(crate) unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
     });
 }
 
-/// Stops counting memory over which a file is mapped.
+/// Subtracts `bytes` from the store's memory count, because a file mapping has replaced those pages.
 pub(super) fn forget(bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
 }
@@ -241,13 +244,13 @@ unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
     background::run(move || unsafe { pages.unmap() });
 }
 
-/// Returns the unused bytes that the background thread has yet to unmap.
+/// The bytes that the store has freed, but the background thread has not unmapped yet.
 pub(super) fn leaving_bytes() -> u64 {
     LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
 
-/// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge
-/// page they would take memory although nothing was written to them.
+/// Shrinks a mapping of `bytes` bytes to the pages that hold its first `used` bytes, and returns its new size. As
+/// part of a huge page, the rest would take memory although nothing was written to it.
 ///
 /// # Safety
 /// The caller owns the mapping, and never accesses more than its first `used` bytes again.
@@ -261,7 +264,8 @@ unsafe fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
     kept
 }
 
-/// Runs `load`, which loads part of a large store, and puts even its first mappings in huge pages.
+/// Runs `load`, which loads part of a large store. Meanwhile this thread uses huge pages, even if the store is
+/// still small.
 pub(crate) fn load_into_huge_pages<T>(load: impl FnOnce() -> T) -> T {
     IS_LOADING.set(true);
     let loaded = load();

@@ -55,12 +55,12 @@ pub fn prepare() {
     LazyLock::force(&MAY_CALL_MINCORE);
 }
 
-/// Keeps all further segments in memory.
+/// Stops mapping checkpoint files, so that all further segments stay in memory.
 pub fn turn_off() {
     IS_OFF.store(true, Ordering::Relaxed);
 }
 
-/// True if a further segment may be mapped.
+/// True if another segment's file may be mapped: mapping is not turned off, and the limit on mappings is not reached.
 pub fn is_possible() -> bool {
     let count = COUNT.load(Ordering::Relaxed);
     !IS_OFF.load(Ordering::Relaxed) && (count == 0 || count < *COUNT_MAX)
@@ -89,7 +89,7 @@ impl Drop for MappedSegment {
     }
 }
 
-/// The pages that contain the bytes, in runs of at most `run_bytes`, each with its address and its length.
+/// Splits the pages that contain `bytes` into ranges of at most `run_bytes`, and yields the address and length of each.
 fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_void, usize)> {
     let before = bytes.as_ptr().addr() % system::page_bytes();
     let (start, length) = (bytes.as_ptr().wrapping_sub(before), before + bytes.len());
@@ -143,7 +143,8 @@ fn file_at(address: usize) -> Option<String> {
     })
 }
 
-/// Restarts or ends the process from any thread. The WAL holds everything that was acknowledged.
+/// Reports the corruption `what`, and restarts the process to repair it from a peer, or else exits. Any thread may
+/// call this, because the WAL holds everything that was acknowledged.
 fn restart_or_exit(what: &str) -> ! {
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
@@ -243,8 +244,8 @@ pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<Appe
     Some(Arc::new(buffer))
 }
 
-/// Maps the file of a segment over the segment's memory, unless it can't be mapped. The memory has to come
-/// from [`STORE_PAGES`].
+/// Replaces the memory of the segment `image` with a mapping of its file, at the same address. Does nothing if the
+/// file can't be mapped. The memory has to come from [`STORE_PAGES`].
 pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
     let Some(mapped) = map(file, image.len()) else { return };
     image.set_backing(MappedSegment::new(name));

@@ -52,7 +52,8 @@ impl MemoryLimits {
         }
     }
 
-    /// Combines the limits with the bytes in use. There is no budget unless segments can be mapped.
+    /// Combines the limits with the bytes in use. The budget is `None` unless segment files can be mapped, because
+    /// all records must then stay in memory.
     fn with_usage(self, used: u64) -> MemoryUse {
         let budget = mapped::is_possible().then_some(self.budget);
         MemoryUse { hard_limit: self.hard, ..MemoryUse::within(self.soft, used, budget) }
@@ -69,8 +70,9 @@ pub struct MemoryGauge {
 }
 
 impl MemoryGauge {
-    /// Measures the memory. If it is low, or if the member `is_rejecting` writes, the allocator's cached memory is
-    /// released first. A member needs more than its margin to accept writes again.
+    /// Measures the memory. If it is low, or if the member `is_rejecting` writes, this first releases the
+    /// allocator's cached memory, unless it has just done so. Accepting writes again takes more free memory than
+    /// the usual margin.
     pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (MemoryLimits::read(), now)));
@@ -88,9 +90,9 @@ impl MemoryGauge {
         memory
     }
 
-    /// True if [`REFRESH`] has passed since the last trim, or usage has grown by an eighth of the margin. Trims are
-    /// slow, but growth cannot wait for the next one: the heap keeps the memory of a finished list, and the records
-    /// of an admitted write cannot reuse it.
+    /// True if the allocator's cached memory may be released again: [`REFRESH`] has passed since the last time, or
+    /// usage has grown by an eighth of the margin. That is slow, but growth cannot wait: the heap keeps the memory
+    /// of a finished list request, and the records of a new write cannot reuse it.
     fn may_trim(&self, memory: MemoryUse, now: Monotonic) -> bool {
         self.trimmed
             .is_none_or(|(used, at)| now.since(at) >= REFRESH || memory.used >= used + memory.margin() / 8)
@@ -125,8 +127,8 @@ pub fn available() -> u64 {
     available_in(Path::new("/"))
 }
 
-/// Returns the bytes that are free before the kernel OOM-kills a process, including swap space. Returns
-/// `None` if the other processes under the same limit are too small to include a server with data.
+/// The free bytes, including swap, before the kernel OOM-kills a process, if this process may share its memory
+/// limit with a running server. `None` if the other processes under that limit use too little to be one.
 pub fn free_if_shared() -> Option<u64> {
     free_if_shared_in(Path::new("/"))
 }
@@ -211,7 +213,7 @@ fn used_in(root: &Path) -> u64 {
     ["RssAnon:", "VmSwap:", "VmPTE:"].iter().filter_map(|name| kilobytes(&status, name)).sum()
 }
 
-/// See [`available`].
+/// Implements [`available`], reading `proc` and `sys` below `root`.
 fn available_in(root: &Path) -> u64 {
     let of_machine =
         kilobytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
@@ -239,7 +241,7 @@ fn read_number(path: &Path) -> Option<u64> {
     read_or_empty(path).trim().parse().ok()
 }
 
-/// Returns the bytes of a field that counts kilobytes.
+/// Parses a `/proc` field such as `MemTotal:`, which is in KiB, and returns it in bytes.
 fn kilobytes(text: &str, name: &str) -> Option<u64> {
     field(text, name)?.checked_mul(1 << 10)
 }

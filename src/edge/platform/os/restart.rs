@@ -36,8 +36,9 @@ pub fn set_has_peers(has_peers: bool) {
     HAS_PEERS.store(has_peers, Ordering::Relaxed);
 }
 
-/// Restarts from any thread, with the effect of a kill on everything in flight. Returns only if that would not
-/// help, or has failed.
+/// Logs the corruption `what` and re-executes the program, so that startup repairs the data from a peer. Any thread
+/// may call this, and work in flight is lost as in a kill. Returns only if restarts are not enabled, the member has
+/// no peers, or `exec` fails.
 pub fn for_repair(what: &str) {
     let Some((name, cpus)) = ORIGIN.get().filter(|_| HAS_PEERS.load(Ordering::Relaxed)) else { return };
     tracing::error!(error = %what, "found corrupt data; restarting to repair it from a peer");

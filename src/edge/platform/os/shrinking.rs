@@ -14,7 +14,7 @@ pub struct ShrinkingBuffer {
 }
 
 impl ShrinkingBuffer {
-    /// All bytes are needed at first.
+    /// Wraps `bytes`, with nothing released yet.
     pub fn new(bytes: Vec<u8>) -> ShrinkingBuffer {
         ShrinkingBuffer { needed: vec![Cell::new(HUGE_PAGE_BYTES); bytes.len() / HUGE_PAGE_BYTES + 2], bytes }
     }

@@ -228,7 +228,8 @@ pub fn set_up() {
     debug_assert_eq!(result, 0);
 }
 
-/// Makes PID 1 exit with 0 at the first signal, as etcd's server does.
+/// Marks this process as a server: if it is PID 1 and its first stop signal ends it at once, it exits with 0, as
+/// etcd does.
 pub fn exit_as_server() {
     IS_SERVER.store(true, Ordering::SeqCst);
 }
@@ -272,7 +273,7 @@ fn set_action(signal: i32, handler: libc::sighandler_t) -> io::Result<()> {
     action.sa_sigaction = handler;
     action.sa_flags = libc::SA_RESTART;
     // SAFETY: `action` outlives the call, and the pointer for the old action may be null. The only handlers are
-    // `handle` and `quit`, which are async-signal-safe.
+    // `handle_stop_signal` and `quit`, which are async-signal-safe.
     let result = unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -77,6 +77,7 @@ struct MappingSizes {
 }
 
 impl MappingSizes {
+    /// The sizes for mapping `bytes` bytes, rounded up to whole pages.
     fn of(bytes: usize, page_bytes: usize) -> MappingSizes {
         let bytes = bytes.max(1).next_multiple_of(page_bytes);
         let spare = if bytes < HUGE_PAGE_BYTES { 0 } else { HUGE_PAGE_BYTES - page_bytes };
@@ -273,8 +274,8 @@ pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
     try_flock(file, FlockOperation::NonBlockingLockExclusive)
 }
 
-/// Tries to take the shared `flock` of a file without waiting. On any file system, this works with a file
-/// that was opened for reading.
+/// Tries to take the shared `flock` of a file without waiting, and returns false if it is locked exclusively. On
+/// any file system, this works with a file that was opened for reading.
 pub fn try_lock_shared(file: BorrowedFd<'_>) -> io::Result<bool> {
     try_flock(file, FlockOperation::NonBlockingLockShared)
 }
@@ -286,7 +287,7 @@ fn try_flock(file: BorrowedFd<'_>, kind: FlockOperation) -> io::Result<bool> {
     }
 }
 
-/// Atomically swaps two paths. Returns false if the file system or a sandbox does not support that.
+/// Atomically swaps two paths (`RENAME_EXCHANGE`). Returns false if the file system or a sandbox does not support that.
 pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<bool> {
     match rustix::fs::renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
         Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM | Errno::XDEV) => Ok(false),
@@ -312,7 +313,8 @@ pub(crate) enum WritebackMode {
     Wait,
 }
 
-/// Writes a file's dirty pages, but no metadata, and flushes no disk cache. So it makes nothing durable.
+/// Starts writeback of a file's dirty pages with `sync_file_range`, and waits for it if `mode` says so. This makes
+/// nothing durable, because it writes no metadata and flushes no disk cache.
 pub(crate) fn write_back(file: BorrowedFd<'_>, mode: WritebackMode) -> io::Result<()> {
     let waits = match mode {
         WritebackMode::Start => 0,
@@ -387,9 +389,9 @@ fn may_schedule() -> bool {
     })
 }
 
-/// Returns true unless one of these system calls would kill the process, or `None` if that is unknown. A seccomp
-/// filter kills without leaving a log message, so if there is one, a child process tries the calls first. Each
-/// call must have no effect if all its arguments are 0.
+/// Whether the process would survive these system calls, or `None` if that is unknown. A seccomp filter kills
+/// without leaving a log message, so if there is one, a child process tries the calls first. Each call must have no
+/// effect if all its arguments are 0.
 pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     if field(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), "Seccomp:") == Some(0) {
         return Some(true);
@@ -554,7 +556,7 @@ pub(crate) fn socket_option(socket: BorrowedFd<'_>, level: i32, name: i32) -> io
     Ok(value)
 }
 
-/// Returns the number that follows a name at the beginning of a line.
+/// Finds the first line of `text` that begins with `name`, as in `/proc` files, and parses the number after it.
 pub fn field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()

@@ -45,8 +45,8 @@ pub fn notify_starting(what: &str) -> io::Result<()> {
 /// alone.
 const HELD: &str = "etchd-held";
 
-/// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit
-/// sets it, too.
+/// True if systemd can keep sockets open across a restart, as the `FDSTORE` variable shows. systemd sets it from
+/// version 254 on, and etchd's unit sets it, too.
 pub fn holds_sockets() -> bool {
     expects_notifications()
         && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))

@@ -84,7 +84,8 @@ impl ElfFile {
         Some(ElfFile { file, sections, segments })
     }
 
-    /// The load bias, given that the file offset `position` is mapped at the address `start`.
+    /// The load bias (run-time address minus ELF address), given that the file offset `position` is mapped at the
+    /// address `start`. `None` if no segment has that offset.
     pub(crate) fn bias(&self, position: u64, start: u64) -> Option<u64> {
         let holds = |(offset, size, _): &&(u64, u64, u64)| {
             // Segments are mapped in whole pages, so the mapping may begin before its segment.

@@ -48,7 +48,7 @@ pub struct ProfileRecording {
 }
 
 impl ProfileRecording {
-    /// Starts recording for `time`, and calls `report` at the end.
+    /// Starts recording a profile for `time` on a new thread, which calls `report` once the result is ready.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -82,8 +82,8 @@ impl ProfileRecording {
     }
 }
 
-/// Samples for `time`, or until `is_wanted` has no owner, and returns the encoded profile. Fails if another profile
-/// is still running after a short wait, or if the kernel does not allow sampling.
+/// Samples for `time`, or until the `Arc` behind `is_wanted` is dropped, and returns the encoded profile. Fails if
+/// another profile is still running after a short wait, or if the kernel does not allow sampling.
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut stacks = ProfileStacks::new();
     let requested = Clock.now();

@@ -113,7 +113,7 @@ impl Sampler {
         Ok(())
     }
 
-    /// Begins to sample threads that were started meanwhile.
+    /// Starts a sampling timer for each thread of the process that has none yet, except the profiler's own.
     pub(crate) fn follow_threads(&mut self) {
         let names =
             fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -172,8 +172,8 @@ fn slot_of(number: u64) -> usize {
     usize::try_from(number % SLOTS_COUNT as u64).expect("less than the number of slots")
 }
 
-/// Samples the interrupted thread. This may interrupt anything, even the allocator, so it neither locks nor
-/// allocates.
+/// The SIGPROF handler, which samples the interrupted thread. It may interrupt anything, even the allocator, so it
+/// neither locks nor allocates.
 extern "C" fn handle(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
     let Some(file) = FILE.get() else { return };
     if !IS_RECORDING.load(Ordering::Relaxed) {

@@ -45,7 +45,7 @@ pub(super) struct ProfileStacks {
 }
 
 impl ProfileStacks {
-    /// Reads the program and its libraries.
+    /// Creates an empty profile, and loads the symbols and unwind tables of the program and its libraries.
     pub(crate) fn new() -> ProfileStacks {
         let mut stacks = ProfileStacks {
             code: Vec::new(),
@@ -60,7 +60,8 @@ impl ProfileStacks {
         stacks
     }
 
-    /// Loads the file of a line in `/proc/self/maps`, if the mapping is executable. Deleted files are skipped.
+    /// Loads the symbols and unwind tables of the file in one line of `/proc/self/maps`. Returns `None` if it skips
+    /// the line, because the mapping is not executable or the file is deleted or unreadable.
     fn add_code(&mut self, line: &str) -> Option<()> {
         let mut words = line.splitn(6, ' ').filter(|word| !word.is_empty());
         let (addresses, access, position) = (words.next()?, words.next()?, words.next()?);

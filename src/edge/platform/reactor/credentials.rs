@@ -86,7 +86,7 @@ impl CredentialJobs {
         }
     }
 
-    /// Collects the results.
+    /// Appends a completion to `out` for each of this loop's jobs that has finished.
     pub(crate) fn take_done<S>(&self, out: &mut Vec<Completion<S>>) {
         let done = self.responses.try_iter();
         out.extend(done.map(|(token, result)| Completion::CredentialDone { token, result }));
@@ -146,8 +146,8 @@ impl CredentialQueue {
     }
 }
 
-/// Returns the queue. The first call starts the threads. There is one with the loops' priority, and one with a
-/// lower priority for each CPU.
+/// The process-wide job queue. The first call starts its threads on `cpus`: one with the loops' priority, and one
+/// with a lower priority for each CPU.
 fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue);

@@ -78,7 +78,7 @@ impl OptionalFaultHook {
         OptionalFaultHook(hook)
     }
 
-    /// Returns the result of an operation, a count or a negated error number, after the hook has changed it.
+    /// Lets the hook, if there is one, change an operation's result, which is a count or a negated error number.
     pub(crate) fn rewrite(&mut self, operation: IoOperation, result: i32) -> i32 {
         self.0.as_mut().map_or(result, |hook| hook(operation, result))
     }
@@ -113,7 +113,7 @@ pub trait HostIo: Io<Socket = OwnedFd> + Sized {
     /// The reason why this reactor can't be used here, and what to do about it.
     fn set_up(options: HostOptions) -> Result<Self, SetupError>;
 
-    /// Also accepts from these listeners from here on. They get the next positions in the table of listeners.
+    /// Adds listeners to accept from. They get the next indexes in the table of listeners.
     fn listen(&mut self, listeners: Vec<Listener>);
 
     /// Returns the listeners that [`keep_listeners`](crate::io::SocketIo::keep_listeners) has kept.

@@ -49,7 +49,8 @@ impl ReactorKind {
     }
 }
 
-/// Chooses a reactor. `probe`, usually [`RingFeatures::probe`], is called only if the preference leaves a choice.
+/// Chooses io_uring if it works, and otherwise epoll, within the operator's preference. `probe`, usually
+/// [`RingFeatures::probe`], is called unless epoll was requested.
 ///
 /// # Errors
 /// The operator requested io_uring, but it can't be used.

@@ -41,7 +41,8 @@ pub(crate) struct WakeReasons {
 struct InternalWaker(Arc<LoopWake>);
 
 impl LoopWake {
-    /// `ring` is the descriptor of the loop's ring, if it accepts messages from other rings.
+    /// Creates the sleep state and the eventfd. `ring` is the descriptor of the loop's io_uring, if that accepts
+    /// messages from other rings.
     pub(crate) fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
         let event = File::from(system::new_eventfd()?);
         let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
@@ -53,7 +54,8 @@ impl LoopWake {
         Waker::new(self.clone())
     }
 
-    /// Returns the waker for the reactor's own threads. It causes no [`crate::io::Completion::Woken`].
+    /// The waker for the reactor's helper threads. It makes the loop collect their results, and causes no
+    /// [`crate::io::Completion::Woken`].
     pub(crate) fn nudger(self: &Arc<Self>) -> Waker {
         Waker::new(Arc::new(InternalWaker(self.clone())))
     }

@@ -58,8 +58,8 @@ pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
     addresses.chain(certificate.dns_names().iter().map(|name| (*name).to_owned())).collect()
 }
 
-/// True if a client that connects to `host`, and uses this PEM file as its CA, would accept the same certificate
-/// from the server.
+/// True if the first certificate in this PEM file is a server certificate for `host`, so that a client can use the
+/// file itself as its CA file.
 pub fn is_own_ca_for(file: &Path, host: IpAddr) -> bool {
     let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
     let Some(certificate) = certificate else { return false };

@@ -128,13 +128,14 @@ fn ca_files_from_env() -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).chain(non_empty_env_var(CERT_FILE).map(PathBuf::from)).collect()
 }
 
-/// The [`plain_text`] of a file, if it can be read now. A pipe is skipped, because it could block.
+/// Reads a PEM file and normalizes it with [`plain_text`]. `None` if it is unreadable or not a regular file,
+/// because a pipe could block.
 pub fn read_again(file: &Path) -> Option<Vec<u8>> {
     if file.is_file() { fs::read(file).ok().map(plain_text) } else { None }
 }
 
-/// Undoes what editors and shells do to a PEM file: UTF-16, byte order marks, and whitespace around lines. Binary
-/// content is returned unchanged.
+/// Normalizes a PEM file that an editor or shell has altered: decodes UTF-16, and strips byte order marks and
+/// whitespace around lines. Binary content is returned unchanged.
 pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
     let of_utf16 = |unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(contents.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
@@ -166,8 +167,8 @@ pub enum TlsMismatch {
 }
 
 impl TlsMismatch {
-    /// Classifies a stream error that occurred before the server's first data. Also returns Go's text if it is a
-    /// TLS error.
+    /// Classifies a stream error from before the server's first data. Returns the mismatch that it suggests, if
+    /// any, and Go's error text if it is a TLS error.
     pub(crate) fn find<S: Read + Write>(
         stream: &ClientStream<S>,
         error: &io::Error,

@@ -18,7 +18,8 @@ pub struct TlsFailure {
 }
 
 impl TlsFailure {
-    /// The failure of a peer connection on which this member presented the certificate of `own`.
+    /// Describes a TLS error on a peer connection, with advice if the allowed names may be the cause. `own` has the
+    /// certificate that this member presented.
     pub(super) fn of_member(error: &Error, own: &ReloadingIdentity) -> TlsFailure {
         let advice = match error {
             // The alert does not say which of the peer's checks failed. Suggest the list of allowed names, because

@@ -149,7 +149,7 @@ impl ExpiryEvent {
     }
 }
 
-/// The configured certificate, client certificate and CA files of one kind of listener.
+/// The configured certificate, client certificate and CA files of either the client or the peer listeners.
 fn files_to_watch((prefix, settings, is_generated): CertificatesInUse<'_>) -> Vec<WatchedFile> {
     let own = if is_generated { CertificateFileKind::Generated } else { CertificateFileKind::Own };
     let [outgoing, _] = &settings.outgoing;

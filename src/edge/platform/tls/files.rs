@@ -43,8 +43,8 @@ impl<T> ReloadedFiles<T> {
         ReloadedFiles { paths, make: Box::new(make), last }
     }
 
-    /// The value for the current contents, and whether the files have changed or become readable since the last
-    /// call.
+    /// Reloads the files if needed. Returns the value built from them, and whether they have changed or become
+    /// readable since the last call.
     ///
     /// # Errors
     /// The reason why there is no value, with Go's text if it has one.
@@ -52,6 +52,7 @@ impl<T> ReloadedFiles<T> {
         self.get_with(|path| fs::read(path))
     }
 
+    /// Implements `get`, with a `read` function that tests can replace.
     fn get_with(&self, read: FileReader) -> (Result<Arc<T>, String>, bool) {
         // Read the metadata first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();
@@ -65,6 +66,7 @@ impl<T> ReloadedFiles<T> {
     }
 }
 
+/// Reads all files and builds the value with `make`. The result records `stamps`, which were taken before the read.
 fn load<T>(
     paths: &[PathBuf],
     stamps: Vec<Option<FileStamp>>,
@@ -85,6 +87,7 @@ pub(super) fn open_error(path: &Path, error: &io::Error) -> String {
     format!("open {}: {}", path.display(), reason(error))
 }
 
+/// The file's device, inode, size and ctime, for detecting changes. `None` if `stat` fails.
 fn stamp(path: &Path) -> Option<FileStamp> {
     let metadata = fs::metadata(path).ok()?;
     Some((metadata.dev(), metadata.ino(), metadata.size(), metadata.ctime(), metadata.ctime_nsec()))

@@ -11,8 +11,8 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 
-/// Generates a certificate for these hosts, its key and their directory, unless both files exist. `now` is the
-/// time since 1970.
+/// Writes a self-signed certificate for `hosts` and its key, unless both files exist, and creates their directory.
+/// It is valid for `years` from `now`, the time since 1970.
 ///
 /// # Errors
 /// A file can't be written, or there is no randomness.

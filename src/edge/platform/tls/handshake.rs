@@ -48,7 +48,8 @@ pub(super) enum HandshakeState {
 }
 
 impl Handshake {
-    /// Does the expensive work for the bytes that the client has sent. [`Handshake::admit`] has to follow.
+    /// Processes the bytes that the client has sent, which includes the expensive cryptography.
+    /// [`Handshake::admit`] has to follow.
     pub(super) fn advance(&mut self, server: &TlsServer) -> HandshakeStep {
         let mut output = Vec::new();
         let state = match self.try_advance(server, &mut output) {
@@ -76,7 +77,7 @@ impl Handshake {
         Ok(HandshakeState::Done { plain, is_over, common_name: None })
     }
 
-    /// True if [`Handshake::admit`] may wait for a name server.
+    /// True if [`Handshake::admit`] may block on a DNS lookup.
     pub(super) fn needs_lookup(&self, server: &TlsServer, step: &HandshakeStep) -> bool {
         let Some(connection) = &self.connection else { return false };
         matches!(step.state, HandshakeState::Done { .. })

@@ -91,8 +91,8 @@ impl PeerTls {
         self.name = Some(domain.trim_end_matches('.').to_owned());
     }
 
-    /// Reloads changed certificate and CA files on another thread. A handshake that overtakes the reload uses
-    /// the previous ones.
+    /// Reloads changed certificate and CA files on another thread. Until that finishes, handshakes use the previous
+    /// ones.
     pub fn reload_in_background(&mut self) {
         if self.reloader.is_none() {
             let ((wake, woken), outgoing) = (sync_channel(1), Arc::clone(&self.outgoing));
@@ -163,8 +163,8 @@ impl PeerTunnel {
         self.is_open
     }
 
-    /// Returns the records to send, unless a send is in flight. With `is_awaited`, [`PeerTunnel::sent`] reports
-    /// when they have been sent.
+    /// Takes the session's pending records, and returns those to send now. `None` if there are none, or if they are
+    /// queued behind a send in flight. With `is_awaited`, [`PeerTunnel::sent`] reports when they have been sent.
     pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
         let mut records = Vec::new();
         while self.session.wants_write() {
@@ -205,7 +205,8 @@ impl PeerTunnel {
         Ok(received)
     }
 
-    /// Encrypts data, and returns the records that have to be sent now.
+    /// Encrypts data. Returns the records to send now, or `None` if there are none or they are queued behind a send
+    /// in flight.
     ///
     /// # Errors
     /// The connection has failed, or has exhausted its TLS 1.2 key (2^24 records with AES-GCM). The caller
@@ -226,8 +227,8 @@ impl PeerTunnel {
         Ok(self.records(true))
     }
 
-    /// Handles the end of a send. Returns the next records, and whether everything that was written has been
-    /// sent.
+    /// Handles the completion of the in-flight send. Returns the next records to send, if any, and whether the
+    /// completed send carried data from `write`.
     pub fn sent(&mut self) -> (Option<Vec<u8>>, bool) {
         self.outbox.sent()
     }

@@ -27,6 +27,8 @@ pub(super) struct TlsConnector {
 }
 
 impl TlsConnector {
+    /// Builds the client configuration. `identity` is the client certificate, if one is presented, and `protocols`
+    /// are the ALPN names to offer.
     pub(super) fn new(
         builder: ConfigBuilder<ClientConfig, WantsVerifier>,
         verifier: ServerVerifier,
@@ -82,6 +84,8 @@ impl ServerVerifier {
         ServerVerifier::with(Some(TrustRoots::new(trusted)), None)
     }
 
+    /// Creates a verifier that accepts every certificate if `roots` is `None`. Otherwise the certificate must chain
+    /// to one of them, match the host, and pass the `allowed` names if there are any.
     pub(super) fn with(roots: Option<TrustRoots>, allowed: Option<AllowedNames>) -> ServerVerifier {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         ServerVerifier { roots: roots.map(Arc::new), allowed, host: None, algorithms }

@@ -15,8 +15,8 @@ pub(super) struct EncryptedOutbox {
 }
 
 impl EncryptedOutbox {
-    /// Takes encrypted bytes and returns those that have to be sent now. `is_awaited` is true if the session
-    /// wants to know when they have been sent.
+    /// Returns encrypted `bytes` for sending now, or queues them and returns `None` if a send is in flight. Empty
+    /// input also yields `None`. With `is_awaited`, `sent` reports when they have been sent.
     pub(super) fn push(&mut self, bytes: Vec<u8>, is_awaited: bool) -> Option<Vec<u8>> {
         if bytes.is_empty() {
             return None;
@@ -34,8 +34,8 @@ impl EncryptedOutbox {
         None
     }
 
-    /// Handles the completion of the in-flight send. Returns the next bytes, and whether the session awaited this
-    /// send.
+    /// Handles the completion of the in-flight send. Returns the queued bytes to send next, if any, and whether the
+    /// completed send had bytes that were pushed with `is_awaited`.
     pub(super) fn sent(&mut self) -> (Option<Vec<u8>>, bool) {
         let was_awaited = self.sending.take().unwrap_or(false);
         let next = mem::take(&mut self.waiting);

@@ -108,7 +108,7 @@ pub(super) struct EstablishedConnection {
 }
 
 impl EstablishedConnection {
-    /// `pending` is the input that the handshake has not consumed.
+    /// Wraps a connection whose handshake is complete. `pending` is the input that the handshake has not consumed.
     pub(super) fn new(
         connection: Box<UnbufferedServerConnection>,
         pending: Vec<u8>,
@@ -192,7 +192,8 @@ impl EstablishedConnection {
     }
 }
 
-/// Appends one record. Its space is zeroed only now, so that it is still in the CPU cache when it is filled.
+/// Encrypts `plain` as one record, and appends it to `out`. The space is zeroed only now, so that it is still in
+/// the CPU cache when it is filled.
 fn seal_record(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
@@ -259,8 +260,8 @@ fn encode(data: &mut EncodeTlsData<'_, ServerConnectionData>, out: &mut Vec<u8>)
     });
 }
 
-/// Appends the output of `write`, which reports how much space it needs, or `None` if it has nothing to
-/// write.
+/// Appends what `write` writes to `out`. `write` returns its length, `Err(Some(size))` to be called again with that
+/// much space, or `Err(None)` if it has nothing to write.
 fn append(
     out: &mut Vec<u8>,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,

@@ -125,7 +125,8 @@ enum TlsStage {
 }
 
 impl TlsClients {
-    /// The TLS connections of a shard, which the threads wake through `queue`.
+    /// Creates a shard's empty set of connections. `endpoint` is `client` or `peer`, for the log, and `queue` leads
+    /// to the handshake threads.
     pub(super) fn new(
         endpoint: &'static str,
         listeners: Arc<[ListenerSecurity]>,
@@ -134,7 +135,7 @@ impl TlsClients {
         TlsClients { endpoint, listeners, queue: Some(queue), ..TlsClients::default() }
     }
 
-    /// True if clients of this listener have to use TLS, or may.
+    /// True if this listener accepts TLS, whether or not it also accepts plaintext.
     pub fn is_secure(&self, listener: usize) -> bool {
         self.listeners.get(listener).copied().unwrap_or_default() != ListenerSecurity::Plain
     }
@@ -235,8 +236,9 @@ impl TlsClients {
         }
     }
 
-    /// Examines the first bytes of a client. A whole TLS record starts the handshake. A plaintext client is passed
-    /// to the session and forgotten here if the listener accepts both, and is rejected otherwise.
+    /// Examines a client's first bytes, and starts the handshake once they are a whole TLS record. A plaintext
+    /// client is rejected, unless the listener accepts both: then it is passed to the session and no longer tracked
+    /// here.
     fn detect_protocol(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let TlsStage::Silent(input, address) = &mut client.stage else { return };
@@ -386,8 +388,8 @@ impl TlsClients {
         }
     }
 
-    /// Encrypts session data. Returns the bytes to send now, or `None` if they are queued behind the in-flight
-    /// send. [`TlsEvent::Sent`] reports when they have been sent.
+    /// Encrypts outgoing application data. Returns the bytes to send now, or `None` if they are queued behind the
+    /// in-flight send or the connection is not established. [`TlsEvent::Sent`] reports when they have been sent.
     pub fn seal<'a>(
         &mut self,
         key: SlabKey,
@@ -421,8 +423,8 @@ impl TlsClients {
         }
     }
 
-    /// Handles the end of a connection's input or, with `is_broken`, of the whole connection. Returns true if the
-    /// session must be notified.
+    /// Handles EOF from a client or, with `is_broken`, a failure of its connection. Returns true if the handshake
+    /// was complete, so that the caller must notify the session.
     pub fn ended(&mut self, key: SlabKey, is_broken: bool) -> bool {
         let Some(client) = find(&mut self.clients, key) else { return false };
         match &client.stage {
@@ -459,14 +461,15 @@ impl TlsClients {
         }
     }
 
-    /// Forgets the connection, and has the loop close it without sending anything more.
+    /// Drops the connection's state, and emits `TlsEvent::Close` so that the loop closes it without sending
+    /// anything more.
     fn close(&mut self, key: SlabKey) {
         if self.forget(key) {
             self.events.push_back(TlsEvent::Close(key));
         }
     }
 
-    /// Forgets a closed connection. True if it was one of these.
+    /// Drops the state of a connection without emitting an event. Returns false if it was not tracked here.
     pub fn forget(&mut self, key: SlabKey) -> bool {
         if !self.has(key) {
             return false;
@@ -528,8 +531,8 @@ fn find(clients: &mut [Option<Box<TlsConnection>>], key: SlabKey) -> Option<&mut
     clients.get_mut(key.slot())?.as_deref_mut().filter(|client| client.key == key)
 }
 
-/// Buffers the bytes that a client sends while its handshake waits for a thread. Returns true if receiving must
-/// pause now.
+/// Appends to `input` the bytes that a client sends while its handshake waits for a thread. When `input` first
+/// exceeds its limit, this sets `is_paused` and returns true, and the caller must pause receiving.
 fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.extend_from_slice(bytes);
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)

@@ -60,8 +60,7 @@ const PREFERENCE: [SupportedCipherSuite; 9] = [
 const REQUIRED: [&str; 2] =
     ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"];
 
-/// The suites with these names, and always those of TLS 1.3. Without names it returns all suites. They are in
-/// the order of [`PREFERENCE`].
+/// The named cipher suites plus those of TLS 1.3, or all suites if `names` is empty, in the order of [`PREFERENCE`].
 ///
 /// # Errors
 /// A name is unknown, or the suites that HTTP/2 requires are missing. The text is that of etcd.

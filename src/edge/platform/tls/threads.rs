@@ -35,7 +35,7 @@ pub struct ShardTls {
 }
 
 impl ShardTls {
-    /// The encrypted clients of a shard, which `waker` wakes.
+    /// Creates a shard's set of TLS connections. The handshake threads wake the shard with `waker`.
     pub fn clients(self, waker: Waker) -> TlsClients {
         TlsClients::new(self.endpoint, self.listeners, self.threads.queue(waker))
     }
@@ -58,7 +58,7 @@ pub(super) struct HandshakeQueue {
 }
 
 impl HandshakeThreads {
-    /// Starts this many threads, for this many shards.
+    /// Starts `threads` handshake threads, with a job queue that is large enough for `shards` shards.
     ///
     /// # Errors
     /// The system allows no more threads.

@@ -88,7 +88,8 @@ impl CaBundle {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartupCas(Arc<OnceLock<Vec<CertificateDer<'static>>>>);
 
-/// The CAs that these settings name, as they were at the first call.
+/// The CAs in the settings' CA file, or else the system's. The first successful call reads them, and later ones
+/// return the same.
 ///
 /// # Errors
 /// The file can't be read, or is corrupt. The text is that of Go.
@@ -142,7 +143,8 @@ struct AddedCa {
 }
 
 impl<T: Send + Sync + 'static> TrustStore<T> {
-    /// Trusts the CA file of these settings, or the system's CAs, which are read only once.
+    /// Builds the configuration with `make`, from the settings' CA file, which is reloaded when it changes, or from
+    /// the system's CAs, which are read only once. `own` are the member's certificates, whose CAs stay trusted.
     ///
     /// # Errors
     /// As for [`startup_cas`].
@@ -233,7 +235,8 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
 }
 
 impl<T> TrustReloader<T> {
-    /// Adds the new CAs, and starts or cancels the removal of others. Returns true if it has added one.
+    /// Reads the CA files, adds the new CAs, and starts or cancels the removal delay of those added earlier.
+    /// Returns true if it added one.
     fn follow_files(&self, state: &mut ReloaderState, now: Monotonic) -> bool {
         let bundle = (self.read)();
         if Arc::ptr_eq(&bundle, &state.last_read) {
@@ -262,8 +265,8 @@ impl<T> TrustReloader<T> {
         state.added.len() > before
     }
 
-    /// Drops the CAs whose deadline has passed, and returns true if it dropped any. One that the member's own
-    /// certificate depends on gets a new deadline instead.
+    /// Stops trusting the CAs whose removal delay has passed, and returns true if there were any. One that the
+    /// member's own certificate depends on gets a new deadline instead.
     fn drop_removed(&self, added: &mut Vec<AddedCa>, now: Monotonic) -> bool {
         let before = added.len();
         while let Some(index) =
@@ -290,8 +293,9 @@ impl<T> TrustReloader<T> {
         added.len() < before
     }
 
-    /// True if one of the member's certificates is valid only with this CA. The files of a rotation reach the
-    /// members at different times, so its peers may still have such certificates too.
+    /// True if one of the member's certificates is valid with `ca`, but not with only the startup CAs and `others`.
+    /// The files of a rotation reach the members at different times, so its peers may still have such certificates
+    /// too.
     fn is_needed(&self, ca: &AddedCa, others: &[AddedCa]) -> bool {
         let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
         self.own.iter().map(|identity| identity.reload_and_get()).any(|own| {

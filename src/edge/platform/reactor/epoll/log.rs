@@ -52,6 +52,7 @@ struct WalWriteResult {
 }
 
 impl LogThread {
+    /// Starts the WAL thread and the file I/O threads, which wake the loop with `nudger` when they have a result.
     pub(super) fn start(data: DataDirectory, nudger: Waker) -> Result<LogThread, SetupError> {
         let writes = LogWrites::new(data, nudger.clone(), DEPTH)?;
         let (requests, mut job_receiver) = mailbox(DEPTH + 1);
@@ -81,6 +82,7 @@ impl LogThread {
         &mut self.writes
     }
 
+    /// How long an inline write blocked the loop in this iteration.
     pub(super) fn blocked(&self) -> Duration {
         self.writes.blocked()
     }
@@ -110,8 +112,8 @@ impl LogThread {
         self.writes.take_completed_writes(out);
     }
 
-    /// Begins a turn of the loop, and performs a held write inline. If `may_sleep` is false, the loop has other
-    /// work, so that write goes to the thread instead.
+    /// Begins a loop iteration. If a write was held back to be written inline, this performs it, or passes it to
+    /// the WAL thread if the loop has other work (`may_sleep` is false).
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,

@@ -153,7 +153,7 @@ impl EpollSockets {
         }
     }
 
-    /// Returns true if there is something to do before the kernel reports anything.
+    /// True if a socket is already known to be ready and can be served now, so that the loop must not sleep.
     pub(super) fn has_work(&self) -> bool {
         let accepts = (0..self.listeners.len()).any(|index| self.may_accept(index));
         accepts || !self.writable.is_empty() || !self.readable.is_empty() && !self.pool.is_exhausted()
@@ -186,6 +186,7 @@ impl EpollSockets {
         self.unregistered.push(self.listeners.add(listener));
     }
 
+    /// Takes out the listeners that were stopped but kept open.
     pub(super) fn take_listeners(&mut self) -> Vec<Listener> {
         self.listeners.take_kept()
     }
@@ -214,7 +215,8 @@ impl EpollSockets {
         }
     }
 
-    /// Registers new listeners, and ends the pauses that are over. Returns the time until the next one ends.
+    /// Registers new listeners with epoll, and resumes those whose pause after an error is over. Returns the time
+    /// until the next pause ends, or `None` if no listener is paused.
     pub(super) fn resume_accepting(&mut self, epoll: BorrowedFd<'_>, now: Monotonic) -> Option<Duration> {
         self.unregistered.retain(|&index| {
             let Some(socket) = self.listeners.socket(index) else { return false };
@@ -234,8 +236,8 @@ impl EpollSockets {
         self.listeners.resume(now, |_| {})
     }
 
-    /// Stops accepting. `stop` decides what happens to a listener, and returns false if it was stopped
-    /// before.
+    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::keep`, and closes those that are
+    /// not kept.
     pub(super) fn stop_accepting(&mut self, stop: fn(&mut Acceptors, usize) -> bool) {
         for index in 0..self.listeners.len() {
             if stop(&mut self.listeners, index) {
@@ -297,7 +299,7 @@ impl EpollSockets {
         }
     }
 
-    /// Receives into one buffer. The caller has checked that there is one.
+    /// Receives once from a connection, into a buffer of the pool. The caller has checked that one is free.
     fn receive(&mut self, conn: ConnId, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         let Some(connection) = self.connections.get_mut(conn.0) else { return };
         connection.queued = false;
@@ -361,8 +363,8 @@ impl EpollSockets {
         }
     }
 
-    /// Sends until the socket is full, and returns false then. If the send completes or fails first, its completion
-    /// goes to `out`.
+    /// Sends as much as the socket takes. Returns true if the send has completed or failed, with its completion in
+    /// `out`, and false if the socket is full.
     fn continue_send(
         &mut self,
         conn: ConnId,
@@ -398,8 +400,8 @@ impl EpollConnection {
         self.may_receive && self.wanted && !self.ended
     }
 
-    /// Adds or modifies (`control`) the socket's edge-triggered registration, for input, hang-ups and the events in
-    /// `more`.
+    /// Registers the socket with epoll, edge-triggered, for input, hang-ups and the events in `more`. `control` is
+    /// `EPOLL_CTL_ADD` or `EPOLL_CTL_MOD`.
     fn watch(&self, conn: ConnId, epoll: BorrowedFd<'_>, control: i32, more: i32) -> io::Result<()> {
         let events = libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLET | more;
         let token = EventSource::Connection(conn).token();
@@ -437,7 +439,7 @@ impl EpollConnection {
     }
 }
 
-/// Accepts one connection. If the hook turns the result into an error, the connection is closed.
+/// Accepts one connection. If a test's fault hook turns the result into an error, the connection is closed.
 fn accept(listener: BorrowedFd<'_>, fault: &mut OptionalFaultHook) -> io::Result<OwnedFd> {
     let socket = system::accept(listener);
     match socket {

@@ -51,7 +51,7 @@ impl RingFeatures {
     pub const LEAST: RingFeatures =
         RingFeatures { messages: false, deferred_task_work: false, ..RingFeatures::ALL };
 
-    /// Tries the features that every ring needs, and looks up the others. Leaves nothing behind.
+    /// Finds the kernel's io_uring features with a temporary ring. The required ones are tested by using them.
     ///
     /// # Errors
     /// No ring can be created at all.
@@ -105,8 +105,7 @@ impl RingFeatures {
     }
 }
 
-/// Receives one byte with a multishot receive and checks that the operation continues after that. Closing the
-/// peer ends it.
+/// Receives one byte over a socket pair, and returns true if the multishot receive stayed armed afterwards.
 fn receive_once(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<bool> {
     let (socket, peer) = UnixStream::pair()?;
     io::Write::write_all(&mut &peer, b"?")?;

@@ -42,6 +42,7 @@ impl LogWriter {
         &mut self.writes
     }
 
+    /// How long an inline write blocked the loop in this iteration.
     pub(super) fn blocked(&self) -> Duration {
         self.writes.blocked()
     }
@@ -68,8 +69,9 @@ impl LogWriter {
         self.writes.take_completed_writes(out);
     }
 
-    /// Begins a turn of the loop, and performs a held write inline, after submitting the queued operations. If
-    /// `may_sleep` is false, the loop has other work, so that write goes to the ring instead.
+    /// Begins a loop iteration. If a write was held back to be written inline, this submits the ring's queued
+    /// operations and then performs it. If the loop has other work (`may_sleep` is false), the write goes to the
+    /// ring instead.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
@@ -92,8 +94,8 @@ impl LogWriter {
         }
     }
 
-    /// Handles the completion of a write, or of the sync that follows one. A write that needs an `fdatasync` starts
-    /// it. Otherwise the finished writes go to `out`, and the next ones are queued.
+    /// Handles the completion of a write or of its `fdatasync`. If the write still needs an `fdatasync`, this
+    /// submits it. Otherwise the finished writes go to `out`, and the next ones are queued.
     pub(super) fn handle_completion(
         &mut self,
         reaped: ReapedCompletion,
@@ -134,7 +136,7 @@ impl LogWriter {
             let flags = next.durability.write_flags();
             let entry = opcode::Write::new(file, address, length).offset(next.offset).rw_flags(flags).build();
             // SAFETY: the buffer's block does not move when the list of writes does, and nothing else uses it
-            // until the completion was handled in `written`.
+            // until the completion was handled in `handle_completion`.
             unsafe { queue.push(entry, OperationToken::of(IoOperation::LogWrite, next.number)) }
         }
     }

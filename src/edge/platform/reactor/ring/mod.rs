@@ -121,7 +121,7 @@ impl RingReactor {
         Ok(ring)
     }
 
-    /// Starts the read of the eventfd.
+    /// Queues a read of the eventfd, which completes when another thread wakes the loop.
     fn read_wakes(&mut self) {
         let (event, target) = (types::Fd(self.wake.event().as_raw_fd()), self.wake_count.address());
         let entry = opcode::Read::new(event, target, size_of::<u64>() as u32).build();
@@ -130,7 +130,8 @@ impl RingReactor {
         unsafe { self.queue.push(entry, OperationToken::of(IoOperation::WakeRead, 0)) }
     }
 
-    /// Returns the position of a loop in `targets`, and adds the loop if it is new.
+    /// The index in `targets` of the loop that owns `ring`, which is added if it is new. A failed message to that
+    /// loop carries the index, so that the wakeup can be retried.
     fn note_target(&mut self, ring: RawFd, target: &Waker) -> usize {
         self.targets.iter().position(|(known, _)| *known == ring).unwrap_or_else(|| {
             self.targets.push((ring, target.clone()));

@@ -67,7 +67,8 @@ pub(super) struct RingQueue {
 }
 
 impl RingQueue {
-    /// Creates a ring for the calling thread. It uses deferred task work if that is `wanted` and available.
+    /// Creates a ring for the calling thread. If `wanted`, it uses deferred task work
+    /// (`IORING_SETUP_DEFER_TASKRUN`) where the kernel has that.
     pub(super) fn new(wanted: bool) -> Result<RingQueue, SetupError> {
         let (ring, deferred) = match build(wanted) {
             // Deferred task work needs Linux 6.1, and some sandboxes support less than their kernel.
@@ -96,7 +97,7 @@ impl RingQueue {
         self.fault = OptionalFaultHook::new(hook);
     }
 
-    /// Returns the hook that changes results, for operations that do not go through the ring.
+    /// The tests' fault injection hook, for operations that do not go through the ring.
     pub(super) fn fault(&mut self) -> &mut OptionalFaultHook {
         &mut self.fault
     }
@@ -118,7 +119,7 @@ impl RingQueue {
         requested.is_ok() && probe.is_supported(io_uring::opcode::MsgRingData::CODE)
     }
 
-    /// Returns the number of operations that will complete again.
+    /// The number of operations whose final completion has not been returned yet, apart from messages between rings.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
@@ -176,7 +177,7 @@ impl RingQueue {
         unsafe { self.push(entry.build(), token) }
     }
 
-    /// Submits all queued operations and waits.
+    /// Calls `io_uring_enter`: submits all queued operations, and waits as `wait` says.
     pub(super) fn enter(&mut self, wait: WaitMode) {
         match self.try_enter(wait) {
             Ok(()) => {}
@@ -191,7 +192,8 @@ impl RingQueue {
         }
     }
 
-    /// Like [`RingQueue::enter`], for when it is not yet known whether the system call is allowed.
+    /// Like [`RingQueue::enter`], but returns an error instead of panicking, for probing whether the system call is
+    /// allowed.
     ///
     /// # Errors
     /// The kernel or a seccomp filter rejected the call. Nothing was submitted.
@@ -232,8 +234,8 @@ impl RingQueue {
         }
     }
 
-    /// Returns the next completion, if there is one already. The fault hook may change its result, which closes an
-    /// accepted socket.
+    /// The next completion, without waiting. If a test's fault hook changes the result of an accept, the accepted
+    /// socket is closed.
     pub(super) fn next(&mut self) -> Option<ReapedCompletion> {
         let mut reaped = match self.backlog.pop_front() {
             Some(reaped) => reaped,
@@ -254,8 +256,8 @@ impl RingQueue {
     }
 }
 
-/// False for ring messages: an incoming one was not submitted here, and an outgoing one completes only if it
-/// fails.
+/// True if each such operation is submitted here and yields a final completion, so that it counts as in flight.
+/// Ring messages do not: an incoming one was not submitted here, and an outgoing one completes only if it fails.
 fn always_completes(operation: IoOperation) -> bool {
     !matches!(operation, IoOperation::WakeMessage | IoOperation::MessageFailed)
 }
@@ -320,6 +322,7 @@ fn setup_error(error: io::Error) -> SetupError {
     }
 }
 
+/// Sets up the io_uring, with deferred task work if `deferred`.
 fn build(deferred: bool) -> io::Result<IoUring> {
     let mut builder = IoUring::builder();
     builder.setup_cqsize(COMPLETION_ENTRIES).setup_submit_all().setup_single_issuer().setup_coop_taskrun();

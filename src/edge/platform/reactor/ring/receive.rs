@@ -57,14 +57,14 @@ impl ReceivePool {
         self.free
     }
 
-    /// Takes a filled buffer out of the table.
+    /// Takes the buffer `number`, into which the kernel has received `length` bytes.
     pub(super) fn take(&mut self, number: u16, length: usize) -> ReceivedBytes {
         let block = self.blocks[usize::from(number)].take().expect("the kernel names a buffer that it has");
         self.free -= 1;
         ReceivedBytes::lent(AlignedBuffer::pooled(block, length, self.home.clone(), number))
     }
 
-    /// Returns the buffers that the loop has dropped to the kernel.
+    /// Gives the kernel back the buffers that the loop has finished with.
     pub(super) fn recycle(&mut self) {
         let tail = self.tail;
         while let Some((number, block)) = self.home.take() {

@@ -119,8 +119,8 @@ impl RingSockets {
         }
     }
 
-    /// Starts to accept again on paused listeners whose pause is over. Returns the time until the next pause
-    /// ends.
+    /// Accepts again on the listeners whose pause after an error is over. Returns the time until the next pause
+    /// ends, or `None` if no listener is paused.
     pub(super) fn resume_accepting(&mut self, queue: &mut RingQueue, now: Monotonic) -> Option<Duration> {
         let mut resumed = Vec::new();
         let next = self.listeners.resume(now, |index| resumed.push(index));
@@ -128,8 +128,8 @@ impl RingSockets {
         next
     }
 
-    /// Stops accepting. `stop` decides what happens to a listener, and returns false if it was stopped
-    /// before.
+    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::keep`, and cancels their accepts.
+    /// Those that are not kept are closed once no accept is in flight.
     pub(super) fn stop_accepting(&mut self, queue: &mut RingQueue, stop: fn(&mut Acceptors, usize) -> bool) {
         for index in 0..self.listeners.len() {
             if !stop(&mut self.listeners, index) {
@@ -222,7 +222,8 @@ impl RingSockets {
         }
     }
 
-    /// Re-arms starved receives in order, but only as many as there are buffers, because more would fail again.
+    /// Restarts the receives that ran out of buffers, oldest first. It restarts at most `buffers` of them, because
+    /// more would fail again.
     pub(super) fn arm_starved(&mut self, queue: &mut RingQueue, buffers: usize) {
         let mut left = buffers;
         while left > 0 {
@@ -327,7 +328,8 @@ impl RingSockets {
         self.after_completion(conn, queue);
     }
 
-    /// Closes the socket if that is due, or restarts the receive if it ended meanwhile.
+    /// Removes a closing connection once none of its operations is in flight. For an open one, it re-arms the
+    /// receive if that has stopped and more input is wanted.
     fn after_completion(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get(conn.0) else { return };
         let is_busy = connection.sending || connection.receive == ReceiveState::Armed;

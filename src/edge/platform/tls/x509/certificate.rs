@@ -71,7 +71,8 @@ impl<'a> CertificateFields<'a> {
         der::magnitude(self.serial)
     }
 
-    /// The list of extensions. Versions before 3 have none, whatever follows their key.
+    /// A reader of the extensions, or `None` if they are malformed. It is empty before version 3, whatever follows
+    /// the key.
     fn extensions(&self) -> Option<DerReader<'a>> {
         let mut rest = self.rest;
         if self.version >= 1 {
@@ -96,6 +97,8 @@ pub(crate) struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
+    /// Parses and validates a DER certificate by Go's rules. It does not verify the signature.
+    ///
     /// # Errors
     /// The rule that the certificate breaks.
     pub(crate) fn parse(der: &'a [u8]) -> Result<Certificate<'a>, &'static str> {
@@ -141,7 +144,8 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Validates all attributes of a distinguished name, and returns the last common name.
+/// Validates all attributes of a distinguished name, and returns its last common name, which is empty if there is
+/// none. `None` means that the name is malformed.
 fn common_name(name: &[u8]) -> Option<Cow<'_, str>> {
     let (mut sets, mut found) = (DerReader(name).enter(SEQUENCE)?, Cow::Borrowed(""));
     while !sets.is_empty() {

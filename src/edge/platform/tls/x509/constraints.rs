@@ -33,8 +33,8 @@ impl NameConstraints {
         self.permitted.has_unknown_form || self.excluded.has_unknown_form
     }
 
-    /// True if all names are allowed. A form of name without permitted subtrees is only subject to exclusions,
-    /// but even then a name is rejected if it cannot be compared.
+    /// True if all of a certificate's SANs satisfy the constraints. A type of name (DNS, IP, URI or email) without
+    /// permitted subtrees only has to avoid the excluded ones. A name that cannot be compared is always rejected.
     pub(super) fn allow(&self, names: &AltNames<'_>) -> bool {
         let NameConstraints { permitted, excluded } = self;
         let allows_address = |address: &IpAddr| {

@@ -20,7 +20,7 @@ pub fn revoked_serials(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
     (!lists.is_empty()).then(|| lists.into_iter().flatten().collect())
 }
 
-/// Reads one CRL of version 1 or 2.
+/// Reads one CRL of version 1 or 2, and returns its revoked serial numbers, or `None` if it is malformed.
 fn serials(input: &mut DerReader<'_>) -> Option<Vec<Vec<u8>>> {
     let mut outer = input.enter(SEQUENCE)?;
     let mut fields = outer.enter(SEQUENCE)?;

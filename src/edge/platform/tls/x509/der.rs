@@ -57,7 +57,7 @@ impl<'a> DerReader<'a> {
         Some((tag, contents))
     }
 
-    /// The contents of the next element.
+    /// Consumes the next element and returns its contents, or `None` if it does not have this tag.
     pub(super) fn read(&mut self, tag: u8) -> Option<&'a [u8]> {
         self.any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
     }
@@ -74,7 +74,8 @@ impl<'a> DerReader<'a> {
         Some(&before[..before.len() - self.0.len()])
     }
 
-    /// Calls `read` if the next element has this tag. The inner `None` means that it has another.
+    /// Reads an optional element with `read`. Returns `Some(None)` if the next element does not have this tag, and
+    /// `None` if `read` fails.
     pub(super) fn optional<T>(
         &mut self,
         tag: u8,
@@ -83,7 +84,8 @@ impl<'a> DerReader<'a> {
         if self.next_is(tag) { read(self, tag).map(Some) } else { Some(None) }
     }
 
-    /// Calls `read`, which has to consume something, until the input is empty.
+    /// Collects the items that `read` parses until the input is empty, or returns `None` if one fails. `read` must
+    /// consume something.
     pub(super) fn list<T>(mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let mut items = Vec::new();
         while !self.is_empty() {
@@ -92,7 +94,7 @@ impl<'a> DerReader<'a> {
         Some(items)
     }
 
-    /// A BOOLEAN that is false if it is absent.
+    /// Reads an optional BOOLEAN, which defaults to false.
     pub(super) fn flag(&mut self) -> Option<bool> {
         match self.optional(BOOLEAN, DerReader::read)? {
             None | Some([0]) => Some(false),
@@ -187,7 +189,7 @@ fn arcs(oid: &[u8]) -> impl Iterator<Item = &[u8]> {
     oid.split_inclusive(|byte| *byte < 0x80)
 }
 
-/// Reads digits as two-digit numbers.
+/// Parses ASCII digits as a sequence of two-digit numbers. `None` for an odd length or any other character.
 fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
     let (pairs, []) = digits.as_chunks() else { return None };
     let number = |[tens, ones]: &[u8; 2]| (tens - b'0') * 10 + (ones - b'0');

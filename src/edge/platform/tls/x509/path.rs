@@ -115,7 +115,8 @@ impl TrustRoots {
         TrustRoots(roots)
     }
 
-    /// Why this certificate could not verify any signature as a root, if its format or its key is the reason.
+    /// Why this certificate is unusable as a root: it is malformed, or its key type is unsupported. `None` if it is
+    /// usable.
     pub(crate) fn defect(der: &[u8]) -> Option<&'static str> {
         match load(der) {
             Err(rule) => Some(rule),
@@ -128,8 +129,8 @@ impl TrustRoots {
         self.0.iter().map(|root| &root.subject[..])
     }
 
-    /// Verifies a leaf at a time in seconds since 1970. `others` may be in any order, and need not be related.
-    /// Returns the parsed leaf.
+    /// Verifies that `leaf` chains to a root at `now`, in seconds since 1970, and returns it parsed. `others` are
+    /// the possible intermediates, which may be unordered or unrelated.
     ///
     /// # Errors
     /// The reason why no path is valid.
@@ -177,7 +178,7 @@ impl TrustRoots {
     }
 }
 
-/// Parses a possible issuer. It has no key if no signature could be verified with it.
+/// Parses a possible issuer's certificate and loads its public key, which is `None` if it could verify no signature.
 fn load(der: &[u8]) -> Result<(Certificate<'_>, Option<PublicKey>), &'static str> {
     let certificate = Certificate::parse(der)?;
     let key = match certificate.key_type {
@@ -201,7 +202,8 @@ struct PathSearch<'a> {
 }
 
 impl PathSearch<'_> {
-    /// Succeeds if some issuer of the last certificate leads to a valid path.
+    /// Searches depth-first for issuers that extend `path` to a valid path with a trusted root. On failure, returns
+    /// the error of the path that came closest.
     fn extend(&mut self, path: &[&Certificate<'_>]) -> Result<(), ChainError> {
         let child = path[path.len() - 1];
         let roots = self.roots.0.iter().filter(|root| root.subject == child.fields.issuer);
@@ -231,7 +233,8 @@ impl PathSearch<'_> {
         Err(closest)
     }
 
-    /// Checks that `issuer` may follow the path.
+    /// Checks that `issuer`, whose key is `key`, is a valid CA that has signed the last certificate of `path`,
+    /// without forming a loop or exceeding its path length limit.
     fn check_issuer(
         &self,
         path: &[&Certificate<'_>],
@@ -271,7 +274,8 @@ impl PathSearch<'_> {
         Ok(())
     }
 
-    /// The checks for every certificate of a path, including the root.
+    /// Checks that a certificate is within its validity period, and has no unhandled critical extension. This
+    /// applies to roots, too.
     fn check_certificate(&self, certificate: &Certificate<'_>) -> Result<(), ChainError> {
         if certificate.extensions.has_unhandled_critical {
             Err(ChainError::UnhandledCriticalExtension)
@@ -284,7 +288,7 @@ impl PathSearch<'_> {
         }
     }
 
-    /// The checks for a path that ends with a root.
+    /// Checks the policies, extended key usages and name constraints of a complete path from the leaf to a root.
     fn check_path(&self, path: &[&Certificate<'_>]) -> Result<(), ChainError> {
         let below_root = path.iter().rev().skip(1);
         if !policies::are_valid(below_root.map(|it| (&it.extensions.policies, it.is_self_issued()))) {

@@ -24,8 +24,8 @@ pub(super) struct CertificatePolicies<'a> {
 /// The valid policies at one depth, each with the policies that continue it in the next certificate.
 type PolicyLevel<'a> = BTreeMap<Oid<'a>, Vec<Oid<'a>>>;
 
-/// Validates a path from below the trust anchor down to the leaf. Each certificate comes with whether it is
-/// self-issued.
+/// True if a path satisfies its policy constraints. `path` runs from below the trust anchor down to the leaf, and
+/// has each certificate's policies and whether it is self-issued.
 pub(super) fn are_valid<'a>(
     path: impl ExactSizeIterator<Item = (&'a CertificatePolicies<'a>, bool)>,
 ) -> bool {
@@ -62,8 +62,8 @@ pub(super) fn are_valid<'a>(
     true
 }
 
-/// The next level: the policies that a certificate asserts and that the level above expects. With `allows_any`,
-/// asserting anyPolicy continues all expected ones.
+/// Computes the next level of the policy graph: the policies that a certificate asserts and that the level `above`
+/// expects. With `allows_any`, asserting anyPolicy continues all expected ones.
 fn descend<'a>(
     above: &PolicyLevel<'a>,
     policies: &CertificatePolicies<'a>,

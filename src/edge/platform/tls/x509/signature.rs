@@ -94,7 +94,8 @@ pub(super) enum KeyType {
 }
 
 impl KeyType {
-    /// Returns `None` if Go rejects the SubjectPublicKeyInfo. Only [`PublicKey::new`] checks an EC point.
+    /// Parses the key type in a SubjectPublicKeyInfo, or returns `None` if Go rejects it. Only [`PublicKey::new`]
+    /// checks an EC point.
     pub(super) fn parse(public_key: &[u8]) -> Option<KeyType> {
         let mut fields = DerReader(public_key).enter(SEQUENCE)?;
         let ((oid, parameters), (key, unused_bits)) = (fields.algorithm()?, fields.bits()?);
