@@ -230,7 +230,7 @@ impl DataDirectory {
         make_private_directory(data_dir, &mut data.warnings)?;
         // The permissions of `member` do not matter, because its parent and its subdirectories are checked.
         make_private_directory(&home, &mut Vec::new())?;
-        data.make_and_lock(&home, options, timeout)?;
+        data.create_and_lock(&home, options, timeout)?;
         data.reject_outdated_log()?;
         if let Some(imported) = data.imported_log() {
             let moved = imported_log::move_segments(&imported, &data.log);
@@ -264,7 +264,7 @@ impl DataDirectory {
     pub fn open_unfinished(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
         let mut data = DataDirectory::at(&options.data_dir, options);
         make_private_directory(&options.data_dir, &mut data.warnings)?;
-        data.make_and_lock(&options.data_dir, options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
+        data.create_and_lock(&options.data_dir, options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
         Ok(data)
     }
 
@@ -280,7 +280,7 @@ impl DataDirectory {
     }
 
     /// The WAL's default location, or `None` once a server has run with this directory and recorded its WAL path.
-    fn unserved_log(&self) -> Option<LogFiles> {
+    fn default_log_if_never_served(&self) -> Option<LogFiles> {
         let inner = LogFiles { path: self.log_note.with_file_name("log"), ..self.log.clone() };
         (!is_there(&self.log_note)).then_some(inner)
     }
@@ -288,12 +288,12 @@ impl DataDirectory {
     /// True if an import has written the data, and no server has run with it.
     fn is_fresh_import(&self) -> bool {
         // 0.1 served a directory without writing `LOG_NOTE`, but it did not write `MEMBERS_NOTE` either.
-        self.has_checked_members() && self.unserved_log().is_some()
+        self.has_checked_members() && self.default_log_if_never_served().is_some()
     }
 
     /// The WAL that an import left in the default location, if startup has yet to move it to `--wal-dir`.
     fn imported_log(&self) -> Option<LogFiles> {
-        self.unserved_log().filter(|inner| imported_log::needs_move(inner, &self.log))
+        self.default_log_if_never_served().filter(|inner| imported_log::needs_move(inner, &self.log))
     }
 
     /// Fails if the data was just imported, but the WAL directory in use holds another WAL than the import wrote.
@@ -301,7 +301,7 @@ impl DataDirectory {
     /// # Errors
     /// [`DiskError::OutdatedLog`].
     pub fn reject_outdated_log(&self) -> Result<(), DiskError> {
-        let Some(mut imported) = self.unserved_log().filter(|_| self.is_fresh_import()) else {
+        let Some(mut imported) = self.default_log_if_never_served().filter(|_| self.is_fresh_import()) else {
             return Ok(());
         };
         if let Some(path) = read_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))? {
@@ -351,7 +351,7 @@ impl DataDirectory {
     }
 
     /// Creates and locks etchd's directory and the WAL directory, and removes unfinished WAL segments.
-    fn make_and_lock(
+    fn create_and_lock(
         &mut self,
         home: &Path,
         options: &DiskOptions,

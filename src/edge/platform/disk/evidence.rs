@@ -55,20 +55,20 @@ fn parts(evidence: &Path) -> [PathBuf; 2] {
 
 /// The `keep:` values in a `corrupt.N` directory's report, which name the files to preserve after the repair.
 /// `None` if there is no report yet, because the data is still being moved.
-fn keep_lines(evidence: &Path) -> Option<Vec<String>> {
+fn report_keep_values(evidence: &Path) -> Option<Vec<String>> {
     let report = fs::read_to_string(evidence.join(REPORT)).ok()?;
     Some(report.lines().filter_map(|line| line.strip_prefix(KEEP)).map(str::to_owned).collect())
 }
 
 /// True if this `corrupt.N` directory was created for a hash mismatch. All its files are then kept.
 fn is_mismatch(evidence: &Path) -> bool {
-    keep_lines(evidence).is_some_and(|kept| kept == [EVERYTHING])
+    report_keep_values(evidence).is_some_and(|kept| kept == [EVERYTHING])
 }
 
 /// The files in a `corrupt.N` directory that are deleted once the repair is complete: all except manifests, state
 /// files and those that the report names. Empty after a hash mismatch, or without a report.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
-    let Some(kept) = keep_lines(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
+    let Some(kept) = report_keep_values(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
     let is_small =
         |name: &str| matches!(FileName::parse(name), Some(FileName::Manifest(_) | FileName::State(_)));
     let is_intact = |name: &str| !is_small(name) && !kept.iter().any(|kept| kept == name);
@@ -158,7 +158,7 @@ impl CorruptionEvidence {
     pub fn set_aside(&self, marker: &RepairMarker) -> io::Result<()> {
         let (received, files) =
             (self.home.join(RECEIVED), self.sources.each_ref().map(|it| entries(it, is_data)));
-        let is_unfinished = self.directories().pop().is_some_and(|last| keep_lines(&last).is_none());
+        let is_unfinished = self.directories().pop().is_some_and(|last| report_keep_values(&last).is_none());
         if !is_unfinished && !is_there(&received) && files.iter().all(Vec::is_empty) {
             return Ok(());
         }

@@ -93,7 +93,7 @@ impl DataFiles {
             }
             let (mut scan, mut buffer) = (restore.scan(nth), buffers().pop().unwrap_or_default());
             let segment = self
-                .read_image(name, bytes, restore.leaves_in_files().then_some(&mut buffer), &mut scan)
+                .load_segment(name, bytes, restore.leaves_in_files().then_some(&mut buffer), &mut scan)
                 .map(|image| scan.finish(image));
             buffers().push(buffer);
             if !matches!(segment, Ok(Ok(_))) {
@@ -114,14 +114,14 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Loads a record segment: into the store's memory, or as a file mapping if `maps_with` is a buffer to scan the
-    /// file through and mapping is possible. Reads `bytes` bytes, or one more if the file is longer. `scan` sees
-    /// each chunk while it is still in the CPU cache.
-    fn read_image(
+    /// Reads a record segment into the store's memory, or maps it if `mapped_scan_buffer` is given and mapping is
+    /// possible. Reads `bytes` bytes, or one more if the file is longer. `scan` sees each chunk while it is still
+    /// in the CPU cache.
+    fn load_segment(
         &self,
         name: FileName,
         bytes: u64,
-        maps_with: Option<&mut Vec<u8>>,
+        mapped_scan_buffer: Option<&mut Vec<u8>>,
         scan: &mut SegmentRead<'_>,
     ) -> Result<Arc<AppendBuf>, DiskError> {
         let path = self.path_of(name);
@@ -129,7 +129,7 @@ impl DataFiles {
             let file = File::open(&path)?;
             let bytes = usize::try_from(file.metadata()?.len().min(bytes.saturating_add(1)));
             let bytes = bytes.map_err(|_| io::ErrorKind::FileTooLarge)?;
-            if let Some(buffer) = maps_with
+            if let Some(buffer) = mapped_scan_buffer
                 && bytes > 0
                 && mapped::is_possible()
                 && let Some(image) = mapped::open(&file, name, bytes)
@@ -197,7 +197,7 @@ impl DataFiles {
     }
 
     /// Fails if `directory` shares a file system with these files, and fewer than `bytes` bytes are free there.
-    pub(super) fn check_space_beside(&self, directory: &Path, bytes: u64) -> Result<(), FileError> {
+    pub(super) fn check_space_if_same_device(&self, directory: &Path, bytes: u64) -> Result<(), FileError> {
         let has_space = || {
             let own = File::open(&self.path)?;
             Ok(own.metadata()?.dev() != fs::metadata(directory)?.dev()

@@ -148,9 +148,9 @@ impl FlushSelector {
     }
 
     /// Records the duration of a successful write that began while no other was in flight.
-    pub(super) fn record_write(&mut self, way: DurabilityMethod, time: Duration) {
+    pub(super) fn record_write(&mut self, method: DurabilityMethod, time: Duration) {
         let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
-        match (way, self.paused_after) {
+        match (method, self.paused_after) {
             (DurabilityMethod::Write, None) => self.record_dsync_write(is_slow),
             (DurabilityMethod::Sync, Some(flagged)) => self.record_fdatasync_write(is_slow, flagged),
             _ => {}
@@ -182,10 +182,10 @@ impl FlushSelector {
     }
 
     /// Counts an `fdatasync` write while `RWF_DSYNC` is paused. Ends the pause if its length is reached, or if
-    /// `fdatasync` is about as slow as `flagged`, the `RWF_DSYNC` writes before the pause.
-    fn record_fdatasync_write(&mut self, is_slow: bool, flagged: WriteTally) {
+    /// `fdatasync` is about as slow as `dsync_writes`, the `RWF_DSYNC` writes before the pause.
+    fn record_fdatasync_write(&mut self, is_slow: bool, dsync_writes: WriteTally) {
         let slow = self.count_write(is_slow);
-        if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(flagged) {
+        if self.tally.writes >= CHECKED_WRITES && self.tally.is_about_as_slow_as(dsync_writes) {
             // Both methods are slow, as on a shared or IOPS-limited disk.
             self.slow_anyway = slow;
             self.tolerated = DSYNC_TOLERATED_WRITES;

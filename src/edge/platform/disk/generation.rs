@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{sync_directory, write_file};
 use super::layout::{DataDirLayout, own_directory};
 use super::paths::entries;
-use super::placeholder::has_earlier_marker;
+use super::placeholder::has_legacy_marker;
 
 pub(super) const FILE: &str = "generation";
 
@@ -36,7 +36,7 @@ pub fn overwritten_by_older_copy(data_dir: &Path) -> Option<PathBuf> {
     // The names are read first, because a running server may raise the number meanwhile.
     let (newest, proof) = numbered_files(&own).into_iter().max()?;
     // A copy from a release without generations is recognizable only by its marker.
-    (has_earlier_marker(data_dir) || read_generation(&own).is_some_and(|number| number < newest))
+    (has_legacy_marker(data_dir) || read_generation(&own).is_some_and(|number| number < newest))
         .then_some(proof)
 }
 
@@ -63,7 +63,7 @@ pub fn advance_generation(
     DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout,
     unix_millis: u64,
 ) -> io::Result<()> {
-    if has_earlier_marker(data_dir) {
+    if has_legacy_marker(data_dir) {
         return Ok(());
     }
     let own = own_directory(data_dir);

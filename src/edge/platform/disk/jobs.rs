@@ -114,7 +114,7 @@ fn run_job(
     }
     match job {
         FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
-            files.check_space_beside(log.path(), bytes + leaves)?;
+            files.check_space_if_same_device(log.path(), bytes + leaves)?;
             log.make_segment(number, bytes, throttle)
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),

@@ -63,17 +63,17 @@ pub struct DataDirLayout {
 }
 
 impl DataDirLayout {
-    /// Works out where the WAL is, without changing anything. `flag` is the value of `--wal-dir`. Normally, etchd
-    /// uses etcd's WAL directory if that is outside `member`, is on another mount, or already has etchd's segments.
-    /// Otherwise the WAL is in etchd's own directory.
-    pub fn resolve(data_dir: &Path, flag: Option<&Path>) -> DataDirLayout {
+    /// Works out where the WAL is, without changing anything. `wal_dir_flag` is the value of `--wal-dir`. Normally,
+    /// etchd uses etcd's WAL directory if that is outside `member`, is on another mount, or already has etchd's
+    /// segments. Otherwise the WAL is in etchd's own directory.
+    pub fn resolve(data_dir: &Path, wal_dir_flag: Option<&Path>) -> DataDirLayout {
         let member = data_dir.join(MEMBER);
-        let wal = flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
+        let wal = wal_dir_flag.map_or_else(|| default_wal_dir(data_dir), Path::to_owned);
         let is_named_outside =
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
         let is_separate = if has_segments(&own_directory(data_dir).join("log")) {
-            is_named_outside && is_apart(&wal, &member) || flag.is_some() && has_segments(&wal)
+            is_named_outside && is_apart(&wal, &member) || wal_dir_flag.is_some() && has_segments(&wal)
         } else {
             is_apart(&wal, &member) || has_segments(&wal)
         };
@@ -110,7 +110,7 @@ pub fn default_wal_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// The two directories that [`home`] chooses from in the current layout: `member/snap` and `member`.
-pub(super) fn homes(data_dir: &Path) -> [PathBuf; 2] {
+pub(super) fn home_candidates(data_dir: &Path) -> [PathBuf; 2] {
     [snap_dir(data_dir), data_dir.join(MEMBER)]
 }
 
@@ -121,7 +121,7 @@ pub fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) {
         return data_dir.to_owned();
     }
-    let [snap, member] = homes(data_dir);
+    let [snap, member] = home_candidates(data_dir);
     // A release up to 0.6 that was killed while it installed a snapshot can leave no `etchd` directory.
     let is_used = |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED));
     if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }

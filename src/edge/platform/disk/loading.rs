@@ -11,7 +11,7 @@ use etchd_stdx::workers::Workers;
 const READ_THREADS_MAX: usize = 4;
 
 /// Runs `work` on `threads` threads, including this one, or on fewer if spawning fails.
-fn on_threads(threads: usize, work: &(dyn Fn() + Sync)) {
+fn run_on_threads(threads: usize, work: &(dyn Fn() + Sync)) {
     thread::scope(|scope| {
         for _ in 1..threads {
             drop(thread::Builder::new().name("etchd-load".into()).spawn_scoped(scope, work));
@@ -25,9 +25,9 @@ pub fn load_workers(bytes: u64) -> Workers {
     // Even with one CPU, a second thread can compute while the first waits for the disk.
     let threads = thread::available_parallelism().map_or(2, |count| count.get().clamp(2, READ_THREADS_MAX));
     if bytes < HUGE_PAGES_FROM_BYTES as u64 {
-        return Workers::new(threads, on_threads);
+        return Workers::new(threads, run_on_threads);
     }
-    Workers::new(threads, |threads, work| on_threads(threads, &|| load_into_huge_pages(work)))
+    Workers::new(threads, |threads, work| run_on_threads(threads, &|| load_into_huge_pages(work)))
 }
 
 /// Runs `load`, which builds about `bytes` bytes of records on this thread. If that is large enough, the store's

@@ -73,12 +73,12 @@ pub fn has_placeholder(data_dir: &Path) -> bool {
 
 /// True if the placeholder has the text of a release up to 0.3. Each release rewrites that text at startup, so such
 /// a release was the last to start here.
-pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
+pub(super) fn has_legacy_placeholder(data_dir: &Path) -> bool {
     begins_with(&placeholder_path(data_dir), EARLIER)
 }
 
 /// True if `member/etchd-mirror` has the text that releases up to 0.6.0 wrote.
-pub(super) fn has_earlier_marker(data_dir: &Path) -> bool {
+pub(super) fn has_legacy_marker(data_dir: &Path) -> bool {
     let text = fs::read_to_string(data_dir.join(MEMBER).join(MIRROR_NOTE));
     text.is_ok_and(|text| text.starts_with("No data of etcd"))
 }
@@ -88,7 +88,7 @@ pub(super) fn has_earlier_marker(data_dir: &Path) -> bool {
 pub(super) fn is_deleted(data_dir: &Path) -> bool {
     is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
         && !is_mirrored(data_dir)
-        && !has_earlier_marker(data_dir)
+        && !has_legacy_marker(data_dir)
         && [DATABASE, UNFINISHED]
             .iter()
             .all(|name| matches!(snap_dir(data_dir).join(name).try_exists(), Ok(false)))
@@ -205,7 +205,7 @@ mod tests {
                 let note = if kind == PlaceholderKind::File { "snap/db" } else { "snap/db/README" };
                 assert_eq!(fs::read_to_string(member.join(note)).expect("reads"), NOTE);
                 assert!(has_placeholder(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
-                assert!(!is_deleted(data_dir) && !has_earlier_marker(data_dir));
+                assert!(!is_deleted(data_dir) && !has_legacy_marker(data_dir));
             }
             fs::remove_dir_all(member.join("snap/db")).expect("removes");
             assert!(is_deleted(data_dir));

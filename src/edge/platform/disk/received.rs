@@ -24,7 +24,7 @@ pub struct ReceivedFiles {
 }
 
 /// The revision files in the checkpoint directory below `own`.
-fn records_in(own: &Path) -> Vec<PathBuf> {
+fn revision_files_in(own: &Path) -> Vec<PathBuf> {
     entries(&own.join(CHECKPOINTS), |name| matches!(FileName::parse(name), Some(FileName::Records(_))))
 }
 
@@ -128,7 +128,7 @@ impl ReceivedFiles {
     /// # Errors
     /// The database is missing, or free space can't be measured.
     pub fn missing_bytes(&self) -> io::Result<u64> {
-        let converted = self.freed_by(records_in(&self.directory.join(OWN)));
+        let converted = self.bytes_freed_by_deleting(revision_files_in(&self.directory.join(OWN)));
         let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + FREE_SPACE_BYTES;
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
@@ -136,12 +136,12 @@ impl ReceivedFiles {
     /// The disk space that deleting the member's old revision files would free, including the intact ones that a
     /// repair has moved to `evidence`.
     pub fn reclaimable_bytes(&self, evidence: &CorruptionEvidence) -> u64 {
-        self.freed_by([records_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
+        self.bytes_freed_by_deleting([revision_files_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
     }
 
     /// The bytes that deleting these files would free here. Those on another file system or with further hard links
     /// do not count.
-    fn freed_by(&self, files: Vec<PathBuf>) -> u64 {
+    fn bytes_freed_by_deleting(&self, files: Vec<PathBuf>) -> u64 {
         let device = fs::metadata(&self.directory).map(|directory| directory.dev()).ok();
         let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
         files.filter(|file| Some(file.dev()) == device && file.nlink() == 1).map(|file| file.len()).sum()

@@ -29,7 +29,7 @@ use super::directory::sync_directory;
 use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout};
 use super::lock::{LOCK, take_lock};
 use super::paths::{is_apart, is_there, move_directory, remove_if_there, rename_to_numbered};
-use super::placeholder::{PlaceholderKind, has_earlier_note, has_placeholder, write_placeholder};
+use super::placeholder::{PlaceholderKind, has_legacy_placeholder, has_placeholder, write_placeholder};
 use crate::os::system;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
@@ -128,7 +128,7 @@ impl Relocation {
         {
             return self.discard_copy().map_err(|error| failed("remove", &self.to, error));
         }
-        if !has_earlier_note(&self.data_dir) {
+        if !has_legacy_placeholder(&self.data_dir) {
             return Err(DiskError::TwoStates(self.data_dir.clone()));
         }
         let aside =
@@ -227,7 +227,7 @@ pub fn has_two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)
         && to.exists()
-        && !has_earlier_note(data_dir)
+        && !has_legacy_placeholder(data_dir)
         && !are_equal(&from, &to).unwrap_or(false)
 }
 
@@ -301,7 +301,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
         on_step("a part of a file is copied");
     }
     target.sync_all()?;
-    system::forget_cached(target.as_fd())
+    system::evict_from_page_cache(target.as_fd())
 }
 
 /// Returns true if two files or directory trees have identical contents, apart from lock files.

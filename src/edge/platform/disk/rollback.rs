@@ -22,7 +22,7 @@ use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
     DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
-    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, homes, is_own_link, own_directory,
+    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates, is_own_link, own_directory,
     snap_dir,
 };
 use super::lock::{LOCK, lock_member};
@@ -46,7 +46,7 @@ pub fn is_rolling_back(data_dir: &Path) -> bool {
     let has_begun = |retired: PathBuf| is_there(&partial_path(&retired)) || is_there(&retired);
     // Once the two are swapped, the placeholder directory has the name of the staged database.
     snap_dir(data_dir).join(UNFINISHED_ROLLBACK).join(DATABASE).is_file()
-        && homes(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
+        && home_candidates(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
 }
 
 /// Removes the files that a rollback has staged for etcd. They are outdated once etchd has run again.
@@ -174,7 +174,7 @@ impl RollbackDirectory {
     /// # Errors
     /// The disk has failed.
     pub fn finish(&self) -> Result<(), DiskError> {
-        for home in homes(&self.data_dir) {
+        for home in home_candidates(&self.data_dir) {
             retire(&home)?;
             sync_directory(&home).map_err(failed("sync", &home))?;
         }
@@ -211,7 +211,7 @@ impl RollbackDirectory {
     /// Removes etchd's marker, notes, temporary directories and symlink from the data directory.
     fn remove_markers(&self) -> io::Result<()> {
         let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
-        for home in homes(&self.data_dir) {
+        for home in home_candidates(&self.data_dir) {
             let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
             paths.extend(
                 directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)),

@@ -140,7 +140,7 @@ impl LogFiles {
             let settle = || {
                 let file = File::open(&path)?;
                 self.sync_if_enabled(&file)?;
-                system::forget_cached(file.as_fd())
+                system::evict_from_page_cache(file.as_fd())
             };
             settle().map_err(|error| DiskError::Failed {
                 action: "sync WAL segment",
@@ -160,7 +160,7 @@ impl LogFiles {
     ) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
-        let result = self.fill_and_name(&unfinished, &path, bytes, throttle);
+        let result = self.create_zeroed_and_rename(&unfinished, &path, bytes, throttle);
         if result.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
@@ -196,7 +196,7 @@ impl LogFiles {
 
     /// Creates a segment of zeros at `unfinished`, syncs it, and durably renames it to `path`, which must not
     /// exist.
-    fn fill_and_name(
+    fn create_zeroed_and_rename(
         &self,
         unfinished: &Path,
         path: &Path,

@@ -64,7 +64,7 @@ impl UncachedReader {
         match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).and_then(open) {
             Err(error) if rejects_direct(&error) => {
                 let file = File::open(path)?;
-                system::forget_cached(file.as_fd()).and_then(|()| open(file))
+                system::evict_from_page_cache(file.as_fd()).and_then(|()| open(file))
             }
             opened => opened,
         }

@@ -145,7 +145,7 @@ impl LogWrites {
 
     /// Counts the consecutive loop iterations without sleep, which decide between `RWF_DSYNC` and `fdatasync`.
     /// `may_sleep` resets the count.
-    pub(crate) fn note_turn(&mut self, may_sleep: bool) {
+    pub(crate) fn count_busy_turn(&mut self, may_sleep: bool) {
         self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
     }
 
@@ -240,15 +240,15 @@ impl LogWrites {
         }
     }
 
-    /// Performs the only queued write, blocking until it completes. Its result goes through `pass`, with which
+    /// Performs the only queued write, blocking until it completes. Its result goes through `fault_hook`, with which
     /// tests inject faults.
-    pub(crate) fn write_inline(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
+    pub(crate) fn write_inline(&mut self, fault_hook: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
         assert!(self.should_write_inline(), "the loop makes no write itself but the only one");
         let durability = self.inline_durability().expect("just looked at");
         let begun = Clock.now();
         let write = self.start(0, durability, false);
         let (number, bytes) = (write.number, write.buffer.len());
-        let result = pass(durability.write(write.file, write.buffer, write.offset));
+        let result = fault_hook(durability.write(write.file, write.buffer, write.offset));
         self.blocked = Clock.now().since(begun);
         self.inline_writes.record_write(self.blocked);
         self.files.pacer.note_wal_write(bytes, self.blocked, begun + self.blocked);
@@ -266,9 +266,9 @@ impl LogWrites {
         self.blocked
     }
 
-    /// Suspends inline writes if a write was pending during the wait, and `came` has any event other than a disk
+    /// Suspends inline writes if a write was pending during the wait, and `completions` has any event other than a disk
     /// completion. Call this after collecting the wait's completions.
-    pub(crate) fn check_for_contention<S>(&mut self, came: &[Completion<S>]) {
+    pub(crate) fn check_for_contention<S>(&mut self, completions: &[Completion<S>]) {
         let waits = |completion: &Completion<S>| match completion {
             Completion::Incoming { .. }
             | Completion::Received { .. }
@@ -281,7 +281,7 @@ impl LogWrites {
                 false
             }
         };
-        if self.was_writing && came.iter().any(waits) {
+        if self.was_writing && completions.iter().any(waits) {
             self.inline_writes.record_contention();
         }
     }
@@ -382,7 +382,7 @@ impl LogWrites {
     }
 
     /// Collects the results of the file I/O threads.
-    pub(crate) fn take_files_done<S>(&mut self, out: &mut Vec<Completion<S>>) {
+    pub(crate) fn take_file_job_results<S>(&mut self, out: &mut Vec<Completion<S>>) {
         while let Some((token, result, writes)) = self.files.try_next_result() {
             out.push(Completion::FileDone { token, result, writes });
         }
@@ -417,7 +417,7 @@ impl LogWrites {
                 }
             });
         }
-        self.close_former_segments();
+        self.close_old_segments();
     }
 
     /// Opens a segment unless it is open already, and rules out `RWF_DSYNC` if its file system may ignore that
@@ -441,7 +441,7 @@ impl LogWrites {
     }
 
     /// Closes all segments but the newest once no write is pending, because they are not written to again.
-    fn close_former_segments(&mut self) {
+    fn close_old_segments(&mut self) {
         if self.writes.is_empty() && self.segments.len() > 1 {
             self.segments.drain(..self.segments.len() - 1);
         }
@@ -648,7 +648,7 @@ mod tests {
         let mut writes = writes(&scratch, 1, true);
         push(&mut writes, 1..=4);
         let mut way_after = |number: u64, busy_turns: u32| {
-            (0..busy_turns).for_each(|_| writes.note_turn(false));
+            (0..busy_turns).for_each(|_| writes.count_busy_turn(false));
             let [(submitted, way)] = submitted(&mut writes)[..] else { panic!("one at a time") };
             assert_eq!(submitted, number);
             writes.handle_write_result(number, Ok(BLOCK_BYTES));
@@ -657,7 +657,7 @@ mod tests {
         assert_eq!(way_after(0, 0), DurabilityMethod::Write);
         assert_eq!(way_after(1, DSYNC_BUSY_TURNS - 1), DurabilityMethod::Write);
         assert_eq!(way_after(2, 1), DurabilityMethod::Sync);
-        writes.note_turn(true);
+        writes.count_busy_turn(true);
         let last = submitted(&mut writes);
         assert_eq!(last, [(3, DurabilityMethod::Write)]);
     }

@@ -120,14 +120,14 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// The parts of a rotated file's name before and after its timestamp.
-fn around_time(path: &Path) -> (String, String) {
+fn rotated_name_affixes(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
     let extension = path.extension().map_or(String::new(), |_| format!(".{}", text(path.extension())));
     (format!("{}-", text(path.file_stem())), extension)
 }
 
 fn rotated_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
-    let (before, behind) = around_time(path);
+    let (before, behind) = rotated_name_affixes(path);
     path.with_file_name(format!("{before}{}{behind}", stamp(unix_milliseconds)))
 }
 
@@ -139,7 +139,7 @@ fn stamp(unix_milliseconds: u64) -> String {
 /// Removes surplus and expired files, and compresses the others if `compress` is set.
 fn prune_and_compress(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
-    let (before, behind) = around_time(path);
+    let (before, behind) = rotated_name_affixes(path);
     let directory =
         path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut old = Vec::new();

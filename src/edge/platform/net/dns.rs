@@ -23,7 +23,7 @@ pub fn services(name: &str) -> Result<Vec<SrvRecord>, String> {
     let settings = settings();
     let mut failed = format!("lookup {name}: no such host");
     for whole in settings.names(name) {
-        match query_all(&settings, &whole, dns::query) {
+        match query_servers_in_turn(&settings, &whole, dns::query) {
             Ok(DnsOutcome::Services(services)) => return Ok(services),
             Ok(_) => {}
             Err((server, why)) => failed = format!("lookup {name} on {server}: {why}"),
@@ -48,7 +48,7 @@ pub(crate) fn has_name(address: IpAddr, is_wanted: impl Fn(&str) -> bool) -> boo
     if names_in_hosts(&hosts, address).any(|name| name == first) {
         return names_in_hosts(&hosts, address).any(is_wanted);
     }
-    let answer = query_all(&settings(), &reverse_name(address), dns::query_reverse);
+    let answer = query_servers_in_turn(&settings(), &reverse_name(address), dns::query_reverse);
     matches!(answer, Ok(DnsOutcome::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
 }
 
@@ -79,7 +79,7 @@ fn settings() -> ResolverSettings {
 
 /// Queries the servers in turn for a fully qualified name, until one gives a definite result. The error has the
 /// last server and the reason.
-fn query_all(
+fn query_servers_in_turn(
     settings: &ResolverSettings,
     name: &str,
     query: QueryEncoder,

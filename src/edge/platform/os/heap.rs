@@ -79,7 +79,7 @@ fn class_of(layout: Layout) -> Option<usize> {
 
 /// True for a block of index nodes. It is long-lived and read at random, like the rest of the store.
 #[inline]
-fn is_for_nodes(layout: Layout) -> bool {
+fn is_index_node_block(layout: Layout) -> bool {
     layout.align() == NODES_ALIGNMENT && layout.size() >= NODES_BYTES_MIN
 }
 
@@ -88,9 +88,9 @@ fn is_for_nodes(layout: Layout) -> bool {
 /// # Safety
 /// The layout is not empty.
 #[inline(never)]
-unsafe fn alloc_new(layout: Layout) -> *mut u8 {
+unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     // SAFETY: the caller promises that.
-    if is_for_nodes(layout) { map(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
+    if is_index_node_block(layout) { map(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
 }
 
 /// Allocates a block of index nodes from the store's memory, or returns null.
@@ -182,7 +182,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let kept = class_of(layout).and_then(|class| LISTS.with(|lists| lists.take(class)));
         // SAFETY: the caller promises that the layout is not empty.
-        kept.unwrap_or_else(|| unsafe { alloc_new(layout) })
+        kept.unwrap_or_else(|| unsafe { alloc_uncached(layout) })
     }
 
     #[inline]
@@ -191,7 +191,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
             // SAFETY: the caller promises that the block was allocated with this layout, and is not used any
             // more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
-            None if is_for_nodes(layout) => {
+            None if is_index_node_block(layout) => {
                 // SAFETY: `huge_pages` mapped every block with such a layout, and the caller no longer uses it.
                 unsafe { huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size()) }
             }
@@ -201,7 +201,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if is_for_nodes(layout) {
+        if is_index_node_block(layout) {
             return map(layout);
         }
         // SAFETY: the caller promises that the layout is not empty.
@@ -212,7 +212,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
         // SAFETY: the caller promises that the size is valid for this alignment.
         let wanted = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         match (class_of(layout), class_of(wanted)) {
-            _ if is_for_nodes(layout) || is_for_nodes(wanted) => {}
+            _ if is_index_node_block(layout) || is_index_node_block(wanted) => {}
             // SAFETY: the block came from the system allocator with this layout.
             (None, None) => return unsafe { System.realloc(block, layout, size) },
             (before, after) if before == after => return block,

@@ -112,7 +112,7 @@ impl UnusedRegion {
     }
 
     /// Requests that the background thread prefault the huge pages that cover the region's next [`HUGE_PAGE_BYTES`].
-    fn prepare_ahead(&mut self) {
+    fn prefault_ahead(&mut self) {
         let start = self.start.addr().get();
         let from = self.requested_to.max(start);
         let to = (start + HUGE_PAGE_BYTES).next_multiple_of(HUGE_PAGE_BYTES).min(start + self.bytes);
@@ -130,11 +130,11 @@ impl UnusedRegion {
 
     /// Takes `bytes` bytes from the front of the region if they, or at least the first [`HUGE_PAGE_BYTES`] of them,
     /// are prefaulted. Otherwise returns `None`. Either way it requests further prefaulting.
-    fn cut_prepared(&mut self, bytes: usize) -> Option<NonNull<u8>> {
-        self.prepare_ahead();
+    fn take_if_prefaulted(&mut self, bytes: usize) -> Option<NonNull<u8>> {
+        self.prefault_ahead();
         let end = self.start.addr().get() + bytes.min(HUGE_PAGE_BYTES);
         let start = (end <= self.prepared_to.load(Ordering::Relaxed)).then(|| self.cut(bytes))?;
-        self.prepare_ahead();
+        self.prefault_ahead();
         Some(start)
     }
 
@@ -174,7 +174,7 @@ pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
     let is_paused = SMALL_BYTES_LEFT.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
     let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
-    let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes, is_loading)).flatten();
+    let cut = (is_huge && bytes <= REGION_BYTES).then(|| take_from_region(bytes, is_loading)).flatten();
     let Some(start) = cut else { return map_small(bytes) };
     MAPPED_BYTES.fetch_add(bytes, Ordering::Relaxed);
     Some(start)
@@ -202,11 +202,11 @@ fn map_small(bytes: usize) -> Option<NonNull<u8>> {
 
 /// Takes `bytes` bytes from this thread's region of huge pages, and maps a new region if it is too small. Returns
 /// `None` if that fails or, unless `is_loading`, if the pages are not prefaulted yet.
-fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
+fn take_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<UnusedRegion>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(UnusedRegion::new)?;
         // No request waits for a load, and the loaded data is read for a long time, so take the faults here.
-        let start = if is_loading { Some(region.cut(bytes)) } else { region.cut_prepared(bytes) };
+        let start = if is_loading { Some(region.cut(bytes)) } else { region.take_if_prefaulted(bytes) };
         place.set(Some(region));
         start
     };
@@ -245,7 +245,7 @@ unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
 }
 
 /// The bytes that the store has freed, but the background thread has not unmapped yet.
-pub(super) fn leaving_bytes() -> u64 {
+pub(super) fn pending_unmap_bytes() -> u64 {
     LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
 
@@ -341,7 +341,7 @@ mod tests {
         let mut cuts_while_busy = || {
             let ((resume, resumed), (report, reported)) = (channel::<()>(), channel::<()>());
             background::run(move || _ = resumed.recv());
-            let cuts = std::iter::from_fn(|| region.cut_prepared(half)).take(10).count();
+            let cuts = std::iter::from_fn(|| region.take_if_prefaulted(half)).take(10).count();
             background::run(move || drop(report));
             drop(resume);
             reported.recv().expect_err("nothing is sent");

@@ -126,7 +126,7 @@ impl FileBacking for MappedSegment {
     }
 
     fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> ! {
-        let file = file_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
+        let file = file_mapped_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
         restart_or_exit(&format!(
             "the checkpoint is corrupt at {file}: the record at byte {offset} is corrupt and was not served"
         ))
@@ -135,7 +135,7 @@ impl FileBacking for MappedSegment {
 
 /// The current path of the file that is mapped at an address. Its directory may have been renamed since it was
 /// opened.
-fn file_at(address: usize) -> Option<String> {
+fn file_mapped_at(address: usize) -> Option<String> {
     std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
         let (start, end) = line.split_once(' ')?.0.split_once('-')?;
         let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
@@ -166,7 +166,7 @@ fn catch_unreadable_pages() {
     // The handler may therefore use both.
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
         // SAFETY: the `siginfo_t` of `SIGBUS` has an address.
-        let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
+        let file = file_mapped_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
         restart_or_exit(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
     }
     // SAFETY: all zeros are a valid action.

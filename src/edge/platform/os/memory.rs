@@ -76,7 +76,7 @@ impl MemoryGauge {
     pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (MemoryLimits::read(), now)));
-        let leaving = huge_pages::leaving_bytes();
+        let leaving = huge_pages::pending_unmap_bytes();
         let measure = || limit.with_usage(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
         if !(is_rejecting || memory.is_short()) || !self.may_trim(memory, now) {

@@ -322,11 +322,11 @@ pub(crate) fn write_back(file: BorrowedFd<'_>, mode: WritebackMode) -> io::Resul
     };
     let flags = libc::SYNC_FILE_RANGE_WRITE | waits;
     // SAFETY: the call takes no pointers.
-    uninterrupted(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }).map(drop)
+    retry_on_eintr(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) }).map(drop)
 }
 
 /// Evicts a file from the page cache, so that the next read comes from the disk.
-pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn evict_from_page_cache(file: BorrowedFd<'_>) -> io::Result<()> {
     Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
 }
 
@@ -411,7 +411,7 @@ pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     }
     let mut status = -1;
     // SAFETY: the kernel writes one number into `status`.
-    let waited = uninterrupted(|| unsafe { libc::waitpid(child, &raw mut status, 0) });
+    let waited = retry_on_eintr(|| unsafe { libc::waitpid(child, &raw mut status, 0) });
     (child > 0 && waited.is_ok()).then_some(status == 0)
 }
 
@@ -680,7 +680,7 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
 }
 
 /// Repeats a call as long as signals interrupt it.
-fn uninterrupted(mut call: impl FnMut() -> i32) -> io::Result<i32> {
+fn retry_on_eintr(mut call: impl FnMut() -> i32) -> io::Result<i32> {
     loop {
         match errno_if_negative(call()) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

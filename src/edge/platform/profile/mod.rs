@@ -95,7 +95,7 @@ fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut sample = TakenSample::default();
     while Clock.now().since(begun) < time && is_wanted.strong_count() > 0 {
         sleep(COLLECT_INTERVAL.min(time));
-        sampler.follow_threads();
+        sampler.sample_new_threads();
         while sampler.take(&mut sample) {
             stacks.add(&sample);
         }

@@ -85,7 +85,7 @@ impl Sampler {
         // SAFETY: the call takes no arguments.
         let first = unsafe { libc::getpid() };
         sampler.timers.insert(first, CpuTimer::start(first, period).map_err(failed)?);
-        sampler.follow_threads();
+        sampler.sample_new_threads();
         Ok(sampler)
     }
 
@@ -114,7 +114,7 @@ impl Sampler {
     }
 
     /// Starts a sampling timer for each thread of the process that has none yet, except the profiler's own.
-    pub(crate) fn follow_threads(&mut self) {
+    pub(crate) fn sample_new_threads(&mut self) {
         let names =
             fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.file_name());
         for thread in names.filter_map(|name| name.to_str()?.parse::<i32>().ok()) {

@@ -125,7 +125,7 @@ mod tests {
             let certificate =
                 params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("is made");
             let parsed = Certificate::parse(certificate.der()).expect("it is well-formed");
-            assert_eq!(parsed.names_host(host), expected, "{named} for {host}");
+            assert_eq!(parsed.is_valid_for_host(host), expected, "{named} for {host}");
         }
     }
 }

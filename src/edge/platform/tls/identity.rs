@@ -116,8 +116,8 @@ pub(super) fn parse_key_pair(
 ) -> Result<CertifiedKey, String> {
     let chain: Vec<CertificateDer<'static>> =
         CertificateDer::pem_slice_iter(chain_pem).collect::<Result<_, _>>().unwrap_or_default();
-    let Some(leaf) = chain.first() else { return Err(no_certificate(chain_pem)) };
-    let Ok(key) = PrivateKeyDer::from_pem_slice(key_pem) else { return Err(no_key(key_pem)) };
+    let Some(leaf) = chain.first() else { return Err(missing_certificate_error(chain_pem)) };
+    let Ok(key) = PrivateKeyDer::from_pem_slice(key_pem) else { return Err(missing_key_error(key_pem)) };
     let key = provider
         .key_provider
         .load_private_key(key)
@@ -130,7 +130,7 @@ pub(super) fn parse_key_pair(
 }
 
 /// Go's error text for a file without a certificate, and the cause.
-fn no_certificate(contents: &[u8]) -> String {
+fn missing_certificate_error(contents: &[u8]) -> String {
     let labels = pem::labels(contents);
     let what = match &labels[..] {
         [] => "failed to find any PEM data in certificate input".to_owned(),
@@ -151,7 +151,7 @@ fn no_certificate(contents: &[u8]) -> String {
 }
 
 /// Go's error text for a file without a private key, and the cause.
-fn no_key(contents: &[u8]) -> String {
+fn missing_key_error(contents: &[u8]) -> String {
     let labels = pem::labels(contents);
     let what = match &labels[..] {
         [] => "failed to find any PEM data in key input".to_owned(),

@@ -108,7 +108,7 @@ impl ServerCertVerifier for ServerVerifier {
             verifier::unix_seconds(now),
             CertificatePurpose::Server,
         )?;
-        if !leaf.names_host(self.host.as_deref().unwrap_or(&name.to_str())) {
+        if !leaf.is_valid_for_host(self.host.as_deref().unwrap_or(&name.to_str())) {
             let (expected, presented) = (name.to_owned(), certificate::host_list(&leaf));
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
         }

@@ -217,7 +217,7 @@ impl TlsClients {
                 self.evict_silent_clients(self.now);
             }
             TlsStage::Away(input) => {
-                if keep_early(input, bytes, &mut client.is_paused) {
+                if buffer_during_handshake(input, bytes, &mut client.is_paused) {
                     self.events.push_back(TlsEvent::Pause(key));
                 }
             }
@@ -228,7 +228,7 @@ impl TlsClients {
                 }
             }
             TlsStage::Ready(handshake) => {
-                if keep_early(&mut handshake.input, bytes, &mut client.is_paused) {
+                if buffer_during_handshake(&mut handshake.input, bytes, &mut client.is_paused) {
                     self.events.push_back(TlsEvent::Pause(key));
                 }
             }
@@ -533,7 +533,7 @@ fn find(clients: &mut [Option<Box<TlsConnection>>], key: SlabKey) -> Option<&mut
 
 /// Appends to `input` the bytes that a client sends while its handshake waits for a thread. When `input` first
 /// exceeds its limit, this sets `is_paused` and returns true, and the caller must pause receiving.
-fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
+fn buffer_during_handshake(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.extend_from_slice(bytes);
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
 }

@@ -81,7 +81,7 @@ impl HandshakeThreads {
                             reply.waker.wake();
                         }
                     };
-                    if needs_lookup { run_aside(finish) } else { finish() }
+                    if needs_lookup { run_on_new_thread(finish) } else { finish() }
                 }
             };
             Builder::new().name("etchd-tls".into()).spawn(work)?;
@@ -104,7 +104,7 @@ impl HandshakeThreads {
 
 /// Runs `work` on a new thread, or on this one if spawning fails. `HANDSHAKES_AT_ONCE` limits the number of such
 /// threads, and only clients with a valid certificate get this far.
-fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
+fn run_on_new_thread<F: FnOnce() + Send + 'static>(work: F) {
     let (give, take) = channel::<F>();
     // If spawning fails, the receiver is dropped, and the send below returns the work.
     drop(Builder::new().name("etchd-lookup".into()).spawn(move || take.recv().map(|work| work())));

@@ -209,7 +209,7 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
     pub(super) fn reload(&self, now: Monotonic) {
         let Some(reloader) = &self.0.reloader else { return };
         let mut state = lock(&reloader.state);
-        let has_grown = reloader.follow_files(&mut state, now);
+        let has_grown = reloader.sync_with_files(&mut state, now);
         if reloader.drop_removed(&mut state.added, now) || has_grown {
             let made = Arc::new((reloader.make)(reloader.roots(state.added.iter())));
             *lock(&self.0.current) = made;
@@ -237,7 +237,7 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
 impl<T> TrustReloader<T> {
     /// Reads the CA files, adds the new CAs, and starts or cancels the removal delay of those added earlier.
     /// Returns true if it added one.
-    fn follow_files(&self, state: &mut ReloaderState, now: Monotonic) -> bool {
+    fn sync_with_files(&self, state: &mut ReloaderState, now: Monotonic) -> bool {
         let bundle = (self.read)();
         if Arc::ptr_eq(&bundle, &state.last_read) {
             return false;

@@ -53,7 +53,7 @@ impl AllowedNames {
     /// # Errors
     /// The certificate has none of them. Its names are logged then.
     pub(super) fn check(&self, certificate: &Certificate<'_>) -> Result<(), Error> {
-        let is_for = |host: &String| certificate.names_host(host);
+        let is_for = |host: &String| certificate.is_valid_for_host(host);
         let is_allowed = match self.names.is_empty() {
             true => self.hosts.is_empty() || self.hosts.iter().any(is_for),
             false => self.names.iter().any(|name| *name == certificate.common_name),

@@ -54,7 +54,7 @@ fn listed(directory: &Path) -> Vec<String> {
 
 fn assert_moved(data_dir: &Path) {
     assert_eq!(served_from(&data_dir.join("member/etchd")), whole());
-    assert!(has_placeholder(data_dir) && !has_earlier_note(data_dir));
+    assert!(has_placeholder(data_dir) && !has_legacy_placeholder(data_dir));
     assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
     assert_eq!(listed(&own_directory(data_dir)), ["data", "log"]);
@@ -85,7 +85,7 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
         let step = *killed.downcast::<&str>().expect("it was killed");
         steps.push(step);
         assert_eq!(served_from(&own_directory(data_dir)), whole(), "{step}");
-        assert!(!has_two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
+        assert!(!has_two_states(data_dir) && !has_legacy_placeholder(data_dir), "{step}");
         assert!(has_placeholder(data_dir));
         start(data_dir).expect("goes on");
         assert_moved(data_dir);

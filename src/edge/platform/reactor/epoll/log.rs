@@ -142,7 +142,7 @@ impl LogThread {
             // Writes that `submit` did not start because of a failure are returned as failed.
             self.writes.take_completed_writes(out);
         }
-        self.writes.take_files_done(out);
+        self.writes.take_file_job_results(out);
     }
 
     /// Passes the next write that may start to the thread, and lends it the buffer's memory.

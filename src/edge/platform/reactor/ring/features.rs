@@ -75,7 +75,7 @@ impl RingFeatures {
             }
         };
         features.buffer_rings = true;
-        let received = receive_once(&mut queue, &mut pool);
+        let received = probe_multishot_receive(&mut queue, &mut pool);
         let unregistered = queue.unregister_buffer_ring(receive::GROUP);
         match received {
             Ok(_) => drop(pool),
@@ -106,7 +106,7 @@ impl RingFeatures {
 }
 
 /// Receives one byte over a socket pair, and returns true if the multishot receive stayed armed afterwards.
-fn receive_once(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<bool> {
+fn probe_multishot_receive(queue: &mut RingQueue, pool: &mut ReceivePool) -> io::Result<bool> {
     let (socket, peer) = UnixStream::pair()?;
     io::Write::write_all(&mut &peer, b"?")?;
     let token = OperationToken::of(IoOperation::Receive, 0);

@@ -78,7 +78,7 @@ impl LogWriter {
         queue: &mut RingQueue,
         out: &mut Vec<Completion<OwnedFd>>,
     ) {
-        self.writes.note_turn(may_sleep);
+        self.writes.count_busy_turn(may_sleep);
         match self.writes.begin_turn(may_sleep) {
             HeldWriteAction::Nothing => {}
             HeldWriteAction::ToOthers => self.submit(queue),

@@ -117,12 +117,12 @@ impl RingReactor {
             stayed_awake: false,
             ready: Vec::new(),
         };
-        ring.read_wakes();
+        ring.arm_eventfd_read();
         Ok(ring)
     }
 
     /// Queues a read of the eventfd, which completes when another thread wakes the loop.
-    fn read_wakes(&mut self) {
+    fn arm_eventfd_read(&mut self) {
         let (event, target) = (types::Fd(self.wake.event().as_raw_fd()), self.wake_count.address());
         let entry = opcode::Read::new(event, target, size_of::<u64>() as u32).build();
         // SAFETY: the ring keeps the block for its whole lifetime, and never reads it. `drop` waits for the read
@@ -132,7 +132,7 @@ impl RingReactor {
 
     /// The index in `targets` of the loop that owns `ring`, which is added if it is new. A failed message to that
     /// loop carries the index, so that the wakeup can be retried.
-    fn note_target(&mut self, ring: RawFd, target: &Waker) -> usize {
+    fn wake_target_index(&mut self, ring: RawFd, target: &Waker) -> usize {
         self.targets.iter().position(|(known, _)| *known == ring).unwrap_or_else(|| {
             self.targets.push((ring, target.clone()));
             self.targets.len() - 1
@@ -158,7 +158,7 @@ impl RingReactor {
                     || reaped.result == -libc::ENOMEM
                     || system::is_transient(&error_of(reaped.result));
                 assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
-                self.read_wakes();
+                self.arm_eventfd_read();
             }
             IoOperation::MessageFailed => self.targets[reaped.token.number as usize].1.wake_now(),
             // `LoopWake` already holds the reason for the wake, and a cancelled operation has its own completion.
@@ -261,7 +261,7 @@ impl Io for RingReactor {
             self.handle(reaped, out);
         }
         if let (true, Some(log)) = (woken.nudged, &mut self.log) {
-            log.writes().take_files_done(out);
+            log.writes().take_file_job_results(out);
         }
         if woken.nudged {
             self.credentials.take_done(out);
@@ -284,7 +284,7 @@ impl Io for RingReactor {
             target.wake();
         } else if let Some(ring) = target.wake_by_message() {
             let failed =
-                OperationToken::of(IoOperation::MessageFailed, self.note_target(ring, target) as u64);
+                OperationToken::of(IoOperation::MessageFailed, self.wake_target_index(ring, target) as u64);
             self.queue.push_plain(
                 PlainOperation::Message(ring, OperationToken::of(IoOperation::WakeMessage, 0)),
                 failed,

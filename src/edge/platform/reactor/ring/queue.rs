@@ -67,13 +67,13 @@ pub(super) struct RingQueue {
 }
 
 impl RingQueue {
-    /// Creates a ring for the calling thread. If `wanted`, it uses deferred task work
+    /// Creates a ring for the calling thread. If `wants_deferred`, it uses deferred task work
     /// (`IORING_SETUP_DEFER_TASKRUN`) where the kernel has that.
-    pub(super) fn new(wanted: bool) -> Result<RingQueue, SetupError> {
-        let (ring, deferred) = match build(wanted) {
+    pub(super) fn new(wants_deferred: bool) -> Result<RingQueue, SetupError> {
+        let (ring, deferred) = match build(wants_deferred) {
             // Deferred task work needs Linux 6.1, and some sandboxes support less than their kernel.
-            Err(error) if wanted && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
-            other => (other, wanted),
+            Err(error) if wants_deferred && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
+            other => (other, wants_deferred),
         };
         let ring = ring.map_err(setup_error)?;
         if !ring.params().is_feature_nodrop() {

@@ -205,7 +205,7 @@ impl RingSockets {
             0 => self.receive_ended(conn, CloseCause::EndOfStream, out),
             _ => self.receive_ended(conn, CloseCause::ReceiveFailed(error_of(reaped.result)), out),
         }
-        self.after_completion(conn, queue);
+        self.close_or_rearm(conn, queue);
     }
 
     pub(super) fn pause_receive(&mut self, conn: ConnId, queue: &mut RingQueue) {
@@ -310,7 +310,7 @@ impl RingSockets {
         if mem::replace(&mut connection.sending, false) {
             connection.send.progress.abandon();
         }
-        self.after_completion(conn, queue);
+        self.close_or_rearm(conn, queue);
     }
 
     // Closing.
@@ -325,12 +325,12 @@ impl RingSockets {
             let target = OperationToken::of_connection(IoOperation::Send, conn);
             queue.push_plain(PlainOperation::Cancel(target), OperationToken::of(IoOperation::Cancel, 0));
         }
-        self.after_completion(conn, queue);
+        self.close_or_rearm(conn, queue);
     }
 
     /// Removes a closing connection once none of its operations is in flight. For an open one, it re-arms the
     /// receive if that has stopped and more input is wanted.
-    fn after_completion(&mut self, conn: ConnId, queue: &mut RingQueue) {
+    fn close_or_rearm(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get(conn.0) else { return };
         let is_busy = connection.sending || connection.receive == ReceiveState::Armed;
         if connection.closing {

@@ -135,7 +135,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// True if a subject alternative name covers the host, which is a name or an IP address.
-    pub(crate) fn names_host(&self, host: &str) -> bool {
+    pub(crate) fn is_valid_for_host(&self, host: &str) -> bool {
         names::covers_host(&self.extensions.names, host)
     }
 
