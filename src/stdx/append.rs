@@ -88,8 +88,8 @@ impl PageSource {
         PageSource { map_short_lived: map, ..self }
     }
 
-    /// Sets two hooks: `prepare(start, bytes)` gets the part of a buffer that will be written soon, and `populate`
-    /// gets a long part that is being written now.
+    /// Sets two hooks for faulting in pages: `prepare(start, bytes)` gets the part of a buffer that will be written
+    /// soon, and `populate` gets a long part that is being written now.
     ///
     /// # Safety
     /// Neither function changes a byte.
@@ -238,7 +238,8 @@ impl AppendBuf {
         self.backing.set(backing).expect("a buffer moves to a file once");
     }
 
-    /// The buffer's span, if its owner has set it. It is kept in memory, so it is independent of any file.
+    /// The range of record positions in the buffer, if its owner has set it. Reading it never touches the buffer's
+    /// file.
     pub fn span(&self) -> Option<&PositionSpan> {
         self.span.get()
     }
@@ -248,7 +249,8 @@ impl AppendBuf {
         self.span.get_or_init(|| span);
     }
 
-    /// Charges `bytes` to `orphans` until the buffer is freed.
+    /// Marks the buffer as an orphan, which only readers keep alive. `orphans` counts `bytes` for it until it is
+    /// freed.
     pub fn disown(&self, orphans: &Arc<OrphanRegistry>, bytes: usize) {
         self.orphan.get_or_init(|| orphans.add(bytes as u64, self.is_in_file()));
     }
@@ -338,7 +340,8 @@ impl BufAppender {
         BufAppender::new(capacity, PageSource { map: source.map_short_lived, ..source })
     }
 
-    /// Asks the source to prepare the memory that follows `end`.
+    /// Calls the source's `prepare` hook for the memory just ahead of offset `end`, so that later appends take no
+    /// page faults.
     #[cold]
     fn prepare(&mut self, end: usize) {
         let from = self.prepared.max(end - end % PREPARED_BYTES);

@@ -60,6 +60,8 @@ struct TotalsChange {
 }
 
 impl TotalsChange {
+    /// The change from inserting a value of weight `weight_new`. `replaced` is the key's previous value, if it had
+    /// one.
     fn of<V: Weighted>(weight_new: u64, replaced: Option<&V>) -> TotalsChange {
         let weight_old = replaced.map_or(0, Weighted::weight);
         TotalsChange { entries: u64::from(replaced.is_none()), weight_new, weight_old }
@@ -484,7 +486,7 @@ pub struct Iter<'a, K, V> {
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// Restricts the iteration to entries that have a weight. Subtrees without weight are skipped as a whole.
+    /// Restricts the iteration to entries with a non-zero weight. Subtrees without any are skipped as a whole.
     pub fn weighted(mut self) -> Iter<'a, K, V> {
         self.weighted = true;
         self

@@ -105,11 +105,13 @@ pub mod cold {
             self.map_until(buffer, 0);
         }
 
-        /// Declares a buffer file-backed from now on. An operation may just have found its bytes in memory.
+        /// Declares a buffer file-backed, with all its pages resident until the next eviction, because an operation
+        /// may be about to read them.
         pub fn map_in_use(self: &Arc<Cache>, buffer: &AppendBuf) {
             self.map_until(buffer, self.now.load(Relaxed) + 1);
         }
 
+        /// Declares a buffer file-backed. Its pages are resident while the eviction count is below `until`.
         fn map_until(self: &Arc<Cache>, buffer: &AppendBuf, until: usize) {
             let until = (0..buffer.len().div_ceil(PAGE_BYTES)).map(|_| AtomicUsize::new(until)).collect();
             buffer.set_backing(Box::new(File {
@@ -124,13 +126,15 @@ pub mod cold {
             self.now.fetch_add(1, Relaxed);
         }
 
-        /// Evicts all pages, at a moment when no operation is in progress.
+        /// Evicts all pages, and resets the load count. No operation may be in progress, because touching a page
+        /// that was required earlier now counts as a fault.
         pub fn clear(&self) {
             self.cleared.store(self.now.fetch_add(1, Relaxed) + 1, Relaxed);
             self.loads.store(0, Relaxed);
         }
 
-        /// Treats all pages as resident, for an observer that must have no side effects.
+        /// While `is_bypassed`, treats all pages as resident, so that a test can read the data without causing
+        /// fetches or faults.
         pub fn bypass(&self, is_bypassed: bool) {
             self.is_bypassed.store(is_bypassed, Relaxed);
         }

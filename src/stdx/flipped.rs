@@ -18,8 +18,8 @@ pub enum FlippedBit {
     },
 }
 
-/// Returns the bit whose flip explains why `bytes` bytes have the checksum `computed` instead of the `stored`
-/// one. `None` if no single one does.
+/// Locates the single flipped bit that makes content of length `bytes` have the checksum `computed` instead of
+/// `stored`. `None` if the checksums match, or no single bit explains the difference.
 pub fn find(bytes: usize, stored: u32, computed: u32) -> Option<FlippedBit> {
     let mut difference = stored ^ computed;
     match difference.count_ones() {

@@ -79,13 +79,14 @@ impl MemoryPool {
         MemoryPool(Arc::new(PoolState { pages, sizes: std::array::from_fn(|_| size()) }))
     }
 
-    /// Begins to allocate many objects on one thread.
+    /// An allocator for one thread that reserves this pool's slots in bulk, to take its locks less often.
     pub fn batch(&self) -> SlotBatch<'_> {
         SlotBatch { pool: self, taken: RefCell::new(std::array::from_fn(|_| Vec::new())) }
     }
 
-    /// Allocates zeroed memory. If it has to come from a block, `take` finds a slot of a size that is a multiple
-    /// of [`STEP`].
+    /// Allocates zeroed memory. A small object gets its slot from `take`, which receives the size rounded up to a
+    /// multiple of [`STEP`]. A large one, or any in a pool without pages, comes from the global allocator with
+    /// offset 0.
     #[inline]
     fn alloc_with(
         &self,

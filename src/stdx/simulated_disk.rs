@@ -413,8 +413,8 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Truncates a file to `bytes_left` or removes it, at once and durably, as a corrupt file system does. Pending
-    /// directory changes become durable too. A missing file is ignored.
+    /// Simulates file system corruption: durably truncates a file to `bytes_left`, or removes it with `None`.
+    /// Pending directory changes become durable too. A missing file is ignored.
     pub fn lose(&mut self, name: &str, bytes_left: Option<usize>) {
         let Some(&id) = self.names.get(name) else { return };
         self.names_durable = self.names.clone();

@@ -17,8 +17,8 @@ pub fn skip(reason: &str) {
     }
 }
 
-/// Wraps a timing assertion, which can fail by chance on a busy machine. It is always true unless the variable
-/// `ETCHD_TEST_TIMED` is set, as it is by `scripts/test release`.
+/// Returns `verdict`, the result of a timing check, if `ETCHD_TEST_TIMED` is set, as it is by `scripts/test
+/// release`. Otherwise returns true, because such checks fail by chance on a busy machine.
 pub fn in_time(verdict: bool) -> bool {
     verdict || std::env::var_os("ETCHD_TEST_TIMED").is_none()
 }

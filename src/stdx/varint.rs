@@ -1,6 +1,7 @@
 //! A loop-free fast path for short varints, which covers most lengths and revisions.
 
-/// The number at the front of `bytes` and what follows it, if the number has at most three bytes.
+/// Decodes a varint of at most three bytes, and returns its value and the remaining bytes. `None` if it is longer
+/// or incomplete.
 #[cfg_attr(not(debug_assertions), inline(always))]
 #[cfg_attr(debug_assertions, inline)]
 pub fn short(bytes: &[u8]) -> Option<(u64, &[u8])> {

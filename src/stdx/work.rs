@@ -27,16 +27,16 @@ impl WorkBudget {
         WorkBudget { left: units, granted: units, missing: None }
     }
 
-    /// A budget of this many units, which ends when the operation needs something from a file. The caller has
-    /// to call [`WorkBudget::take_fetch`] after the slice.
+    /// A budget of this many units that never blocks on the disk: it is spent as soon as the operation requires
+    /// data that is not in memory. The caller must call [`WorkBudget::take_fetch`] after the slice.
     #[inline]
     pub fn fetching(units: u32) -> WorkBudget {
         WorkBudget { left: units, granted: units, missing: Some(Vec::new()) }
     }
 
-    /// Announces that the operation is about to read a part of a buffer. It may announce further parts, and
-    /// has to end its slice if [`WorkBudget::must_fetch`] is true then. In the next slice it reads them without
-    /// announcing them again.
+    /// Declares that the operation is about to read this range of a buffer, which may have to be fetched from disk.
+    /// After one or more such calls, it must end its slice if [`WorkBudget::must_fetch`] is true. The next slice
+    /// reads the ranges without requiring them again.
     #[inline]
     pub fn require(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
         if buffer.is_in_file() {
@@ -44,8 +44,8 @@ impl WorkBudget {
         }
     }
 
-    /// Only charges for the residency query if the range is in memory. Otherwise queues it for a fetch and spends
-    /// the budget, or blocks to load it if the operation can't be suspended.
+    /// If the range is resident, charges only for that check. Otherwise queues it for a fetch and spends the
+    /// budget, or blocks to load it if the operation can't be suspended.
     fn require_from_file(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
         let last = self.missing.as_mut().and_then(|missing| missing.last_mut());
         if let Some(last) =
@@ -70,7 +70,8 @@ impl WorkBudget {
         self.missing.as_ref().is_some_and(|missing| !missing.is_empty())
     }
 
-    /// What the operation waits for, if anything.
+    /// Takes the required ranges that are not in memory, as a fetch to run before the next slice. `None` if there
+    /// are none.
     #[inline]
     pub fn take_fetch(&mut self) -> Option<Fetch> {
         self.missing.take_if(|missing| !missing.is_empty()).map(Fetch::new)

@@ -102,8 +102,8 @@ pub(super) fn admit(
     Ok(Admission { identity })
 }
 
-/// True if the sender may see client and key names in the metrics. Without authentication a certificate is not
-/// enough, because Prometheus has one, and many people can read what it stores.
+/// True if the sender may see client and key names in the metrics. With authentication off, only a local sender
+/// may. A certificate is not enough, because Prometheus has one, and many people can read what it stores.
 pub(super) fn may_see_usage(identity: CallerIdentity, view: &View, config: &FrontConfig) -> bool {
     (view.auth.is_enabled() || identity.is_local())
         && admit(Rpc::UsageTop, identity, RequiredAccess::Nothing, view, config).is_ok()
@@ -131,7 +131,8 @@ fn check(
     }
 }
 
-/// Checks the caller's permissions on the keys or leases in `wanted`. A log entry passes, because apply checks it.
+/// Checks the caller's permissions on the keys or leases in `wanted`. A proposal always passes here, because it is
+/// checked when it is applied.
 fn check_keys(
     auth: &AuthState,
     caller: Caller<'_>,

@@ -129,8 +129,8 @@ impl FrontConfig {
         }
     }
 
-    /// The bytes that the sessions of a shard may hold: `SHARD_HELD_BYTES_MAX`, or less in a small container,
-    /// but always enough for the longest request.
+    /// The memory limit for all sessions of a shard: `SHARD_HELD_BYTES_MAX`, or less in a small container, but
+    /// always enough for the longest request.
     pub fn held_bytes_max(&self) -> usize {
         let part = self.memory_limit / limits::shard::SHARD_HELD_MEMORY_DIVISOR;
         let most = limits::shard::SHARD_HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));

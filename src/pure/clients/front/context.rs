@@ -106,7 +106,8 @@ pub enum LockBug {
 }
 
 impl ShardContext {
-    /// Takes the next call that was waiting for sequencer credit. Withdrawals queued before it are proposed.
+    /// Takes the next call that is queued to resume, if the sequencer has credit. Withdrawals ahead of it in the
+    /// queue are proposed instead of returned.
     pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
@@ -199,8 +200,8 @@ impl ShardContext {
         connection.may_start_long_response(weight)
     }
 
-    /// Records a connection's usage and the limits that it has hit, and schedules it if events remain for the next
-    /// turn.
+    /// Updates the accounting after a connection was served: its usage, its memory, the limits that it has hit, and
+    /// whether its keepalives are waiting. Queues it for the next turn if it has work left.
     pub(super) fn note(&mut self, connection: &mut ClientConnection) {
         self.recorder.meter.note(connection);
         self.memory.record(connection);
@@ -227,8 +228,8 @@ impl ShardContext {
         self.cancel(connection, key);
     }
 
-    /// Ends a call that its client has cancelled, or whose deadline has passed. If the sequencer's reply is
-    /// pending, the call is not counted as ended.
+    /// Cancels a call after its client has cancelled it or its deadline has passed. While a sequencer reply is
+    /// pending, the metrics count its end only when that reply arrives, except for a contender.
     pub(super) fn give_up_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
@@ -288,8 +289,8 @@ impl ShardContext {
         }
     }
 
-    /// Cleans up after a contender whose request has failed or whose client has left. Its key is deleted unless
-    /// another call may have reported success for it.
+    /// Cleans up after a contender whose request has failed or whose client has left: removes it from its waiting
+    /// line, and queues the deletion of its key. The key stays if another call may have succeeded with it.
     pub(super) fn withdraw(&mut self, origin: CallOrigin, contender: &mut LockContender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
@@ -307,14 +308,15 @@ impl ShardContext {
         self.steps.push_back(call);
     }
 
-    /// When retries of a withdrawal that starts now end. The period grows with election timeouts above a second.
+    /// The time after which a withdrawal that starts now is no longer retried. The period grows with election
+    /// timeouts above a second.
     fn withdrawal_deadline(&self) -> Monotonic {
         let election_timeout = self.config.leaderless_max / LEADERLESS_ELECTIONS_MAX;
         self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS
     }
 
-    /// Proposes the withdrawal of a just-cancelled call right away, so that it precedes the client's next request.
-    /// If that is a retry, it then creates a key of its own, which it can withdraw in turn.
+    /// Proposes the withdrawal that a cancellation has just queued, if the sequencer has credit. It then precedes a
+    /// retry by the client, so the retry creates a key of its own, which it can withdraw in turn.
     pub(super) fn hurry_withdrawal(&mut self, view: &View) {
         let is_withdrawal = |key: &SlabKey| {
             matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }))
@@ -368,8 +370,8 @@ impl ShardContext {
         self.send_request(key, SequencerRequest::Propose(proposal));
     }
 
-    /// Handles a reply that no client waits for, because it concerns a key that a client left behind, or is shared
-    /// by early reads. Returns false for other replies.
+    /// Handles the reply for an abandoned contender, a withdrawal, or the ReadIndex that early reads share. No
+    /// client waits for these. Returns false, and does nothing, for any other call.
     pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &SequencerReply) -> bool {
         match &mut call.state {
             CallState::Contender(contender) if contender.is_abandoned => {

@@ -59,8 +59,8 @@ pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// Handles a few events that overtake waiting calls. More follow once the responses have been sent. Cancellations
-/// and timeouts do not count, because nothing is sent for them.
+/// Handles up to `URGENT_EVENTS_MAX` events that may overtake the connection's waiting calls. More follow once the
+/// responses have been sent. Cancellations and timeouts do not count, because nothing is sent for them.
 #[cold]
 fn handle_overtaking_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let mut left = limits::shares::URGENT_EVENTS_MAX;
@@ -174,8 +174,8 @@ fn may_see_usage(
     admission::may_see_usage(identity, view, &context.config)
 }
 
-/// Ends the call of a stream that was cancelled or has timed out. If it has no cancellable call, the stream is
-/// remembered as abandoned.
+/// Ends the call of a stream that was cancelled or has timed out. If the stream has no cancellable call, it is
+/// recorded as abandoned until the sequencer replies.
 fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     scope.context.has_abandoned = true;
     match scope.connection.calls.remove(&stream) {
@@ -188,7 +188,8 @@ fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     }
 }
 
-/// Counts a new request. Starts it if this member can serve it now, and rejects it otherwise.
+/// Records a new request, and passes it to `begin`. Rejects it instead if this member cannot serve it now, or its
+/// client is over a limit.
 #[inline]
 fn begin(
     scope: &mut ConnectionScope<'_>,

@@ -55,8 +55,9 @@ impl FanOut {
         }
     }
 
-    /// Sets each lane's send budget for a turn. It grows with the turn's request work and with the hub's lag in
-    /// revisions, so that neither readers nor writers starve the watchers.
+    /// Sets each lane's send budget for a turn: `sends`, plus more for the work spent on requests and for the
+    /// revisions that the hub is `behind`, so that neither readers nor writers starve the watchers. Under overload,
+    /// the urgent lane has no limit.
     pub(super) fn begin_turn(&mut self, sends: usize, request_units: u32, behind: usize, now: Monotonic) {
         self.behind_since = (behind > 0).then(|| self.behind_since.unwrap_or(now));
         self.is_overloaded = self.behind_since.is_some_and(|since| since + BEHIND_MAX <= now);
@@ -66,8 +67,8 @@ impl FanOut {
         }
     }
 
-    /// Charges the send of a connection that has been given its messages. It also decides whether that send skips
-    /// the queue of large sends.
+    /// Deducts a connection's pending send from the lane's budget, after its watch messages were passed to its
+    /// session. Unless the shard is overloaded, a short send is marked to skip the queue of large sends.
     pub(super) fn charge_send(&mut self, lane: FanOutLane, connection: &mut ClientConnection) {
         let unsent = connection.session.unsent_bytes();
         connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;

@@ -35,7 +35,8 @@ struct PreviousStore {
 }
 
 impl StoreGenerations {
-    /// True if [`StoreGenerations::follow`] has to be called before the view is used.
+    /// True if the view's store or install phase has changed, so [`StoreGenerations::follow`] must be called before
+    /// the view is used.
     #[inline]
     pub(super) fn is_behind(&self, view: &View) -> bool {
         self.seen != (view.generation, view.install)
@@ -46,7 +47,8 @@ impl StoreGenerations {
         self.seen.1 == InstallPhase::NoData
     }
 
-    /// The view in which a read has to continue, if that is not the newest one.
+    /// The last view of the previous store, if this read began there and must finish there. `None` means the
+    /// current view.
     #[inline]
     pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
         self.previous
@@ -59,7 +61,8 @@ impl StoreGenerations {
         self.previous.as_ref().map(|previous| previous.check_at)
     }
 
-    /// Releases the previous store once no read needs it or the grace period is over. Returns the reads to end.
+    /// Drops the previous store once no read needs it or the grace period is over, and returns the reads that were
+    /// still using it, which must end. `None` if nothing was dropped.
     #[inline]
     pub(super) fn turn(&mut self, calls: &CallTable, now: Monotonic) -> Option<Vec<SlabKey>> {
         let previous = self.previous.as_mut().filter(|previous| previous.check_at <= now)?;
@@ -68,8 +71,8 @@ impl StoreGenerations {
         self.previous.take_if(|previous| reads.is_empty() || previous.until <= now).map(|_| reads)
     }
 
-    /// Adapts all calls to a view with a different generation or install stage. If the store has changed, returns
-    /// the reads that cannot continue.
+    /// Records the view's generation and install phase. If a snapshot has replaced the store, detaches all calls
+    /// from the old one, and returns the reads that must end. `None` if the store is the same.
     #[cold]
     pub(super) fn follow(
         &mut self,
@@ -97,8 +100,8 @@ impl StoreGenerations {
     }
 }
 
-/// Detaches a call from the previous store. Returns true if it has to search again. A contender also records
-/// whether its key is missing from the new store.
+/// Marks a call as begun in the previous store. Returns true for a searching contender or observer, whose search is
+/// reset and must be queued again. A contender also records whether its key is missing from the new store.
 fn move_call(call: &mut Call, view: &View) -> bool {
     call.began_in_previous_store = true;
     match &mut call.state {

@@ -22,7 +22,8 @@ pub(super) struct HeadroomGuard {
 }
 
 impl HeadroomGuard {
-    /// The calls to abort. `measure` returns the bytes still available to responses.
+    /// The calls to abort if memory is about to run out: the largest list, or else the watch streams with very
+    /// large pending events. `measure` returns the bytes still available to responses.
     #[inline]
     pub(crate) fn calls_to_end(
         &mut self,

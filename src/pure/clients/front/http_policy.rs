@@ -64,7 +64,8 @@ pub enum NotServed {
 pub type AllowedOrigin = Option<String>;
 
 impl HttpAccessPolicy {
-    /// Applies the rules to a request on a listener of this kind. With `has_gateway`, paths under `/v3/` exist.
+    /// Applies the host, CORS and path rules to a request. Returns the value of `Access-Control-Allow-Origin`, and
+    /// whether the request may be routed. With `has_gateway`, `/v3` redirects to `/v3/`.
     pub fn check(
         &self,
         request: &HttpRequest,

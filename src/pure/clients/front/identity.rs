@@ -45,7 +45,7 @@ impl CallerIdentity {
         self.token != TokenState::Fine
     }
 
-    /// True if the request's token may become valid when this member has applied more of the log.
+    /// True if the token is unknown here, but its login may be in a log entry that this member has not applied yet.
     pub(super) fn is_ahead(&self) -> bool {
         self.token == TokenState::Ahead
     }
@@ -86,7 +86,8 @@ impl StreamUser {
         Some(StreamUser { name, password: None })
     }
 
-    /// The user of a request's token, with the user's current password hash.
+    /// The user of a request's token, with the user's current password hash. `None` without a valid token, or if
+    /// the user no longer exists.
     pub(super) fn of_token(
         identity: &CallerIdentity,
         meta: &RequestMetadata,
@@ -103,7 +104,8 @@ impl StreamUser {
     }
 }
 
-/// The user of a request without a token. A gateway's certificate does not identify the gateway's client.
+/// The common name in the peer's certificate. `None` for a gateway request, because a gateway's certificate does
+/// not identify the gateway's client.
 fn certified_name(peer: &RemotePeer, meta: &RequestMetadata) -> Option<Arc<str>> {
     if meta.via_gateway { None } else { peer.common_name.clone() }
 }
@@ -186,8 +188,8 @@ impl Authenticator {
         }
     }
 
-    /// The sender of a message on a stream that has authenticated before. Authentication has to be on. Its token
-    /// counts as bad once the user is deleted or has a new password.
+    /// Identifies a later message on a stream that has authenticated as `user`, even if its token has expired. The
+    /// token counts as bad once the user is deleted or has a new password. Authentication must be on.
     pub(super) fn identify_again(
         &mut self,
         user: &StreamUser,

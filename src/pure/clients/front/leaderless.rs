@@ -46,8 +46,9 @@ impl LeaderlessState {
         matches!(self, LeaderlessState::Until(_) | LeaderlessState::Ended(_))
     }
 
-    /// Checks whether the member receives updates. Returns the calls that must end, and their status: waiting
-    /// requests after one election timeout, and streams after `wait`.
+    /// Advances the timeouts that run while the member has no leader or is left behind. Returns the calls that must
+    /// end now, and their status: requests waiting for a leader after one election timeout, and streams after
+    /// `wait`. A superseded member ends its streams immediately.
     #[inline]
     pub(super) fn turn(
         &mut self,

@@ -87,8 +87,8 @@ impl MemoryLedger {
         self.held_bytes -= connection.held_bytes;
     }
 
-    /// What a connection may hold while the shard is under memory pressure, and `None` otherwise. Clients share
-    /// half the limit equally, so the connections that are still served add at most that much on top.
+    /// A connection's memory allowance in bytes while the shard is under memory pressure, and `None` otherwise.
+    /// Clients share half the limit equally, so the connections that are still served add at most that much on top.
     #[inline]
     pub(crate) fn share(&self, connection: &ClientConnection, shares: &ClientShares) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max)
@@ -106,7 +106,7 @@ impl MemoryLedger {
         });
     }
 
-    /// True if the connections and these bytes of queued watch events approach the shard's share of
+    /// True if the connections' memory plus `queued_bytes` of watch events may be near the shard's share of
     /// [`MemoryBudgets::pinned`].
     #[inline]
     pub(super) fn is_near_pinned_budget(&self, queued_bytes: usize) -> bool {

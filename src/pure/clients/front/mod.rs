@@ -167,9 +167,9 @@ impl ClientFrontend {
         self.context.scheduler.set_time(now);
     }
 
-    /// Samples the Unix time in seconds, the thread's CPU time, its run-queue waits, and the bytes of memory still
-    /// available to responses. The Unix time is read only if signed tokens are accepted, and the others only
-    /// occasionally. Aborts calls whose responses do not fit in memory.
+    /// Reads the clocks and the free memory, and aborts calls whose responses do not fit. Each closure is called
+    /// only when needed: `unix_seconds` for signed tokens, `cpu_time` and `waits` (run-queue waits) for pacing, and
+    /// `response_budget` (the bytes still available) while a response is large.
     pub fn sample_machine_state(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
@@ -333,12 +333,13 @@ impl ClientFrontend {
         }
     }
 
-    /// True if [`ClientFrontend::read`] has something to do.
+    /// True if a long read is ready for a slice from [`ClientFrontend::read`].
     pub fn is_reading(&self) -> bool {
         self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
     }
 
-    /// Returns true if the rest of this turn goes to bulk sends and queued requests instead of long reads.
+    /// Returns true if long reads skip this turn, because large sends or queued requests are waiting. Call it once
+    /// per turn: it counts the skipped turns, to limit them.
     pub fn gives_way_to_bulk(&mut self) -> bool {
         let (is_reading, has_bulk) = (self.is_reading(), self.has_bulk());
         self.context.scheduler.gives_way_to_bulk(is_reading, has_bulk)
@@ -384,7 +385,8 @@ impl ClientFrontend {
         self.context.calls.oldest_pinned().into_iter().chain(self.context.watches.hub.pinned()).min()
     }
 
-    /// True until an HTTP request gets its response, or its client resets it or half-closes the connection.
+    /// True if the client still waits for the response to this HTTP request: it has not got one, reset the stream,
+    /// or half-closed the connection.
     pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
         let connection = self.connections.get_mut(origin.connection);
         connection
@@ -537,8 +539,8 @@ impl ClientFrontend {
         });
     }
 
-    /// The next request for the sequencer. The credits can be exceeded only by one notice, and by the results of
-    /// credential jobs that were already running.
+    /// The next request for the sequencer. Only one notice, and the results of credential jobs that were already
+    /// running, can take the requests in flight over the credit limit.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
         let ShardContext { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
@@ -665,12 +667,13 @@ impl ClientFrontend {
         self.context.sequencer.poll_read_index()
     }
 
-    /// True if each new revision matters: to a watcher, or to the limit on what slow clients pin.
+    /// True if the shard needs a turn for each new revision: it has synced watchers, watchers that pin compacted
+    /// revisions, or snapshot downloads.
     pub fn follows_revisions(&self) -> bool {
         self.has_watchers() || self.context.watches.has_pins() || !self.context.calls.snapshot_pins.is_empty()
     }
 
-    /// True if a new view may matter to a watcher.
+    /// True if the shard has synced watchers, which wait for new revisions.
     pub fn has_watchers(&self) -> bool {
         self.context.watches.hub.has_synced_watchers()
     }

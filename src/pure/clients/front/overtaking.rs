@@ -17,7 +17,8 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::shares::URGENT_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
-/// True if events of this connection must not wait behind its calls.
+/// True if the connection's events may overtake its waiting calls: there is no leader, or it renews leases and its
+/// client may send no more to the sequencer.
 #[inline]
 pub(super) fn is_needed(ConnectionScope { context, connection, view }: &ConnectionScope<'_>) -> bool {
     view.leader == 0
@@ -25,7 +26,8 @@ pub(super) fn is_needed(ConnectionScope { context, connection, view }: &Connecti
             && !context.scheduler.shares.has_space(connection.client, &context.sequencer)
 }
 
-/// The next event that may overtake. It may take a credit, as an urgent request does.
+/// Takes the next event that may overtake the connection's waiting calls, if its client has credit for an urgent
+/// request. It also keeps the connection being read.
 pub(super) fn poll(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     now: Monotonic,

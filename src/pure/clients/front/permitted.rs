@@ -48,8 +48,9 @@ impl WatchSubscriber {
         subscriber
     }
 
-    /// Detects whether the user was deleted since the last call. One view can skip many changes, for example after
-    /// a snapshot. A new password then counts as a deletion, because the state cannot distinguish the two.
+    /// Sets `is_deleted` if the user may have been deleted since the last call. If enough auth revisions have
+    /// passed to recreate the user, for example after a snapshot, a new password also counts as a deletion, because
+    /// the state cannot distinguish the two.
     pub(super) fn detect_deletion(&mut self, auth: &AuthState) {
         let user = self.user.as_ref().and_then(|user| auth.user(&user.name));
         let now = (auth.revision(), user.map(|user| user.password.clone()));
@@ -117,7 +118,8 @@ pub(super) struct WatchPermissions {
 }
 
 impl WatchPermissions {
-    /// Records that a watch on this stream was admitted.
+    /// Registers the stream of a newly admitted watch for later permission checks. `is_json` is true for a gateway
+    /// stream, whose denied watches are held without a time limit.
     pub(super) fn add(
         &mut self,
         stream: StreamKey,
@@ -151,7 +153,8 @@ impl WatchPermissions {
         self.deadlines.front().map(|(at, _)| *at)
     }
 
-    /// The next user to whom a finished check has denied watches. An anonymous one has an empty name.
+    /// Takes the next user whose watches were denied, for a warning. `None` while a check is in progress. An
+    /// anonymous user has an empty name.
     pub(super) fn poll_denied(&mut self) -> Option<Arc<str>> {
         if self.denied.is_empty() || self.is_checking() { None } else { self.denied.pop_first() }
     }
@@ -161,7 +164,8 @@ impl WatchPermissions {
         self.auth.1 != auth.revision()
     }
 
-    /// Begins the checks that are due, and continues them for a slice.
+    /// Queues streams for a permission check after an auth change, a compaction or a hold deadline, and checks
+    /// queued streams until `work` is spent.
     #[inline]
     pub(super) fn check(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic, work: &mut WorkBudget) {
         let auth = (view.auth.is_enabled(), view.auth.revision());
@@ -194,8 +198,9 @@ impl WatchPermissions {
         }
     }
 
-    /// Checks one watch of the current stream, or begins or finishes a stream. A denied watch is held, and an
-    /// authenticated client's is cancelled if it can no longer resume or its hold is over.
+    /// Checks one watch of the current stream, or else begins or finishes a stream. A denied watch is held
+    /// (suspended). If its client is authenticated, it is cancelled once it can no longer resume or the hold has
+    /// timed out.
     fn step(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic) {
         let Some(check) = &mut self.current else { return self.begin_stream(hub, view, now) };
         let (stream, is_hold_over) = (check.stream, check.is_hold_over);
@@ -238,8 +243,9 @@ impl WatchPermissions {
         }
     }
 
-    /// Finishes the check of a stream. One opened before `auth enable` ends, or continues as its certificate's
-    /// user.
+    /// Finishes the check of a stream. A stream opened before `auth enable` is ended if all its watches are held
+    /// and it does not look like grpc-proxy's, so that its client logs in. Otherwise, if it has watches, it counts
+    /// as authenticated from now on.
     fn finish_stream(&mut self, stream: StreamKey, hub: &mut WatchHub, view: &View) {
         self.current = None;
         let Some(access) = self.streams.get_mut(&stream) else { return };

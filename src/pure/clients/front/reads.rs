@@ -9,8 +9,8 @@ use etchd_protocol::session::RequestMetadata;
 use etchd_stdx::limits;
 use etchd_stdx::work::WorkBudget;
 
-/// Starts a read. A short one completes immediately. A long one waits for its turn among the connection's long
-/// responses.
+/// Runs the first slice of a read, which completes a short one. A longer one continues as a call, or restarts later
+/// if its connection has no capacity for another long response.
 pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetadata, message: &Bytes) {
     let may_begin = to.connection.may_start_long_response(state.weight());
     if !may_begin && matches!(state, CallState::RangeStream(_)) {

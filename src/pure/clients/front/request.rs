@@ -49,8 +49,8 @@ impl ConnectionScope<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
 
-    /// Registers a read that its last slice did not finish. `slice` decides what resumes it: the queue for slices,
-    /// the end of the backlog, a fetch, or space on its stream.
+    /// Stores an unfinished read as a call. `slice` is the outcome of its last slice, and decides what it waits
+    /// for: another slice, the end of the session's backlog, a fetch, or space on its stream.
     pub(super) fn keep_read(&mut self, mut call: Call, slice: SliceOutcome) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
@@ -128,7 +128,7 @@ impl<'a> IncomingRequest<'a> {
         IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
-    /// A message of a stream that has authenticated as this user.
+    /// The request for a later message on a stream that has already authenticated as `user`.
     pub(super) fn of_user(
         responder: Responder<'a>,
         meta: RequestMetadata,
@@ -141,7 +141,8 @@ impl<'a> IncomingRequest<'a> {
         IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
-    /// Builds the request, and moves its connection to the client of that user if it has changed.
+    /// Builds the request. If it names a different user than before, its connection is attributed to that user from
+    /// now on.
     #[inline]
     fn with_identity(
         mut responder: Responder<'a>,
@@ -199,7 +200,8 @@ impl<'a> IncomingRequest<'a> {
         self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
 
-    /// True if the member has to apply more of the log before it can know the sender.
+    /// True if the RPC needs a user, and the token's login may be in a log entry that this member has not applied
+    /// yet.
     pub(super) fn is_ahead(&self) -> bool {
         self.identity.is_ahead() && self.responder.origin.rpc.row().permission != RpcPermission::Open
     }
@@ -212,8 +214,8 @@ impl<'a> IncomingRequest<'a> {
         StreamUser::of_token(&self.identity, &self.meta, auth).filter(|_| is_current)
     }
 
-    /// The client whose permissions the events for this request depend on, unless they are not checked. Call
-    /// this before [`IncomingRequest::admit`].
+    /// The identity for rechecking the permissions of a watch or observer later. `None` without
+    /// `--cancel-denied-watches`. Call this before [`IncomingRequest::admit`].
     pub(super) fn subscriber(&self) -> Option<WatchSubscriber> {
         let Responder { context, connection, view, .. } = &self.responder;
         context.config.cancels_denied_watches.then(|| {
@@ -273,7 +275,7 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Begins a read.
+    /// The outcome that makes the caller start the read in `state`.
     pub(super) fn read(self, state: CallState) -> HandlerOutcome {
         HandlerOutcome(NextAction::Read(state))
     }
@@ -283,7 +285,7 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::WaitForTurn)
     }
 
-    /// Finishes handling a request that has been responded to, or for which a call was created.
+    /// The outcome for a request that needs nothing more: it has its response, or a call that will send it.
     pub(super) fn finish_handling(self) -> HandlerOutcome {
         HandlerOutcome(NextAction::Nothing)
     }
@@ -342,10 +344,9 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Like [`AdmittedRequest::request_for`], for a response that may be long and is built in one piece. The
-    /// request waits until its connection has no other long response. Later ones wait for it, but only for a
-    /// limited time,
-    /// because a request that is lost with its leader gets its reply late.
+    /// Like [`AdmittedRequest::request_for`], for a possibly long response that is built in one piece. The request
+    /// waits until its connection builds no other long response, and then blocks later ones. It blocks them only
+    /// for a limited time, because the reply is late if the leader fails.
     pub(super) fn send_request_alone(
         self,
         request: SequencerRequest,
@@ -422,7 +423,8 @@ impl AdmittedRequest<'_, '_> {
         Proposal { id, payload: payload.into(), priority, cost, is_plain: true, until_clean: false }
     }
 
-    /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.
+    /// Builds the log entry for an operation that the server constructs, instead of a client's message. Its storage
+    /// cost is 0.
     pub(super) fn entry_of(&mut self, operation: LogOperation) -> Proposal {
         self.entry(0, |header| {
             let EntryHeader { id, username, auth_revision } = *header;
@@ -437,7 +439,7 @@ impl AdmittedRequest<'_, '_> {
 }
 
 impl<'a> Responder<'a> {
-    /// Continues a request that was admitted before its call waited.
+    /// Rebuilds an admitted request from the admission that its call has kept. Nothing is checked again.
     pub(super) fn readmit(&mut self, admission: Admission) -> AdmittedRequest<'_, 'a> {
         AdmittedRequest { responder: self, admission }
     }
@@ -563,8 +565,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Waits until the request's stream has space. If the client has cancelled the stream, the request ends here,
-    /// because no event will arrive for it.
+    /// Requests an event for when the stream has space, and returns `NoSpace`. If the client has cancelled the
+    /// stream, no event would come, so this ends the request and returns `Done`.
     pub(super) fn wait_for_space(&mut self) -> SliceOutcome {
         if self.connection.session.want_space(self.origin.stream) {
             return SliceOutcome::NoSpace;

@@ -66,9 +66,9 @@ pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     context.send_request(key, SequencerRequest::ReadIndex);
 }
 
-/// The status with which a learner rejects a request. A shadow stays in the member list for days, and gateway
-/// clients such as Patroni fail over only after `Unavailable`. etcd's gRPC client fails over only after the usual
-/// learner error.
+/// The status with which a learner rejects a request. A shadow member, which stays listed for days, gives gateway
+/// clients `Unavailable`, because Patroni and others fail over only on that. All other cases get the usual learner
+/// error, the only one on which etcd's gRPC client fails over.
 pub(super) fn learner_rejection(view: &View, meta: &RequestMetadata) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
@@ -86,7 +86,7 @@ fn wait_for_revision(request: &mut IncomingRequest<'_>) {
     context.catch_up(origin);
 }
 
-/// Resumes a call that was waiting for a turn in which the sequencer accepts requests.
+/// Resumes a suspended call: reruns a read that waited for its revision, or continues a contender or observer.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     scope.connection.unregister_call(&mut call);
     let mut to = scope.responder(call.origin);
@@ -96,7 +96,8 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     }
 }
 
-/// Runs a request with one message, unless its session is backlogged.
+/// Runs a single-message request's handler and samples its cost, or defers the request while its session is
+/// backlogged.
 ///
 /// A backlogged session emits no new calls. But one ReadIndex or election releases many earlier calls at once, and
 /// their responses would all be queued.
@@ -193,8 +194,8 @@ fn resume_with_message(
     }
 }
 
-/// The request for one message of a stream. Each message is authorized again, because permissions may have
-/// changed. Only a keepalive stream authenticates once.
+/// Builds the request for one message of a stream. The sender is identified again for each message, because
+/// permissions may have changed. A keepalive stream keeps the user that it first authenticated as.
 fn stream_request<'a>(
     scope: &'a mut ConnectionScope<'_>,
     stream: SlabKey,
@@ -262,8 +263,8 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Runs a connection's requests that are waiting for their turn, while there is capacity for long responses and
-/// the turn has work left.
+/// Runs a connection's requests that are queued behind its long responses, while there is capacity for another one
+/// and the turn has work left.
 pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
@@ -282,7 +283,8 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Stops the connection's other requests from waiting for an overdue response that is built in one piece.
+/// Unblocks a connection's long responses if the request that blocks them (see `send_request_alone`) has passed its
+/// deadline without a reply.
 pub(super) fn release_overdue_exclusive_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let long_responses = &mut scope.connection.long_responses;
     let late = long_responses.alone.take_if(|(_, until)| *until <= now);

@@ -163,7 +163,8 @@ impl SequencerLink {
         free.requests > 0 && free.bytes > 0
     }
 
-    /// True if requests that need no credit have exceeded the limit.
+    /// True if more requests are in flight than the credits allow, not counting a notice. Requests that are sent
+    /// without a credit can cause that.
     pub(super) fn is_overdrawn(&self) -> bool {
         self.in_flight.requests > self.credits.requests + usize::from(self.is_notifying)
     }

@@ -9,7 +9,7 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_stdx::slab::SlabKey;
 
-/// Checks whether this member may serve an RPC. With authentication, a snapshot needs a login first.
+/// On a superseded member, rejects all RPCs except Status, Snapshot, and the login that a snapshot may need.
 #[inline]
 pub(super) fn check(rpc: Rpc, view: &View) -> Result<(), Status> {
     if view.is_superseded && !matches!(rpc, Rpc::Status | Rpc::Snapshot | Rpc::Authenticate) {

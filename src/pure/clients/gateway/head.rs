@@ -42,7 +42,7 @@ impl<'a> RequestFields<'a> {
         self.all(name).next()
     }
 
-    /// The method of the request. Clients that can only send forms may name another one.
+    /// The effective HTTP method: `sent`, unless a form POST replaces it with `X-HTTP-Method-Override`.
     pub(super) fn method(self, sent: &str) -> Cow<'_, str> {
         let is_form = self.first("content-type") == Some(b"application/x-www-form-urlencoded");
         match self.first("x-http-method-override") {
@@ -71,7 +71,7 @@ impl<'a> RequestFields<'a> {
         Ok((nanos != 0).then(|| Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
     }
 
-    /// Checks the fields that become metadata in base64.
+    /// Checks that the values of binary metadata headers (`grpc-metadata-*-bin`) are valid base64.
     ///
     /// # Errors
     /// The response to a value that is not base64.
@@ -105,9 +105,9 @@ impl<'a> RequestFields<'a> {
         }
     }
 
-    /// The request's metadata: the headers with the gateway's prefix whose values gRPC can send, and the client's
-    /// credentials. `via_gateway` requires an `Accept` header, because etcd recognizes gateway requests by the
-    /// metadata derived from it.
+    /// Builds the gRPC metadata from the `grpc-metadata-*` headers with printable values, and from `Authorization`.
+    /// `via_gateway` is set only if there is an `Accept` header, because that is how etcd recognizes gateway
+    /// requests.
     pub(super) fn meta(self) -> RequestMetadata {
         let metadata = |name| self.all(name).find(|value| is_printable(value));
         let texts = MetadataValues {
@@ -157,7 +157,8 @@ fn capitalized(word: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_ascii_uppercase().to_string() + letters.as_str())
 }
 
-/// The position that Go reports for invalid base64, which is taken as padded if its length is a multiple of four.
+/// The byte offset that Go reports for invalid base64, or `None` if it is valid. Padding is allowed only if the
+/// length is a multiple of four.
 fn invalid_base64_at(value: &[u8]) -> Option<usize> {
     let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
     let Some(end) = value.iter().position(|byte| !is_letter(byte)) else {

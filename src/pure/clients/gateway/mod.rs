@@ -50,7 +50,7 @@ const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 /// An HTTP status, and the corresponding gRPC status.
 pub type GatewayError = (u16, Status);
 
-/// True for all paths below the gateway's prefixes, whether there is an RPC or not.
+/// True if the path is under `/v3/` or `/v3beta/`, whether or not it names an RPC.
 pub fn is_path(path: &str) -> bool {
     head::path_below(path).is_some()
 }

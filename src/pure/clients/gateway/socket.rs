@@ -60,9 +60,9 @@ fn header_includes(request: &HttpRequest, field: &str, wanted: &str) -> bool {
     words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
 }
 
-/// Checks an upgrade request, and returns its RPC, its metadata and the handshake's response headers. Browsers let
-/// every page open a WebSocket, and add the user's cookies and certificate, so the page's origin must be checked
-/// here.
+/// Checks an upgrade request, and returns its RPC, its metadata and the handshake's response headers. `page` is the
+/// trust in the request's origin, and `has_certificate` is true if the client has presented a TLS certificate. The
+/// origin matters because browsers let any page open a WebSocket with the user's cookies and certificate.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.

@@ -31,8 +31,8 @@ impl SocketText {
         SocketText { rpc, message_bytes_max, text: Vec::new(), taken: 0, searched: 0, depth: 0 }
     }
 
-    /// Continues the search. Returns true when the text is ready to parse: its value has ended, or it can't become
-    /// a request.
+    /// Continues scanning for the end of the next JSON value. Returns true if the text is ready to parse, because
+    /// the value is complete or is certainly invalid.
     fn search(&mut self) -> bool {
         let mut is_in_string = false;
         while let Some(&byte) = self.text.get(self.searched) {

@@ -130,7 +130,8 @@ impl<'a> Tokenizer<'a> {
         }
     }
 
-    /// Consumes text up to the next escape or the end of the string. `begin` is the start of the string.
+    /// Consumes text up to the next escape or the closing quote. `begin` is the start of the string, for error
+    /// messages.
     fn plain(&mut self, begin: usize) -> Result<Cow<'a, str>, String> {
         let rest = &self.json[self.at..];
         let length = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();

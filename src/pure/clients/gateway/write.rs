@@ -195,8 +195,8 @@ impl MessageCursor {
 }
 
 impl BytesValue {
-    /// Appends about `space` bytes of base64, and the closing quote at the end. Returns false if there is no
-    /// input.
+    /// Appends about `space` bytes of base64, and the closing quote at the end. Returns false if it has to wait for
+    /// more input.
     fn write(&mut self, input: &mut PieceInput, space: usize, out: &mut Vec<u8>) -> bool {
         let mut bytes = input.first();
         bytes = &bytes[..bytes.len().min(self.left).min(space.div_ceil(4) * 3)];
@@ -224,6 +224,7 @@ impl BytesValue {
         true
     }
 
+    /// Saves bytes that do not fill a base64 group of three yet.
     fn keep(&mut self, bytes: &[u8]) {
         self.kept[self.kept_len..self.kept_len + bytes.len()].copy_from_slice(bytes);
         self.kept_len += bytes.len();

@@ -32,9 +32,9 @@ impl WatchHub {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.held)
     }
 
-    /// Holds a watch unless `may_read` accepts it, and resumes a held one if it does. `may_read` gets the key, the
-    /// range end, and whether the watch is held. Events that are already queued are still sent. Returns `None`
-    /// unless the watch is held afterwards.
+    /// Suspends (holds) a watch if `may_read` rejects it, and resumes a held one if it is accepted. `may_read` gets
+    /// the key, the range end, and whether the watch is held. Events that are already queued are still sent.
+    /// Returns `Some` if the watch is held afterwards.
     pub fn check_permission(
         &mut self,
         key: StreamKey,
@@ -90,9 +90,9 @@ impl WatchHub {
         options.all(|flags| flags.has(WatcherFlags::PREV_KV) && flags.has(WatcherFlags::NOTIFY))
     }
 
-    /// Ends a stream if all its watches are held, and cancels none, so that its client resumes them on a new
-    /// stream. Each gets a progress notification first, because a quiet one would otherwise resume at a
-    /// revision that may be compacted. True if the stream ends.
+    /// Ends a stream if all its watches are held, and returns true then. The watches are not cancelled, so that the
+    /// client resumes them on a new stream. They get a progress notification first, because a quiet one would
+    /// otherwise resume at a revision that may be compacted.
     pub fn end_if_all_held(&mut self, key: StreamKey, view: &KvView) -> bool {
         let stream = self.registry.streams.get(key.0);
         let Some(stream) = stream.filter(|stream| stream.held > 0 && stream.held == stream.ids.len()) else {

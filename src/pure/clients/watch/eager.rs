@@ -52,7 +52,7 @@ struct ProgressRequester {
 }
 
 impl ProgressRequester {
-    /// The time of its next notification, or else the time at which it is forgotten.
+    /// When this stream's timer fires: at its next notification, or, if none is left, when its entry expires.
     fn due(&self) -> Monotonic {
         let spacing = match (self.read > self.reported, self.has_repeated) {
             (true, _) => SPACING_AFTER_READ,

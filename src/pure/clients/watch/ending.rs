@@ -22,7 +22,8 @@ pub(super) struct EndingStreams {
 }
 
 impl EndingStreams {
-    /// Records that the cancellation was sent.
+    /// Records that the cancellation of a stream's last watch was sent. The stream ends after a grace period,
+    /// unless its client reacts.
     pub(super) fn add(&mut self, key: StreamKey) {
         self.added.push(key);
     }
@@ -32,8 +33,8 @@ impl EndingStreams {
         if self.added.is_empty() { self.deadlines.front().map(|(at, _)| *at) } else { Some(Monotonic(0)) }
     }
 
-    /// Starts the grace period of new streams. Ends those whose period is over, if they still have no watch and
-    /// their client has not cancelled the lost ones.
+    /// Starts the grace period of newly added streams. Ends those whose period is over, if they still have no watch
+    /// and their client has not acknowledged the cancellation with a cancel request.
     pub(super) fn handle_timeout(&mut self, registry: &mut WatcherRegistry, now: Monotonic) {
         let deadline = now + Duration::from_secs(CANCEL_GRACE_SECONDS);
         self.deadlines.extend(self.added.drain(..).map(|key| (deadline, key)));

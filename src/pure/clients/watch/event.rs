@@ -100,8 +100,8 @@ impl SliceEvents {
         self.events.len() as u32 - 1
     }
 
-    /// Copies a small record, and references a large or unread one. `start` is the offset of the unfinished part
-    /// of `text`.
+    /// Copies a small record into `text`, or adds a reference to a large one or to one that is still on disk.
+    /// `start` is the offset from which `text` is in no part yet, and advances after a reference.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
         let bytes = record.kv_len();
         let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
@@ -207,7 +207,8 @@ impl SliceEvents {
         self.order.shrink_to(EVENTS_KEPT);
     }
 
-    /// The event numbers of a list, oldest first, in the buffer `order`. The caller puts the buffer back.
+    /// The event numbers of a list, oldest first. This takes the reusable buffer `self.order`, which the caller
+    /// puts back.
     fn take_order(&mut self, list: EventListId) -> Vec<u32> {
         let mut order = std::mem::take(&mut self.order);
         order.clear();

@@ -89,18 +89,18 @@ impl WatchFlow {
         WatchFlow::new(WatcherClass::Synced, WatcherState::Synced, delivered + 1)
     }
 
-    /// The sweep for watchers that are close to the newest revision.
+    /// The catch-up flow (sweep) for watchers that are close to the newest revision.
     pub(crate) fn near() -> WatchFlow {
         WatchFlow::new(WatcherClass::Near, WatcherState::Near, 0)
     }
 
-    /// The sweep for all other watchers that are behind.
+    /// The catch-up flow (sweep) for watchers that are far behind.
     pub(crate) fn far() -> WatchFlow {
         WatchFlow::new(WatcherClass::Far, WatcherState::Far, 0)
     }
 
-    /// The sweep that serves, in turns, watchers whose streams have space again. The other sweeps have moved on by
-    /// then, and return only after a pass over the whole history.
+    /// The catch-up flow (sweep) that takes turns among watchers whose streams were full and have space again. The
+    /// other sweeps have moved on by then, and would return only after a pass over the whole history.
     pub(crate) fn resumed() -> WatchFlow {
         WatchFlow::new(WatcherClass::Resumed, WatcherState::Resumed, 0)
     }
@@ -148,7 +148,8 @@ impl WatchFlow {
         if matches!(self.phase, FlowPhase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
 
-    /// The watchers that get at least `bytes_min` bytes of these events.
+    /// The watchers that have events in the unfinished revision, and at least `bytes_min` bytes of events not yet
+    /// queued.
     pub(crate) fn watchers_awaiting(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
         let entries = self.touched.iter().map(|at| &self.entries[*at as usize]);
         let entries =
@@ -186,8 +187,8 @@ impl WatchFlow {
         (self.floor, self.checked) = (floor.max(self.floor), 0);
     }
 
-    /// Checks the next watcher slot after a snapshot has compacted the head's next revisions, and cancels a synced
-    /// watcher that needs them. After the last slot, the head continues with the first revision that exists.
+    /// One step of skipping revisions that are missing from an installed snapshot: cancels the next watcher if it
+    /// is synced and needs them. Once all watchers are checked, the head seeks to the first revision that exists.
     #[cold]
     fn cross_gap(&mut self, registry: &mut WatcherRegistry) {
         let (number, first) = (self.checked, self.floor);
@@ -212,7 +213,8 @@ impl WatchFlow {
         }
     }
 
-    /// Delivers revisions as the head, up to that of the view. Without synced watchers, it skips them all.
+    /// Delivers events to the synced watchers, up to the view's revision. If there are no such watchers, it skips
+    /// to that revision.
     pub(crate) fn run_head(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -243,10 +245,9 @@ impl WatchFlow {
         SliceStep::Done(())
     }
 
-    /// Delivers revisions as a sweep, at most up to the head. Once the sweep has caught up, its watchers join the
-    /// head, unless that is in the middle of a revision. Watchers whose events are gone are cancelled, and resumed
-    /// ones wait again at the end of their turn. Returns `Done` when the sweep is empty and cannot start another
-    /// pass.
+    /// Delivers old revisions to lagging watchers, and moves them to `head` once they have caught up and it is
+    /// between revisions. Watchers whose events were compacted are cancelled, and resumed ones go back to waiting
+    /// when their turn is over. Returns `Done` when the sweep is empty and cannot start another pass.
     pub(crate) fn run_sweep(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -322,16 +323,16 @@ impl WatchFlow {
         waiting.next().filter(|_| self.pause == SweepPause::Over).map(|&(first, _)| first)
     }
 
-    /// True if this sweep's watchers must yield to others. A turn grows with their number, because each of them
-    /// has to leave and rejoin.
+    /// True if this is the sweep for resumed watchers, it has used up its turn, and others are waiting. A turn
+    /// grows with the number of its watchers, because each of them has to leave and rejoin.
     fn is_turn_over(&self, registry: &WatcherRegistry) -> bool {
         self.place == WatcherState::Resumed
             && self.turn_records >= registry.config.turn_records + self.members.len()
             && registry.next_resumed().is_some()
     }
 
-    /// Skips the next revision at the head if it has a single record, whose key has no watcher. True if it
-    /// did. Most revisions are like this when there are many watchers and each has keys of its own.
+    /// Fast path of the head: skips the next revision if it has a single record that nobody watches, and returns
+    /// true then. Most revisions are like this when there are many watchers and each has keys of its own.
     fn skip_unwatched(&mut self, registry: &WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> bool {
         if self.is_mid_revision() || !self.records.is_empty() {
             return false;
@@ -465,8 +466,8 @@ impl WatchFlow {
         false
     }
 
-    /// Reads some records ahead, or none at the end of the log or of the slice. True if the last record has
-    /// been read.
+    /// Reads records into `ahead` until it is full, the log ends or the slice ends. With a large index, it also
+    /// prefetches their watchers. Returns true at the end of the log.
     fn read_ahead(&mut self, registry: &WatcherRegistry, view: &KvView, work: &mut WorkBudget) -> bool {
         let mut is_end = false;
         while self.ahead.len() < READ_AHEAD_RECORDS {
@@ -664,8 +665,8 @@ impl WatchFlow {
         }
     }
 
-    /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
-    /// everything stays for the next slice.
+    /// Queues the events gathered for each watcher, and clears the slice's buffers. Does nothing in the middle of a
+    /// revision.
     pub(crate) fn end_slice(&mut self, registry: &mut WatcherRegistry) {
         if self.is_mid_revision() {
             return;
@@ -708,8 +709,8 @@ impl WatchFlow {
         }
     }
 
-    /// Adds the waiting watchers that start between the current revision and `last`. False if some are left for
-    /// the next slice.
+    /// Moves the waiting watchers whose next revision is in `self.next..=last` into this sweep. Returns false if
+    /// the work budget ran out first.
     fn admit_waiting(
         &mut self,
         registry: &mut WatcherRegistry,

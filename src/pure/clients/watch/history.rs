@@ -14,8 +14,8 @@ use etchd_stdx::types::Revision;
 use etchd_store::mvcc::KvView;
 
 impl WatchHub {
-    /// The lowest revision that the cleaner must keep readable for watchers. It holds the previous versions for
-    /// the next events.
+    /// The lowest revision that the cleaner must keep readable for watchers, or `None` if they need none. It is the
+    /// revision before their next events, because those may need its values as `prev_kv`.
     #[inline]
     pub fn pinned(&self) -> Option<Revision> {
         let registry = &self.registry;
@@ -48,20 +48,21 @@ impl WatchHub {
         }
     }
 
-    /// True if watchers that are behind may keep compacted revisions.
+    /// True if lagging watchers may be keeping the cleaner from removing compacted revisions.
     #[inline]
     pub fn keeps_compacted(&self, view: &KvView) -> bool {
         self.registry.behind_count > 0 && self.registry.history_start < view.compact_revision()
     }
 
-    /// The full streams that keep compacted revisions, each with the number of messages that it has sent.
+    /// The streams whose blocked watchers pin a compacted revision, each with the number of messages that it has
+    /// sent.
     pub fn pinning_streams(&self, view: &KvView) -> Vec<(StreamKey, u64)> {
         let pins = self.registry.pins.iter().take_while(|(pinned, _)| *pinned < view.compact_revision());
         pins.filter_map(|(_, key)| Some((*key, self.registry.streams.get(key.0)?.sent_messages))).collect()
     }
 
-    /// Releases the revisions that a full stream's watchers wait for. They are cancelled if these are gone
-    /// when the client reads again.
+    /// Stops keeping history for a stream's blocked watchers. They are cancelled if their events are gone when the
+    /// client reads again.
     pub fn release_pin(&mut self, key: StreamKey) {
         self.registry.set_pin(key, None);
     }

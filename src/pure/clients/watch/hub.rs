@@ -225,7 +225,8 @@ impl WatchHub {
         Some(id)
     }
 
-    /// Brings the history and the head up to the view, before a watcher is added or resumed.
+    /// Advances `history_start`, and moves an unused head to the view's revision. Call it before a watcher is added
+    /// or resumed.
     pub(super) fn prepare_for_watcher(&mut self, view: &KvView) {
         self.advance_history(view);
         if self.registry.synced_count == 0 && !self.head.is_mid_revision() {
@@ -288,14 +289,15 @@ impl WatchHub {
         }
     }
 
-    /// Records that a stream's connection has learned the view's revision from a read, so its client may be
-    /// waiting for that progress. False if reads do not matter until its next progress request.
+    /// Records that a stream's connection has read the view's revision, so that it gets a progress notification
+    /// soon. Returns false if the stream has no recent progress request, and its reads need not be reported.
     pub fn note_read(&mut self, key: StreamKey, view: &KvView) -> bool {
         self.eager.record_read(key, view.revision())
     }
 
-    /// Switches to another store. Watchers get the revisions in between, or are cancelled if the store has
-    /// compacted those. If `have_data` is false, the store must not be pumped.
+    /// Switches to the store of an installed snapshot. Watchers get the revisions that they missed, or are
+    /// cancelled if those are compacted. `have_data` is false for the placeholder during an install, with which
+    /// `pump` must not be called.
     pub fn store_replaced(&mut self, view: &KvView, have_data: bool) {
         let has_gap = have_data && !self.registry.has_bug(super::WatchBug::SkipsGap);
         let floor = if has_gap { view.compact_revision() } else { -1 };
@@ -363,7 +365,7 @@ impl WatchHub {
         [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(WatchFlow::bytes_to_finish).sum()
     }
 
-    /// The streams with a watcher that gets at least `bytes_min` bytes of these events.
+    /// The streams with a watcher that has at least `bytes_min` bytes of events pending in an unfinished revision.
     pub fn streams_awaiting(&self, bytes_min: usize) -> BTreeSet<StreamKey> {
         let flows = [&self.head, &self.near, &self.far, &self.resumed].into_iter();
         let watchers = flows.flat_map(|flow| flow.watchers_awaiting(bytes_min));
@@ -399,10 +401,10 @@ impl WatchHub {
         None
     }
 
-    /// Takes the next message of a stream, if there is one and `space` is not zero. A message larger than `space`
-    /// is returned whole. If there is no space, the stream counts as stalled until the client has read everything,
-    /// and little is queued on it. A message that must first be read from disk is not returned, and the stream
-    /// becomes ready again when that is done.
+    /// Takes a stream's next message, even if it is larger than `space`, the bytes that the caller can send. With
+    /// `space` 0, it returns `None`, and the stream counts as stalled and queues little until it has drained. It
+    /// also returns `None` if the message must first be read from disk, and the stream becomes ready again after
+    /// that.
     pub fn poll_message(&mut self, key: StreamKey, space: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
         if space == 0 {
@@ -427,14 +429,14 @@ impl WatchHub {
         Some(message.into_message())
     }
 
-    /// The most bytes of copied messages that may wait for the stream's client, in addition to what is queued
+    /// The limit in bytes on the messages that a stream's session may hold unsent, in addition to what is queued
     /// here.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied_limit(stream))
     }
 
-    /// The number of a stream's watches, including those that a compaction has cancelled and its client has
-    /// not.
+    /// The number of watch ids in use on a stream. A watch that the server has cancelled keeps its id until the
+    /// client cancels it too.
     pub fn watches_of(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
     }
@@ -566,7 +568,8 @@ impl WatchHub {
         [&self.near, &self.far, &self.resumed]
     }
 
-    /// The flow that serves a watcher at the moment, with the registry that it works on.
+    /// The flow that serves a watcher, together with the registry so that both can be borrowed. `None` if the
+    /// watcher is waiting, blocked or held.
     pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut WatchFlow>, &mut WatcherRegistry) {
         let flow = match self.registry.watchers[number].place {
             WatcherState::Synced => Some(&mut self.head),

@@ -291,8 +291,8 @@ impl WatchIndex {
         self.collect_below(self.root, key, class, into);
     }
 
-    /// Appends one watcher for each node that a lookup of these keys will probably find by hash. This overlaps the
-    /// cache misses, which separate lookups in a large index would take one after another.
+    /// Loads the hashed nodes for these keys into the CPU cache, and appends one watcher of each to `into`, so that
+    /// the caller can load those too. The matches are approximate. Doing this as a batch overlaps the cache misses.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, into: &mut Vec<u32>) {
         let first = into.len();
         for key in keys {
@@ -373,7 +373,8 @@ impl WatchIndex {
         None
     }
 
-    /// Counts a hashed prefix of this length. Returns false if the length cannot be hashed.
+    /// Counts a prefix of this length for the hash table. Returns false if it is too long or too many lengths are
+    /// in use, so that it must go into the treap.
     fn register_prefix_length(&mut self, length: usize) -> bool {
         match self.lengths.binary_search_by_key(&length, |&(length, _)| length) {
             Ok(at) => {

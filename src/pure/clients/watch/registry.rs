@@ -334,7 +334,8 @@ impl WatcherRegistry {
         }
     }
 
-    /// Takes a watcher out of service. It will resume at `revision`.
+    /// Puts a watcher that has left its flow into the state `place`, blocked or held, and counts it as behind. It
+    /// will resume at `revision`.
     fn suspend(&mut self, number: u32, place: WatcherState, revision: Revision) {
         let watcher = &mut self.watchers[number];
         let was_synced = std::mem::replace(&mut watcher.place, place) == WatcherState::Synced;
@@ -353,7 +354,8 @@ impl WatcherRegistry {
         self.index.set_class(number, WatcherClass::Resting);
     }
 
-    /// Holds a watcher that has no permission for the events from `revision` on. It has already left its flow.
+    /// Suspends a watcher that has lost its permission. `revision` is the first one that it has not received. It
+    /// must already have left its flow.
     pub(crate) fn hold(&mut self, number: u32, revision: Revision) {
         self.leave_lists(number);
         self.suspend(number, WatcherState::Held, revision);
@@ -486,8 +488,9 @@ impl WatcherRegistry {
         self.push_among(key, message, 1);
     }
 
-    /// Queues one of `count` messages for the same events. In a large fan-out it may be deferred and sent with
-    /// later ones, but only while the queues are short enough that no watcher falls behind as a result.
+    /// Queues a message that is one of `count` for the same events. In a large fan-out it is marked as deferrable,
+    /// so that it can share a send with later ones, but only while the queues are too short for that to make a
+    /// watcher fall behind.
     #[inline]
     pub(crate) fn push_among(&mut self, key: StreamKey, message: QueuedMessage, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
@@ -524,7 +527,8 @@ impl WatcherRegistry {
         }
     }
 
-    /// Cancels a watcher with a response that has a compact revision. The watcher has already left its sweep.
+    /// Removes a watcher on the server's initiative, and queues the cancellation that `response` builds. The
+    /// watcher must already have left its flow.
     ///
     /// `response` is passed true if this was the stream's last watch and etcd would not have cancelled it. The
     /// stream then ends unless the client reacts. Other watches keep the stream open, because some clients never
@@ -554,8 +558,8 @@ impl WatcherRegistry {
     }
 
     /// Responds to the stream's progress request once no watcher is behind, `delivered` has reached the requested
-    /// revision, and the queue has space. Drops the request if the stream has no watch, a lost one, or one that
-    /// starts in the future.
+    /// revision, and the queue has space. Drops the request if the stream has no watch, one that the server has
+    /// cancelled, or one that starts in the future.
     pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
         let space = self.budget();
         let Some(stream) = self.streams.get_mut(key.0) else { return };

@@ -104,21 +104,21 @@ pub(super) struct WatchQueueBudget {
 }
 
 impl WatchQueueBudget {
-    /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
-    /// much at a time.
+    /// The queue limit in bytes for a stream whose client does not read. It grows with the stream's watches, and
+    /// also caps what a sweep may queue.
     pub(crate) fn stalled_limit(&self, stream: &WatchStream) -> usize {
         let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
     }
 
-    /// The bytes of copied messages that may wait for a stream's client; at least one.
+    /// The limit in bytes on the messages that a stream's session may hold unsent. It is at least 1.
     pub(crate) fn copied_limit(&self, stream: &WatchStream) -> usize {
         (self.stalled_limit(stream) / 2).max(1)
     }
 
-    /// The bytes that the `head` flow, which serves synced watchers, may have queued on a stream. A stalled stream
-    /// gets its own limit, capped by a part of the remaining shared budget. While it has few messages, it may
-    /// instead use half of what is free beyond the first half of that budget.
+    /// The queue limit in bytes for events of synced watchers: `open_bytes`, unless the stream is stalled. Then it
+    /// is the stalled limit, capped by a fraction of the remaining shared budget. A stalled stream with few
+    /// messages may exceed that while more than half of the shared budget is free.
     pub(crate) fn head_limit(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
@@ -128,8 +128,8 @@ impl WatchQueueBudget {
         self.stalled_limit(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
     }
 
-    /// The bytes that a sweep may have queued on a stream. The client has been slow before, so this is capped at
-    /// what it may leave unread.
+    /// The queue limit in bytes for events of lagging watchers. Their client has been slow before, so this never
+    /// exceeds the limit of a stalled stream.
     pub(crate) fn sweep_limit(&self, stream: &WatchStream) -> usize {
         self.stalled_limit(stream).min(self.head_limit(stream))
     }
@@ -194,8 +194,8 @@ impl WatchStream {
         self.queued_bytes -= bytes;
     }
 
-    /// Appends a message. True if this makes the stream ready, because the queue was empty or its messages may no
-    /// longer be delayed.
+    /// Appends a message, which is deferrable if `may_wait`. Returns true if the caller must add the stream to the
+    /// ready list, because its queue was empty or is no longer deferrable.
     #[inline]
     pub(crate) fn push(&mut self, message: QueuedMessage, may_wait: bool) -> bool {
         self.queued_bytes += message.cost();

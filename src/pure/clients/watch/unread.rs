@@ -36,7 +36,8 @@ impl UnreadStreams {
         self.streams.is_empty()
     }
 
-    /// Reads for one slice. A stream becomes ready once its first message has been read.
+    /// Reads queued records from disk for one slice, one stream after another. A stream becomes ready once its
+    /// first message has been read.
     pub(crate) fn run(&mut self, registry: &mut WatcherRegistry, work: &mut WorkBudget) -> SliceStep<()> {
         while let Some(&key) = self.streams.front() {
             if work.is_spent() {
@@ -70,8 +71,8 @@ impl UnreadStreams {
     }
 }
 
-/// Requests the next pieces, up to the size of one fetch, and returns their number. Every second piece is a
-/// record.
+/// Requests the records in a stream's next unread pieces, up to the size of one fetch. Returns the number of pieces
+/// covered, about half of which are records.
 fn require(stream: &WatchStream, work: &mut WorkBudget) -> usize {
     let mut bytes = 0;
     let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {

@@ -19,11 +19,13 @@ pub(crate) struct EarlyReads {
 }
 
 impl EarlyReads {
+    /// Makes a read wait for a ReadIndex, but no later than `until`.
     pub(crate) fn add(&mut self, call: SlabKey, until: Monotonic) {
         self.waiting.push_back((until, call));
     }
 
-    /// Returns true if a ReadIndex must be started now.
+    /// Returns true if reads are waiting and no ReadIndex is in flight. The caller must then start one, which
+    /// covers all of these reads.
     pub(crate) fn poll_read_index(&mut self) -> bool {
         let is_due = self.covered.is_none() && !self.waiting.is_empty();
         if is_due {

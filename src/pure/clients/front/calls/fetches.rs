@@ -26,7 +26,8 @@ impl CallFetches {
         self.pinning.extend(is_pinning.then_some(call));
     }
 
-    /// The next fetch that may begin. Those of calls that have ended are dropped.
+    /// Takes the next fetch that fits the in-flight limits, in total and per client. Fetches of calls that have
+    /// ended are dropped.
     #[inline]
     pub(crate) fn poll(&mut self, is_alive: impl Fn(SlabKey) -> bool) -> Option<Fetch> {
         while self.in_flight.len() < IN_FLIGHT_MAX {
@@ -52,6 +53,7 @@ impl CallFetches {
         Some(call)
     }
 
+    /// The calls that pin a revision while they wait for a fetch.
     pub(crate) fn pinning_calls(&self) -> impl Iterator<Item = &SlabKey> {
         self.pinning.iter()
     }

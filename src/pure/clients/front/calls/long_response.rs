@@ -64,8 +64,8 @@ impl LongResponse {
             && self.length.is_some_and(|length| length <= PART_BYTES)
     }
 
-    /// Makes the next part require its records again, because the kernel may evict them from the page cache while
-    /// the response waits for its client.
+    /// Makes the next part check again that its records are in memory, because the kernel may evict them from the
+    /// page cache while the response waits for its client.
     pub(crate) fn reset_required_records(&mut self) {
         self.required = RequiredRecords::default();
     }
@@ -96,7 +96,7 @@ impl LongResponse {
         }
     }
 
-    /// The lists and the encoded parts that are still to be sent.
+    /// The record lists and the already encoded pieces that have not been sent yet.
     pub(crate) fn parts_mut(&mut self) -> (&mut [LongList], &mut [UnsentPieces]) {
         match &mut self.message {
             LongResponseMessage::Range(range) => (std::slice::from_mut(&mut range.list), &mut []),
@@ -105,12 +105,13 @@ impl LongResponse {
         }
     }
 
-    /// True once [`LongResponse::gather`] was called.
+    /// True while [`LongResponse::gather`] holds an incomplete message.
     pub(crate) fn is_gathering(&self) -> bool {
         self.gathered.is_some()
     }
 
-    /// Encodes another part of a measured message, and returns the message once it is complete.
+    /// Encodes one more slice into an internal buffer, for a response that is sent whole instead of in parts.
+    /// Returns the message once it is complete. The message must have been measured.
     pub(crate) fn gather(&mut self, work: &mut WorkBudget) -> Option<BodyBuilder> {
         let mut body = self.gathered.take().unwrap_or_else(|| BodyBuilder::new(0));
         let is_whole = self.fill(&mut body, usize::MAX, work);

@@ -128,7 +128,8 @@ impl CallTable {
         self.fetches.poll(|key| self.all.get(key).is_some())
     }
 
-    /// Takes the next short response whose records have been fetched. Other reads are requeued for slices.
+    /// Handles completed fetches. Removes and returns the next call that only has a short response left to send.
+    /// Other calls are queued for their next slice.
     #[inline]
     pub(crate) fn take_fetched(&mut self) -> Option<Call> {
         while let Some(key) = self.fetches.take_done() {
@@ -142,24 +143,24 @@ impl CallTable {
         None
     }
 
-    /// The read that gets the next slice, among those that `may_read` accepts. The predicate receives the client,
-    /// and whether the read lists keys. The call may have ended.
+    /// Dequeues the long read that gets the next slice, among those that `may_read` accepts. The predicate gets the
+    /// client, and whether the read is a list of keys. The call may have ended.
     pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<SlabKey> {
         self.reading.pop_of(may_read)
     }
 
-    /// True if [`CallTable::next_to_read`] has a read.
+    /// True if a long read that `may_read` accepts is waiting for a slice.
     pub(crate) fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
         self.reading.owners().any(may_read)
     }
 
-    /// The clients whose lists wait for a slice.
+    /// The clients that have a list of keys waiting for a slice.
     pub(crate) fn listing_clients(&self) -> impl Iterator<Item = ClientKey> {
         self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
-    /// Of the lists still collecting keys, the one that holds the most memory, if together they hold at least
-    /// `bytes_min`.
+    /// The running range or read-only transaction that holds the most memory. `None` if all of them together hold
+    /// less than `bytes_min`.
     pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<SlabKey> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.pinning_calls());
@@ -427,7 +428,8 @@ impl Call {
         }
     }
 
-    /// True for calls that end only through an action of their client or another one.
+    /// True for calls that stay open indefinitely: watch, keepalive and health streams, and contenders and
+    /// observers that are waiting for an event.
     pub(crate) fn is_endless(&self) -> bool {
         match &self.state {
             CallState::Watch { .. } | CallState::KeepAlive { .. } | CallState::Health => true,

@@ -39,8 +39,8 @@ pub(crate) struct RangeChunk {
 }
 
 impl StreamRead {
-    /// `revision` is the revision to read, and `header_revision` is that of the key space. The size of
-    /// messages approaches `request_bytes_max`.
+    /// Starts a stream that reads at `revision`, and reports `header_revision` in its header. The chunk size adapts
+    /// so that messages have about `request_bytes_max` bytes.
     pub(crate) fn new(
         request: RangeRequest,
         revision: Revision,
@@ -141,9 +141,9 @@ impl StreamRead {
         })
     }
 
-    /// Restarts in key order if these records are the first of several chunks and are sorted by something else,
-    /// which a request without a sort order may specify. etcd sorts each chunk and continues from its last key, so
-    /// it skips some keys and repeats others. Returns true if it has restarted.
+    /// Restarts the read in key order if it is sorted by another field and needs more than one chunk. Returns true
+    /// if it has restarted. etcd sorts each chunk and continues from its last key, so it skips some keys and
+    /// repeats others.
     fn restart_in_key_order(&mut self, found: &RangeResult) -> bool {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
         let begins_again = is_sorted && found.more && self.records_left() != Some(found.records.len() as i64);
@@ -180,8 +180,8 @@ impl StreamRead {
         RangeChunk { response, is_last }
     }
 
-    /// Doubles or halves the number of records of the next chunk, so that messages approach the request
-    /// limit.
+    /// Doubles or halves the number of records per chunk if the last chunk's `message_bytes` is not within a factor
+    /// of two of `request_bytes_max`.
     pub(crate) fn adapt_chunk_size(&mut self, message_bytes: usize) {
         if message_bytes < self.request_bytes_max / 2 {
             self.chunk_max = self.chunk_max.saturating_mul(2);

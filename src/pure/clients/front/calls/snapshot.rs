@@ -51,7 +51,8 @@ impl SnapshotRead {
     /// The approximate memory that a snapshot holds: a partial message, and the incomplete pages.
     pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
-    /// Starts a snapshot of this view. `version` is the storage version that each message reports.
+    /// Starts a snapshot of this view, and pins its revision in `pins`. `version` is the storage version that each
+    /// message reports, and `origin` is the connection and stream of the download.
     pub(crate) fn new(
         view: &View,
         version: String,
@@ -108,7 +109,7 @@ impl SnapshotPins {
         self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| pinned.revision).min()
     }
 
-    /// True if there has been no snapshot since the last call of [`SnapshotPins::below`].
+    /// True if no pin is listed. The pin of an ended snapshot stays listed until [`SnapshotPins::below`] is called.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -42,7 +42,8 @@ impl FreeSpace {
         }
     }
 
-    /// Keeps the greater free space of each resource. It stays full only if `now` is full too.
+    /// Updates this peak with a new measurement: keeps the greater free space of each resource, and stays full only
+    /// if `now` is full too.
     pub(crate) fn raise_to(&mut self, now: FreeSpace) {
         self.is_full &= now.is_full;
         for (most, now) in self.resources.iter_mut().zip(now.resources) {

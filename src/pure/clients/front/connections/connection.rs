@@ -168,7 +168,8 @@ impl ClientConnection {
         }
     }
 
-    /// Returns true, once, if the client abandoned this request while the sequencer's reply was pending.
+    /// Removes `stream` from the requests that the client has abandoned while the sequencer's reply was pending.
+    /// Returns true if it was one of them.
     pub(crate) fn take_given_up(&mut self, stream: StreamId) -> bool {
         let place = self.given_up.iter().position(|given_up| *given_up == stream);
         place.map(|place| self.given_up.swap_remove(place)).is_some()
@@ -192,7 +193,7 @@ impl ClientConnection {
         call.weight = 0;
     }
 
-    /// Unregisters a waiting call, because its handler is about to resume it.
+    /// Removes a waiting call from the connection and releases its charge, because it is about to be resumed.
     pub(crate) fn unregister_call(&mut self, call: &mut Call) {
         self.release(call);
         self.calls.remove(&call.origin.stream);
@@ -244,8 +245,8 @@ impl ClientConnection {
         }
     }
 
-    /// True if, during shutdown, nothing was sent or received for [`FROZEN_SECONDS`], and the client is not merely
-    /// waiting for the server. Each call samples the traffic.
+    /// For shutdown: true if there was no traffic for [`FROZEN_SECONDS`], and the client either does not read its
+    /// responses or has no open call. It also records the current traffic for the next check.
     pub(crate) fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
@@ -256,8 +257,8 @@ impl ClientConnection {
             && (takes_nothing || self.calls.is_empty())
     }
 
-    /// Checks whether the client is making progress. Returns true if it has stalled for too long under memory
-    /// pressure. `share` is what a connection may hold under memory pressure, and `None` otherwise.
+    /// Records the client's progress, and returns true if it has made none for too long while the shard is under
+    /// memory pressure. `share` is the connection's memory allowance in bytes, or `None` without pressure.
     pub(crate) fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
         let (sent, received) = (self.sent_bytes, self.received_bytes);
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;

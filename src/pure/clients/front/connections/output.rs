@@ -75,12 +75,13 @@ impl OutputQueues {
         }
     }
 
-    /// True if connections have much to send.
+    /// True if a connection is waiting in the queue of large sends.
     pub(crate) fn has_bulk(&self) -> bool {
         !self.large.is_empty()
     }
 
-    /// The next thing to do for a connection (see `ClientFrontend::poll_outgoing`).
+    /// The next I/O action: queued commands first, then small sends, then large sends while `budget` has bytes
+    /// left. The bytes to send are put into `transmit`.
     pub(crate) fn poll(
         &mut self,
         connections: &mut ConnectionTable,

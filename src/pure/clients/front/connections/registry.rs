@@ -106,7 +106,7 @@ impl ConnectionTable {
         Some(connection)
     }
 
-    /// Updates the counts and timers from a connection's current state.
+    /// Updates the idle set, the handshake queue and the timers from a connection's current state.
     pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
@@ -169,14 +169,14 @@ impl ConnectionTable {
         }
     }
 
-    /// The connection that has been silent for longest, if descriptors run low.
+    /// If descriptors are scarce, the connection that has been idle longest, and since when.
     fn eviction_candidate(&self) -> Option<(Monotonic, SlabKey)> {
         if self.live > self.live_plenty { self.silent.first().copied() } else { None }
     }
 
-    /// Returns a silent connection to close because descriptors are scarce. All clients connect at once after a
-    /// restart, so a connection within its grace period is closed only if the next client would be rejected, and
-    /// never if it is the only silent one.
+    /// Returns the longest-idle connection if it must be closed to free a descriptor. Within its grace period, that
+    /// happens only if no descriptor is left and it is not the only idle one, because all clients connect at once
+    /// after a restart.
     #[inline]
     pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<SlabKey> {
         let (since, key) = self.eviction_candidate()?;

@@ -128,12 +128,13 @@ impl LockContender {
         size_of::<LockContender>() + self.name.len() + self.value.len() + walk
     }
 
-    /// True if the contender's key still exists in this view.
+    /// True if the contender's key still exists in this view, and has not been recreated.
     pub(crate) fn has_key(&self, view: &KvView) -> bool {
         view.get(&self.key(), view.revision()).is_some_and(|version| version.create == self.created)
     }
 
-    /// Searches for the newest key that is older than the contender's. Returns true when the search is complete.
+    /// Runs a slice of the search for the newest key that is older than the contender's. Returns true when it is
+    /// complete. The result is then in `stage`.
     pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut WorkBudget) -> bool {
         let ContenderStage::Searching(walk) = &mut self.stage else {
             unreachable!("only a search has slices")

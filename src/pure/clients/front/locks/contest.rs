@@ -20,7 +20,8 @@ use etchd_stdx::types::Revision;
 /// The TTL in seconds of the lease granted to a client that names none. Nothing renews it.
 const LEASE_SECONDS: i64 = 60;
 
-/// Converts a step's error as etcd does: the message is kept, and the code becomes `Unknown`.
+/// Changes the code of an `etcdserver: ` error to `Unknown`, as etcd's Lock and Election services do. Other errors
+/// are unchanged.
 pub(crate) fn without_code(status: Status) -> Status {
     if status.message.starts_with("etcdserver: ") { Status { code: Code::Unknown, ..status } } else { status }
 }
@@ -55,7 +56,8 @@ pub(crate) fn outcome_of(reply: SequencerReply) -> Result<ApplyOutcome, Status> 
     }
 }
 
-/// Proposes a contender's next entry: its lease if it has none, and then its key.
+/// Proposes a contender's next log entry: a lease grant if it has no lease, and otherwise the transaction that adds
+/// its key.
 pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockContender>) -> HandlerResult {
     // The request may have been waiting for its turn, or for its token to be checked.
     if request.has_client_gone() {
@@ -81,9 +83,9 @@ pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockCo
     }))
 }
 
-/// The transaction that adds the contender's key, and then counts the keys of the lock. If the lease already has a
-/// key, the transaction reads its create revision, and marks it so that its creator's clean-up spares it (see
-/// `locks::withdrawal`). `reported` is the create revision of a key that needs no mark.
+/// The transaction that creates the contender's key, and then counts the lock's keys. If the key exists, it reads
+/// the key instead, and marks it as shared with a put, so that its creator does not delete it (see
+/// `locks::withdrawal`). The mark is skipped for a key created at `reported`, whose creator has already succeeded.
 fn entry_txn(rpc: Rpc, contender: &LockContender, reported: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
     let only_if = |compare, put| {

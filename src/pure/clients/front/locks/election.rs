@@ -68,7 +68,7 @@ fn change_leader_key(
     contest::propose_header_only_txn(request, &txn)
 }
 
-/// Starts a search for the current leader, who is the response.
+/// Handles a Leader request by starting a search for the election's oldest key.
 pub(crate) fn leader(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let leader = decode_request(request.message)?;
     begin_leader_search(request, leader)
@@ -91,7 +91,8 @@ fn begin_leader_search(
     Ok(admitted.read(CallState::Observer(Box::new(observer))))
 }
 
-/// Notifies all observers of an auth change now, because their next event may only arrive after further changes.
+/// Makes each observer check whether its user was deleted. This cannot wait for its next event, because the user
+/// may have been recreated by then.
 #[cold]
 pub(crate) fn follow_users(calls: &mut CallTable, auth: &AuthState) {
     let observers = calls.iter().filter(|(_, call)| matches!(call.state, CallState::Observer(_)));
@@ -138,7 +139,8 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     SliceOutcome::Done
 }
 
-/// Starts watching for changes after the revision of a search.
+/// Starts an observer's watch after its search: on the leader's key, or on the whole election if there is no
+/// leader.
 pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>) {
     let ObserverStage::Found(leader, revision) =
         std::mem::replace(&mut observer.stage, ObserverStage::Searching(None))

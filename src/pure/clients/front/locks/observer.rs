@@ -54,7 +54,8 @@ impl ElectionObserver {
         Some(if subscriber.is_authenticated { status::PERMISSION_DENIED } else { status::WATCH_STREAM_ENDED })
     }
 
-    /// Searches for the oldest key, which is the leader. The result includes the revision of the search.
+    /// Runs a slice of the search for the oldest key, which is the leader. The result is its record, or `None` if
+    /// there is no leader, and the revision that was read.
     pub(crate) fn search(
         &mut self,
         view: &KvView,

@@ -19,9 +19,9 @@ use etchd_stdx::slab::SlabKey;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::WorkBudget;
 
-/// Resumes a contender with the sequencer's reply. Returns its call if it has to read next. After a lease grant it
-/// adds its key. After that, it wins if it has no rivals, and otherwise joins the waiting line. After a ReadIndex,
-/// it wins if its key still exists.
+/// Advances a contender with the sequencer's reply. After a lease grant, it proposes its key. Once the key exists,
+/// it wins if it has no rivals. After a ReadIndex, it wins if its key still exists. Returns a call only if it has
+/// joined the waiting line, and must search for the key ahead of it.
 pub(crate) fn handle_reply(
     scope: &mut ConnectionScope<'_>,
     origin: CallOrigin,
@@ -63,8 +63,8 @@ fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
     }
 }
 
-/// Runs a slice of the search for older keys. The following step is deferred to the next turn if it needs the
-/// sequencer or a watch. A contender whose key is gone enters again if the key was withdrawn, and loses otherwise.
+/// Runs a slice of the search for the key ahead of a contender. When that is done, the contender wins, loses
+/// because its key is gone, or is queued for its next step: a watch, a ReadIndex, or adding a withdrawn key again.
 pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {

@@ -110,7 +110,8 @@ impl WaitingLines {
         }
     }
 
-    /// Runs one slice of the search for the newest key in the view that is older than `created`.
+    /// Runs a slice of the search for the lock's newest key that is older than `created`. `Done(None)` means that
+    /// there is none. Fails if the lock's keys do not fit in the memory budget.
     pub(crate) fn key_ahead(
         &mut self,
         name: &[u8],
@@ -174,8 +175,9 @@ impl WaitingLine {
         Ok(SliceStep::More)
     }
 
-    /// True if listing the keys beats reading records to find those before `created`: the records may have been
-    /// compacted, they outnumber the keys, or deleted keys may have piled up in the line.
+    /// True if the line should be rebuilt by listing the lock's keys, instead of updated from the revision log: it
+    /// was never fully listed, the log may be compacted, the backlog outnumbers the keys, or deleted keys may have
+    /// piled up.
     fn should_list(&self, created: Revision, view: &KvView) -> bool {
         let keys = self.keys.sorted.len();
         self.cursor.is_none()
@@ -185,8 +187,8 @@ impl WaitingLine {
             || keys > 2 * self.listed + LISTED_KEYS_MAX
     }
 
-    /// Lists the next keys. A key that is older than the listing and outlives it is in each view that the
-    /// listing reads.
+    /// Lists the next page of the lock's keys, and replaces the line's keys after the last page. Pages may read
+    /// different views, which is safe: a key that exists throughout the listing is in all of them.
     fn list_some(
         &mut self,
         name: &[u8],
@@ -223,7 +225,7 @@ impl WaitingLine {
         Ok(())
     }
 
-    /// Reads the next record of the key space, which may create a key of the lock.
+    /// Reads the next record of the revision log, and adds its key to the line if it belongs to this lock.
     fn read_record(&mut self, name: &[u8], view: &KvView, space: &mut usize) -> Result<(), TooLong> {
         match view.next_record(self.cursor.as_mut().expect("the keys were listed")) {
             None => self.known = view.revision(),

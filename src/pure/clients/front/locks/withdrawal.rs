@@ -47,7 +47,8 @@ pub(crate) struct KeyWithdrawal {
 }
 
 impl KeyWithdrawal {
-    /// The transaction that deletes the key, or `None` if the rules of some member allow none.
+    /// The transaction that deletes the key if no other call can have succeeded with it. `None` if `rules`, which
+    /// all voters follow, make no such deletion safe.
     pub(crate) fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {
             return (rules == LockRules::EntersAgain).then(|| self.delete_if_waiting_txn());

@@ -133,13 +133,15 @@ impl PinBudget {
         }
     }
 
-    /// The bytes that this shard may copy without causing a response to be aborted.
+    /// The bytes of records that this shard may copy out of orphans: its share of what is left of half the limit,
+    /// so that the copies cause no abort.
     pub(super) fn copy_space(self) -> u64 {
         (self.limit / 2).saturating_sub(self.orphans) / self.shards
     }
 }
 
 impl PinnedBlock {
+    /// True if responses reference only a small part of this orphan.
     fn is_sparse(&self) -> bool {
         (1..=self.bytes / SPARSE_PARTS).contains(&self.referenced)
     }
@@ -205,7 +207,7 @@ impl PinLedger {
         self.blocks.get(&BlockId::Orphan(orphan.id)).is_some_and(PinnedBlock::is_sparse)
     }
 
-    /// True if the next scan has records to copy.
+    /// True if an orphan has become sparse since the previous scan, so the next scan should copy its records.
     pub(super) fn has_new_sparse(&self) -> bool {
         self.blocks.values().any(|block| block.awaits_copy)
     }

@@ -141,7 +141,7 @@ fn needs_scans(context: &ShardContext, view: &View) -> bool {
         || !view.kv.orphans().is_empty()
 }
 
-/// The snapshot downloads that hold back a compaction whose space is needed.
+/// The snapshot downloads to abort, because they hold back a compaction while the member is running out of space.
 fn slow_snapshots(
     context: &mut ShardContext,
     connections: &mut ConnectionTable,

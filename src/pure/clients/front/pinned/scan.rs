@@ -47,6 +47,7 @@ pub(super) struct PinScan {
 }
 
 impl PinScan {
+    /// A scan that may copy up to `copy_space` bytes of records out of files.
     pub(super) fn new(copy_space: u64) -> PinScan {
         let (holders, ledger) = Default::default();
         PinScan {
@@ -61,7 +62,8 @@ impl PinScan {
         }
     }
 
-    /// Continues for a slice. It copies the records of the orphans that are sparse in `before`.
+    /// Runs one slice of the scan. Records are copied out of the orphans that the previous scan, `before`, found
+    /// sparse.
     pub(super) fn step(
         &mut self,
         context: &mut ShardContext,
@@ -101,6 +103,7 @@ fn holders_of(connection: &ClientConnection) -> BTreeSet<PinHolder> {
     streams.map(|stream| PinHolder::Stream(connection.key, stream)).chain([send]).collect()
 }
 
+/// The record behind this shared memory, or `None` if it is not a record.
 fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
     (&**memory as &dyn Any).downcast_ref().map(|RecordMemory(record)| record)
 }
@@ -211,7 +214,8 @@ impl RecordVisitor<'_> {
         self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
 
-    /// Of the next `count` items, calls `look` with the index of each that belongs to this slice.
+    /// Calls `look` for the indexes `0..count`. It skips the items that earlier slices have visited, and stops when
+    /// the work budget is spent.
     fn each(&mut self, count: usize, mut look: impl FnMut(&mut Self, usize)) {
         let first = self.skip.min(count);
         self.skip -= first;
@@ -232,8 +236,8 @@ impl RecordVisitor<'_> {
         }
     }
 
-    /// Returns a copy to replace a record, if its orphan is sparse, it is resident and the copy fits. Counts the
-    /// copy, or else the record.
+    /// Adds a record in an orphan to the ledger. If the orphan is sparse, the record is resident and the copy
+    /// budget allows, it is copied instead, and the copy is returned to replace it.
     fn count_or_copy(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };

@@ -65,7 +65,8 @@ fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
     time.since(std::mem::replace(until, time.max(*until)))
 }
 
-/// The part of a key that `--access-log-keys` allows in the log.
+/// The part of a key that may be logged: the truncated key if `is_whole` (`--access-log-keys`), and otherwise only
+/// its prefix.
 pub(super) fn logged_key(key: &[u8], is_whole: bool) -> Vec<u8> {
     let whole = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
     if is_whole { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec()

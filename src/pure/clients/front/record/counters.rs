@@ -104,7 +104,7 @@ pub struct ShardCounters {
 }
 
 impl ShardCounters {
-    /// `is_timed` is true if the durations for [`ShardCounters::seconds`] have to be measured.
+    /// Zeroed counters. With `is_timed`, the durations for [`ShardCounters::seconds`] are measured too.
     pub(crate) fn new(is_timed: bool) -> ShardCounters {
         let timed = if is_timed { Rpc::ALL.len() } else { 0 };
         ShardCounters {
@@ -135,8 +135,8 @@ impl ShardCounters {
         &self.durations
     }
 
-    /// Durations of each RPC's requests in the buckets of [`default_seconds_histogram`], in the order of `Rpc::ALL`; empty if
-    /// they are not measured.
+    /// The extra duration histograms of `--metrics=extensive`, with the buckets of [`default_seconds_histogram`],
+    /// in the order of `Rpc::ALL`. Empty without that flag.
     pub fn seconds(&self) -> &[Histogram] {
         &self.seconds
     }

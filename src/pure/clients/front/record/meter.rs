@@ -70,7 +70,7 @@ struct CostSampler {
 }
 
 impl CostSampler {
-    /// Chooses how many occasions pass until the next sample, `weight` on average. The gap is random, so that no
+    /// Chooses how many occurrences pass until the next sample, `weight` on average. The gap is random, so that no
     /// periodic pattern of requests can evade sampling.
     fn draw(&mut self, prng: &mut Prng) {
         self.left = 1 + prng.below(2 * self.weight - 1);
@@ -113,7 +113,7 @@ impl UsageMeter {
         std::mem::take(&mut self.counting)
     }
 
-    /// Collects a connection's usage for its current client.
+    /// Moves a connection's usage counters into the current report period, under its current client.
     pub(crate) fn collect(&mut self, connection: &mut ClientConnection) {
         let mut usage = std::mem::take(&mut connection.usage);
         let bytes = connection.received_bytes + connection.sent_bytes;
@@ -136,7 +136,8 @@ impl UsageMeter {
         }
     }
 
-    /// True if this occasion is sampled. In that case [`UsageMeter::count_sample`] must follow.
+    /// Counts one occurrence of this kind, and returns true if it is sampled. [`UsageMeter::count_sample`] must
+    /// follow then.
     #[inline]
     pub(crate) fn is_sample(&mut self, occasion: SampleKind) -> bool {
         let left = &mut self.samplers[occasion as usize].left;

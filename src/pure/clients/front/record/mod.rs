@@ -165,7 +165,7 @@ impl RequestRecorder {
         }
     }
 
-    /// The handler of a request is about to run. Returns true if the request is sampled, in which case
+    /// Records that a request's handler is about to run. Returns true if the request is sampled, in which case
     /// [`RequestRecorder::ran`] must follow.
     #[inline]
     pub(crate) fn runs(&mut self, origin: &CallOrigin, message: &[u8], view: &View, now: Monotonic) -> bool {
@@ -209,8 +209,8 @@ impl RequestRecorder {
         }
     }
 
-    /// A call sends a request to the sequencer. A write saves its key, because its message is gone by the time the
-    /// reply arrives.
+    /// Saves the first key of a proposed write in its call, because the message is gone by the time the reply
+    /// arrives. Other requests are ignored.
     #[inline]
     pub(crate) fn note_sequencer_request(&mut self, call: &mut Call, request: &SequencerRequest) {
         let SequencerRequest::Propose(proposal) = request else { return };
@@ -253,6 +253,8 @@ impl RequestRecorder {
         }
     }
 
+    /// Stores the key in the slow-request log or the call that is waiting for it, if that wait belongs to this
+    /// request.
     #[cold]
     fn deliver_key(&mut self, origin: &CallOrigin, calls: &mut CallTable, key: Option<&[u8]>) {
         let (Some((of, target)), Some(key)) = (self.key_target.take(), key) else { return };
@@ -270,8 +272,8 @@ impl RequestRecorder {
         }
     }
 
-    /// Offers the key of a call that is over, and recycles its key buffer. The request may continue in another
-    /// call.
+    /// Cleans up after a call that is over: passes its key to the slow-request log or a successor call, if one is
+    /// waiting for it, and recycles its key buffer.
     #[inline]
     pub(crate) fn retire(&mut self, call: &mut Call, calls: &mut CallTable) {
         self.offer_key(&call.origin, calls, || first_key(call));
@@ -362,7 +364,8 @@ impl RequestRecorder {
         }
     }
 
-    /// `bytes` bytes of a response were passed to the session. `messages` is how many messages start in them.
+    /// Records that `bytes` bytes of a response were passed to the session. `messages` is how many messages start
+    /// in them.
     #[inline]
     pub(crate) fn note_response(&mut self, origin: &CallOrigin, messages: u64, bytes: usize) {
         self.counters.of(origin.rpc).sent += messages;

@@ -105,15 +105,16 @@ impl ClientScheduler {
         }
     }
 
-    /// Begins the part of the turn for a connection of this client.
+    /// Sets `work` to the budget that one connection of this client may use now.
     #[inline]
     pub(crate) fn begin_part(&mut self, client: ClientKey) {
         let left = EVENTS_UNITS_PER_TURN - self.units_of_turn;
         self.work = WorkBudget::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
-    /// Ends that part, and returns the units that it used. A request may have moved the connection to another
-    /// client meanwhile: the turn's share is charged to the first, and pacing to the second.
+    /// Accounts for the work that the connection has used, and returns it in units. A request may have moved the
+    /// connection to another client: the turn's share is charged to the client `at_beginning`, and pacing to the
+    /// one `at_end`.
     #[inline]
     pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
@@ -173,15 +174,16 @@ impl ClientScheduler {
 
 /// Decisions: the scheduler's outputs.
 impl ClientScheduler {
-    /// True while the current connection may begin any request: its part has work left, and its client has
+    /// True if the current connection may start another request: it has work budget left, and its client has
     /// credits.
     #[inline]
     pub(crate) fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
         !self.work.is_spent() && self.shares.has_space(client, link)
     }
 
-    /// True if the connection's next event need not wait for its client's share. Also true if it has no event,
-    /// because a waiting connection is not read, so its next keepalive would wait too.
+    /// True if the connection may continue although its client's share is used up: its next event is urgent, such
+    /// as a keepalive, and the client has credit for that. Having no event counts as urgent too, because a queued
+    /// connection is not read, so its next keepalive would wait.
     pub(crate) fn may_go_first(
         &self,
         connection: &ClientConnection,
@@ -226,7 +228,7 @@ impl ClientScheduler {
         key
     }
 
-    /// True if the next turn would take a connection out of the queue.
+    /// True if a queued connection is ready: its client has credits and is not paused.
     pub(crate) fn has_input(&self, link: &SequencerLink) -> bool {
         self.waiting
             .owners()
@@ -254,13 +256,14 @@ impl ClientScheduler {
         self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
     }
 
-    /// True if a long read of this client may get a slice. Only lists of keys are paced. The other reads, such as
-    /// a backup, come from operators, and should not slow down when modest clients are present.
+    /// True if a long read of this client may get a slice. Only reads that list keys pause with their client. The
+    /// others, such as a backup, come from operators, and should not be throttled.
     pub(crate) fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
 
-    /// The earliest end of a pause among the clients in the queue, and those whose lists wait for a slice.
+    /// When the first paused client may run again, among those with a queued connection and those in `listing`,
+    /// whose lists wait for a slice.
     pub(crate) fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
         self.active_pace()?;
         self.waiting.owners().chain(listing).filter_map(|client| self.pause_end(client)).min()
@@ -271,14 +274,14 @@ impl ClientScheduler {
         self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.paused)
     }
 
-    /// The pace, if greedy clients pause in this turn.
+    /// The pacer, or `None` if greedy clients are not throttled in this turn.
     #[inline]
     fn active_pace(&self) -> Option<&ClientPacer> {
         self.pace.as_ref().filter(|pace| pace.is_on)
     }
 
-    /// The end of the client's pause, if it is paused. A pause only starts at a turn boundary, so that the
-    /// client's requests can't deprive its long reads of their part of the current turn.
+    /// When the pacer lets this client run again. `None` if it is not paused, or if it has already worked in this
+    /// turn, so that its long reads still get their time.
     #[inline]
     fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
         let pace = self.active_pace()?;

@@ -89,7 +89,7 @@ impl ClientPacer {
         }
     }
 
-    /// Drains the buckets until this time.
+    /// Advances the pacer's clock, which drains all buckets.
     #[inline]
     pub(crate) fn set_time(&mut self, now: Monotonic) {
         if std::mem::replace(&mut self.now, now) != now {
@@ -120,7 +120,8 @@ impl ClientPacer {
         (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32
     }
 
-    /// Adds work to a client's bucket, and publishes to the other shards whether the client is greedy or modest.
+    /// Adds work to a client's leaky bucket, and publishes to the other shards whether the client is greedy (its
+    /// bucket overflows) or modest.
     #[inline]
     pub(crate) fn charge(&mut self, bucket: &mut PaceBucket, client: &ClientTotals, units: u32) {
         let now = self.now;
@@ -157,7 +158,8 @@ impl ClientPacer {
         bucket.0.saturating_sub(self.drained + BURST_UNITS)
     }
 
-    /// The end of a client's pause, if its bucket overflows. It applies only while pacing is active.
+    /// When the bucket stops overflowing, or `None` if it does not overflow. The client pauses until then only
+    /// while pacing is active.
     #[inline]
     pub(crate) fn pause_end(&self, bucket: &PaceBucket) -> Option<Monotonic> {
         let overflow = self.overflow(bucket);

@@ -38,7 +38,7 @@ const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
 pub(crate) type ClientKey = SlabKey;
 
-/// The name of the client that a connection belongs to.
+/// The name that identifies a connection's client: `user:NAME`, else `cn:NAME@ADDRESS`, else the address.
 fn name_of(user: Option<&str>, peer: &RemotePeer) -> Vec<u8> {
     let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
     let address = peer.address.as_deref().unwrap_or("local").as_bytes();
@@ -93,7 +93,8 @@ impl ClientShares {
         self.clients.get_mut(client)
     }
 
-    /// Adds a connection to its client, which is `user` if there is one.
+    /// Counts a connection for its client, which is `user` or else derived from `peer`, and is created if it is
+    /// new. Returns the client's key and its usage totals.
     pub(crate) fn join(
         &mut self,
         user: Option<&str>,
@@ -155,8 +156,8 @@ impl ClientShares {
         }
     }
 
-    /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
-    /// The client is forgotten if it has no connection or request left.
+    /// Records the sequencer's reply to a request. `nanoseconds` is its latency, and `units` the sequencer's work
+    /// for it. The client is forgotten if it has no connection or request left.
     #[inline]
     pub(super) fn note_response(
         &mut self,
@@ -193,7 +194,8 @@ impl ClientShares {
             })
     }
 
-    /// True if the client may send an urgent request, for which it has more credits and no window.
+    /// True if the client may send an urgent request, such as a keepalive. These get more credits, and ignore the
+    /// limits on proposals in flight.
     pub(crate) fn has_space_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
         self.clients
             .get(client)
@@ -233,13 +235,14 @@ impl ClientShares {
         (self.clients.len() * self.clients.get(client).map_or(1, |share| share.connections)).max(1)
     }
 
-    /// Takes up to two of the clients that have proposed since the last call.
+    /// Takes the names of the first two clients that have proposed since the last call. Two are enough to show
+    /// contention for the log.
     pub(crate) fn take_writers(&mut self) -> Vec<Arc<[u8]>> {
         std::mem::take(&mut self.writers)
     }
 
-    /// Sets the limits that apply until the next call. They follow the fastest write since the last call, and
-    /// whether other clients compete for the core and for the log.
+    /// Recomputes each client's limits on proposals in flight, from the latency of the fastest write since the last
+    /// call. The flags say whether several clients compete for this core and for the Raft log.
     pub(crate) fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
         let window = self.quickest.take().map(|quickest| Credits {

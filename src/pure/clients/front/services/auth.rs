@@ -21,7 +21,8 @@ use etchd_state::auth::{AuthError, encode_hash};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_stdx::types::Revision;
 
-/// Handles an operation that only has to be applied.
+/// Decodes a request, converts it with `operation`, and proposes the result. An invalid permission type is rejected
+/// first.
 pub(crate) fn propose_operation<T: Decode + Default>(
     request: &mut IncomingRequest<'_>,
     operation: impl FnOnce(T) -> AuthOperation,

@@ -86,7 +86,7 @@ fn check_target(version: &str, view: &View) -> Result<String, Status> {
     Ok(version_text(target))
 }
 
-/// Parses `3.6` or a semantic version, which has three numbers and an optional suffix after `-` or `+`.
+/// Parses `3.6` or a semantic version such as `3.6.1-rc.0` into its major and minor number.
 fn parse(version: &str) -> Option<(u64, u64)> {
     let numbers = version.split(['-', '+']).next()?;
     let count = numbers.split('.').count();

@@ -79,7 +79,8 @@ fn walk_range(admitted: AdmittedRequest<'_, '_>, range: &RangeRequest) -> Handle
     Ok(admitted.read(state))
 }
 
-/// Looks up the keys of a client's pipelined gets as a batch, so that their cache misses overlap.
+/// Looks up the keys of the session's pipelined gets as a batch, so that their cache misses overlap. Appends the
+/// versions to `found`, for the handlers to use.
 pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, KeyVersion)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
@@ -131,8 +132,8 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
     read_response(to, call, work)
 }
 
-/// Runs a slice of a long response. It starts only when the call has its turn among the connection's long
-/// responses.
+/// Runs a slice of sending a long response. One that has not begun sends nothing while other long responses of its
+/// connection are ahead of it.
 pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced {
@@ -325,7 +326,8 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     })
 }
 
-/// The freshness that a transaction requires. One that writes runs at apply time instead.
+/// The freshness that a read-only transaction requires. Any other one needs none, because it runs when it is
+/// applied, or is rejected.
 pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> ViewFreshness {
     let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
         return ViewFreshness::ANY;

@@ -70,8 +70,8 @@ pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(if keys { admitted.send_request_alone(query, state) } else { admitted.request_for(query, state) })
 }
 
-/// `left` is `None` for an unknown lease, which is reported with a TTL of -1, as in etcd. The call fails if its
-/// user may not read the returned keys.
+/// Responds with a lease's remaining TTL, or fails if the user may not read the returned keys. `left` is `None` for
+/// an unknown lease, which is reported with a TTL of -1, as in etcd.
 pub(crate) fn respond_to_time_to_live(to: &mut Responder<'_>, state: &CallState, left: Option<LeaseLeft>) {
     let CallState::TimeToLive { lease: id, admission } = state else {
         unreachable!("only LeaseTimeToLive asks what is left of a lease")

@@ -81,8 +81,8 @@ fn saturating_i64(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-/// Lists, raises or clears alarms. A sole or full member lists its alarms locally. Everything else goes through the
-/// Raft log, as in etcd.
+/// Lists, raises or clears alarms. A sole voter, or a member that is out of disk space or memory, lists its alarms
+/// locally. Everything else goes through the Raft log, as in etcd.
 pub(crate) fn alarm(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
     let wanted = if alarm.action == action::GET { RequiredAccess::Nothing } else { RequiredAccess::Propose };

@@ -250,7 +250,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     slice.or_fetch(work)
 }
 
-/// Resumes a contender or an observer that was waiting for a turn in which the sequencer accepts requests.
+/// Continues a contender or an observer whose search is complete.
 pub(crate) fn resume(to: &mut Responder<'_>, state: CallState) {
     match state {
         CallState::Contender(call) => steps::resume(to, call),

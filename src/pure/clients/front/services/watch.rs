@@ -175,8 +175,8 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: SlabKey) -> bool {
     }
 }
 
-/// The number of bytes that may be queued on a watch stream. It is 0 until the client has read most of what it was
-/// sent, and then large. While it is 0, some bytes are queued, and the completion of their send reports the space.
+/// How many more bytes may be passed to the session for a watch stream. It is 0 until the client has read most of
+/// what is queued, so that refills are large. The completion of that send then reports the space.
 fn sendable_bytes(connection: &mut ClientConnection, stream: StreamId, unsent_bytes_max: usize) -> usize {
     let unsent = connection.session.stream_unsent(stream);
     if unsent > unsent_bytes_max / REFILL_PARTS {
