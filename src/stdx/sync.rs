@@ -22,7 +22,7 @@ pub fn owned<T>(pointer: &mut AtomicPtr<T>) -> *mut T {
 }
 
 /// Reads the number in an atomic that no other thread can reach.
-pub fn owned_number(number: &mut AtomicUsize) -> usize {
+pub fn load_exclusive_usize(number: &mut AtomicUsize) -> usize {
     #[cfg(not(etchd_loom))]
     return *number.get_mut();
     #[cfg(etchd_loom)]

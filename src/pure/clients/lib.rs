@@ -35,7 +35,7 @@
 //! | Request scheduling, and each client's share of a loop iteration | `front/schedule/mod.rs` |
 //! | Client identity, and its limit on in-flight writes | `front/schedule/shares.rs` |
 //! | Throttling greedy clients | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` detects CPU contention |
-//! | Priority requests from a client that has used up its share | the `class` column in `pure/state/api/rpcs.rs`; `may_go_first` in `front/schedule/mod.rs` reads it |
+//! | Priority requests from a client that has used up its share | the `class` column in `pure/state/api/rpcs.rs`; `may_bypass_share` in `front/schedule/mod.rs` reads it |
 //! | Cancelling a write that is waiting for a leader | `front/abandoned.rs` |
 //! | Requests that bypass waiting calls while there is no leader | `front/overtaking.rs` |
 //! | Usage accounting and sampling per client and prefix | `front/record/meter.rs`; `pure/state/usage/usage_stats.rs` keeps the last hour |
@@ -43,7 +43,7 @@
 //! | Clients that do not read their responses | `deferred` and `is_stalled` in `front/connections/connection.rs`; `front/pinned/mod.rs` limits the compacted data that they pin |
 //! | Allowed HTTP hosts, CORS origins and redirects | `front/http_policy.rs` |
 //! | The gateway over WebSocket | `gateway/socket.rs` upgrades the connection, `pure/protocol/session/socket.rs` handles messages, and `gateway/socket_text.rs` extracts the requests |
-//! | Closing idle connections when file descriptors run low | `poll_silent` in `front/connections/registry.rs` |
+//! | Closing idle connections when file descriptors run low | `poll_idle_to_close` in `front/connections/registry.rs` |
 //! | Gateway routes and headers | `gateway/head.rs`; the paths are in `pure/state/api/rpcs.rs` |
 //! | HTTP status codes for gateway errors | `gateway/mod.rs` |
 //! | Decoding JSON requests and encoding JSON responses | `gateway/read.rs`, `gateway/write.rs` |

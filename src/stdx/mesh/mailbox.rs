@@ -4,7 +4,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use crate::prefetch;
-use crate::sync::{AtomicUsize, Ordering, SyncCell, owned_number};
+use crate::sync::{AtomicUsize, Ordering, SyncCell, load_exclusive_usize};
 
 /// How many slots ahead each end prefetches.
 const PREFETCH_DISTANCE: usize = 8;
@@ -118,7 +118,7 @@ impl<T> MailboxReceiver<T> {
 
 impl<T> Drop for MailboxRing<T> {
     fn drop(&mut self) {
-        let (head, tail) = (owned_number(&mut self.head.0), owned_number(&mut self.tail.0));
+        let (head, tail) = (load_exclusive_usize(&mut self.head.0), load_exclusive_usize(&mut self.tail.0));
         for position in head..tail {
             let slot = position % self.slots.len();
             // SAFETY: both ends are gone, so nothing else uses the ring. The slots `head..tail` are

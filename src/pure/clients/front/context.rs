@@ -108,7 +108,7 @@ pub enum LockBug {
 impl ShardContext {
     /// Takes the next call that is queued to resume, if the sequencer has credit. Withdrawals ahead of it in the
     /// queue are proposed instead of returned.
-    pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
+    pub(super) fn take_resumable_call(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
             if self.calls.get(key).is_some_and(|call| matches!(call.state, CallState::Withdrawal(_))) {
@@ -164,7 +164,7 @@ impl ShardContext {
 
     /// Starts the ReadIndex that early reads wait for, unless one is in flight. It is charged to the client of
     /// `origin`.
-    pub(super) fn catch_up(&mut self, origin: CallOrigin) {
+    pub(super) fn start_shared_read_index(&mut self, origin: CallOrigin) {
         if self.early_reads.poll_read_index() {
             let call = self.calls.insert(Call::new(origin, CallState::CatchUp));
             self.send_request(call, SequencerRequest::ReadIndex);
@@ -202,8 +202,8 @@ impl ShardContext {
 
     /// Updates the accounting after a connection was served: its usage, its memory, the limits that it has hit, and
     /// whether its keepalives are waiting. Queues it for the next turn if it has work left.
-    pub(super) fn note(&mut self, connection: &mut ClientConnection) {
-        self.recorder.meter.note(connection);
+    pub(super) fn update_accounting(&mut self, connection: &mut ClientConnection) {
+        self.recorder.meter.mark_uncollected(connection);
         self.memory.record(connection);
         connection.session.drain_limit_counts(&mut self.recorder.counters.bounds_reached);
         if connection.session.has_calls()
@@ -248,7 +248,7 @@ impl ShardContext {
     /// requests of such clients.
     pub(super) fn end_costly_call(&mut self, connection: &mut ClientConnection) {
         let is_costly = |key: &&SlabKey| match self.calls.get(**key).map(|call| &call.state) {
-            Some(CallState::Login(login)) => !login.is_requested(),
+            Some(CallState::Login(login)) => !login.waits_for_sequencer(),
             Some(CallState::Password(_) | CallState::Contender(_)) => true,
             _ => false,
         };
@@ -317,7 +317,7 @@ impl ShardContext {
 
     /// Proposes the withdrawal that a cancellation has just queued, if the sequencer has credit. It then precedes a
     /// retry by the client, so the retry creates a key of its own, which it can withdraw in turn.
-    pub(super) fn hurry_withdrawal(&mut self, view: &View) {
+    pub(super) fn propose_withdrawal_now(&mut self, view: &View) {
         let is_withdrawal = |key: &SlabKey| {
             matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }))
         };
@@ -372,7 +372,7 @@ impl ShardContext {
 
     /// Handles the reply for an abandoned contender, a withdrawal, or the ReadIndex that early reads share. No
     /// client waits for these. Returns false, and does nothing, for any other call.
-    pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &SequencerReply) -> bool {
+    pub(super) fn handle_clientless_reply(&mut self, call: &mut Call, reply: &SequencerReply) -> bool {
         match &mut call.state {
             CallState::Contender(contender) if contender.is_abandoned => {
                 if let SequencerReply::Applied(ApplyOutcome::Txn(txn)) = reply {
@@ -403,7 +403,7 @@ impl ShardContext {
             CallState::CatchUp => {
                 self.early_reads.handle_read_index(&mut self.steps);
                 // The reply has just freed the credit for the next one.
-                self.catch_up(call.origin);
+                self.start_shared_read_index(call.origin);
             }
             _ => return false,
         }

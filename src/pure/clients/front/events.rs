@@ -26,15 +26,15 @@ use etchd_stdx::time::Monotonic;
 /// connection's waiting calls. If events remain, the connection is queued for a later turn.
 pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let owner = scope.connection.client;
-    scope.context.scheduler.begin_part(owner);
+    scope.context.scheduler.begin_connection_work(owner);
     let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
     loop {
         run::resume_deferred(scope);
-        run::begin_with_leader(scope);
-        run::run_waiting(scope);
+        run::begin_calls_awaiting_leader(scope);
+        run::run_queued_long_requests(scope);
         if !scope.context.may_work(scope.connection) {
             let ShardContext { scheduler, sequencer, .. } = &*scope.context;
-            if urgent_left == 0 || !scheduler.may_go_first(scope.connection, scope.view, sequencer) {
+            if urgent_left == 0 || !scheduler.may_bypass_share(scope.connection, scope.view, sequencer) {
                 scope.context.scheduler.queue_connection(scope.connection);
                 break;
             }
@@ -52,7 +52,7 @@ pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     if overtaking::is_needed(scope) {
         handle_overtaking_events(scope, now);
     }
-    let units = scope.context.scheduler.end_part(owner, scope.connection.client);
+    let units = scope.context.scheduler.end_connection_work(owner, scope.connection.client);
     scope.connection.usage[UsageMetric::Time as usize] += u64::from(units);
     if scope.connection.session.is_closed() {
         scope.connection.linger(scope.context.is_draining, now);
@@ -126,7 +126,7 @@ fn dispatch_event(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
         }
         SessionEvent::Writable { stream } => {
             if let Some(call) = scope.connection.calls.get(&stream).copied() {
-                run::handle_space(scope, call);
+                run::handle_writable(scope, call);
             }
         }
         SessionEvent::Undone { .. } => {}
@@ -181,7 +181,7 @@ fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     match scope.connection.calls.remove(&stream) {
         Some(call) => {
             scope.context.give_up_call(scope.connection, call, status);
-            scope.context.hurry_withdrawal(scope.view);
+            scope.context.propose_withdrawal_now(scope.view);
         }
         // The sequencer's reply is pending, and decides whether a proposal has failed.
         None => scope.connection.given_up.push(stream),
@@ -211,7 +211,7 @@ fn begin(
         has_user: false,
     };
     let mut request = IncomingRequest::new(scope.responder(origin), meta, message);
-    request.record_beginning();
+    request.record_arrival();
     match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {
         Ok(()) => begin(&mut request),
         Err(status) => request.without_admission().end(&status),

@@ -89,7 +89,7 @@ impl StoreGenerations {
         let older = reads_of_previous_store(calls);
         let keys: Vec<SlabKey> = calls.iter().map(|(key, _)| key).collect();
         for key in keys {
-            if move_call(calls.get_mut(key).expect("it was just listed"), view) {
+            if detach_from_previous_store(calls.get_mut(key).expect("it was just listed"), view) {
                 calls.queue_for_slice(key);
             }
         }
@@ -102,7 +102,7 @@ impl StoreGenerations {
 
 /// Marks a call as begun in the previous store. Returns true for a searching contender or observer, whose search is
 /// reset and must be queued again. A contender also records whether its key is missing from the new store.
-fn move_call(call: &mut Call, view: &View) -> bool {
+fn detach_from_previous_store(call: &mut Call, view: &View) -> bool {
     call.began_in_previous_store = true;
     match &mut call.state {
         CallState::Contender(contender) => {

@@ -25,7 +25,7 @@ impl HeadroomGuard {
     /// The calls to abort if memory is about to run out: the largest list, or else the watch streams with very
     /// large pending events. `measure` returns the bytes still available to responses.
     #[inline]
-    pub(crate) fn calls_to_end(
+    pub(crate) fn calls_to_abort(
         &mut self,
         calls: &CallTable,
         hub: &WatchHub,
@@ -36,7 +36,7 @@ impl HeadroomGuard {
             return Vec::new();
         }
         let list = calls.largest_list(LARGE_RESPONSE_BYTES_MIN);
-        let for_events = hub.bytes_to_finish();
+        let for_events = hub.unfinished_revision_bytes();
         if list.is_none() && for_events < LARGE_RESPONSE_BYTES_MIN {
             return Vec::new();
         }
@@ -48,7 +48,7 @@ impl HeadroomGuard {
             // Abort a list first, because its client can retry with pagination.
             Some(list) => vec![list],
             None => {
-                let streams = hub.streams_awaiting(LARGE_RESPONSE_BYTES_MIN);
+                let streams = hub.streams_with_pending_bytes(LARGE_RESPONSE_BYTES_MIN);
                 let awaits = |stream| streams.contains(&stream);
                 calls
                     .iter()

@@ -113,11 +113,11 @@ impl HttpAccessPolicy {
         let Allowlist::These(listed) = &self.origins else { return false };
         listed
             .iter()
-            .any(|listed| without_usual_port(listed).eq_ignore_ascii_case(without_usual_port(origin)))
+            .any(|listed| without_default_port(listed).eq_ignore_ascii_case(without_default_port(origin)))
     }
 }
 
-fn without_usual_port(origin: &str) -> &str {
+fn without_default_port(origin: &str) -> &str {
     let port = if origin.starts_with("https://") { ":443" } else { ":80" };
     origin.strip_suffix(port).unwrap_or(origin)
 }

@@ -92,7 +92,7 @@ impl MemoryLedger {
     #[inline]
     pub(crate) fn share(&self, connection: &ClientConnection, shares: &ClientShares) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max)
-            .then(|| self.held_bytes_max / 2 / shares.parts_of_memory(connection.client))
+            .then(|| self.held_bytes_max / 2 / shares.memory_share_divisor(connection.client))
     }
 
     /// Reports to a connection's session whether the shard or its client is short of memory.

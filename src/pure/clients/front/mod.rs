@@ -148,7 +148,7 @@ impl ClientFrontend {
     /// A shard without clients.
     pub fn new(config: FrontConfig) -> ClientFrontend {
         let mut connections = ConnectionTable::default();
-        connections.set_live_max(config.connections_max);
+        connections.set_connections_max(config.connections_max);
         ClientFrontend {
             context: ShardContext::new(config),
             connections,
@@ -183,7 +183,7 @@ impl ClientFrontend {
         }
         self.context.scheduler.read_clocks(cpu_time, waits, now);
         let ShardContext { calls, watches, .. } = &self.context;
-        let ending = self.headroom.calls_to_end(calls, &watches.hub, response_budget, now);
+        let ending = self.headroom.calls_to_abort(calls, &watches.hub, response_budget, now);
         if !ending.is_empty() {
             self.set_time(now);
             self.end_streams(ending, &status::NO_MEMORY_FOR_RESPONSE);
@@ -227,7 +227,7 @@ impl ClientFrontend {
                 }
             }
         }
-        while let Some(key) = self.connections.poll_silent(now) {
+        while let Some(key) = self.connections.poll_idle_to_close(now) {
             self.close(key, Some(ClientLimit::Descriptors));
         }
         for key in self.connections.take_stalled(&self.context.memory, &self.context.scheduler.shares, now) {
@@ -242,7 +242,7 @@ impl ClientFrontend {
             self.end_streams(ending, &status);
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
-        while let Some(call) = self.context.next_step(view) {
+        while let Some(call) = self.context.take_resumable_call(view) {
             self.visit(call.origin.connection, |context, connection| {
                 run::resume(&mut ConnectionScope { context, connection, view }, call);
             });
@@ -314,7 +314,7 @@ impl ClientFrontend {
     fn serve_watches(&mut self, view: &View, request_units: u32) {
         let ShardContext { watches, calls, config, now, .. } = &mut self.context;
         if watches.permitted.is_behind(&view.auth) {
-            locks::election::follow_users(calls, &view.auth);
+            locks::election::detect_deleted_users(calls, &view.auth);
         }
         watches.turn(view, *now);
         watches.limit_pins(calls, &mut self.connections, view, *now);
@@ -429,7 +429,7 @@ impl ClientFrontend {
         if let Some(DrainState { timeout, .. }) = self.drain {
             self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
-        while let Some(late) = self.connections.poll_late_handshake(now) {
+        while let Some(late) = self.connections.poll_handshake_to_close(now) {
             self.close(late, Some(ClientLimit::Handshakes));
         }
     }
@@ -508,7 +508,7 @@ impl ClientFrontend {
                 self.visit(other, |_, _| {});
             }
             let connection = self.connections.get_mut(call.origin.connection);
-            run::take_reply(&mut self.context, connection, view, &mut call, message);
+            run::handle_call_reply(&mut self.context, connection, view, &mut call, message);
         }
         if let Some(last) = visited {
             self.visit(last, |_, _| {});
@@ -721,7 +721,7 @@ impl ClientFrontend {
             config,
             ..
         } = &mut self.context;
-        for key in meter.take_counting() {
+        for key in meter.take_uncollected() {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.is_counting = false;
                 meter.collect(connection);
@@ -740,9 +740,9 @@ impl ClientFrontend {
     fn visit(&mut self, key: SlabKey, serve: impl FnOnce(&mut ShardContext, &mut ClientConnection)) {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
-        self.context.note(&mut connection);
+        self.context.update_accounting(&mut connection);
         self.output.update_connection(&mut connection);
-        self.connections.note(&mut connection);
+        self.connections.update_tracking(&mut connection);
         self.connections.put_back(connection);
     }
 

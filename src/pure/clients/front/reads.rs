@@ -27,11 +27,11 @@ pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetad
     match slice {
         SliceOutcome::Done => {}
         // None of the response has been sent.
-        _ if call.has_no_turn && call.state.is_unsent() => {
+        _ if call.has_no_turn && call.state.is_restartable() => {
             to.wait_for_turn(meta, message.clone());
         }
         SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => {
-            to.scope().keep_read(call, slice);
+            to.scope().suspend_read(call, slice);
         }
     }
 }
@@ -52,7 +52,7 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
             scope.context.recorder.retire(&mut call, &mut scope.context.calls);
         }
         SliceOutcome::More | SliceOutcome::NoSpace | SliceOutcome::Deferred | SliceOutcome::Fetch(_) => {
-            scope.keep_read(call, slice)
+            scope.suspend_read(call, slice)
         }
     }
 }

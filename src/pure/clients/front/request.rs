@@ -51,7 +51,7 @@ impl ConnectionScope<'_> {
 
     /// Stores an unfinished read as a call. `slice` is the outcome of its last slice, and decides what it waits
     /// for: another slice, the end of the session's backlog, a fetch, or space on its stream.
-    pub(super) fn keep_read(&mut self, mut call: Call, slice: SliceOutcome) {
+    pub(super) fn suspend_read(&mut self, mut call: Call, slice: SliceOutcome) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
         let key = self.context.calls.insert(call);
@@ -62,7 +62,7 @@ impl ConnectionScope<'_> {
         match slice {
             SliceOutcome::More => self.context.calls.queue_for_slice(key),
             SliceOutcome::Deferred => self.connection.deferred.push_back(key),
-            SliceOutcome::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
+            SliceOutcome::Fetch(fetch) => self.context.calls.suspend_for_fetch(key, fetch),
             SliceOutcome::NoSpace | SliceOutcome::Done => {}
         }
     }
@@ -162,7 +162,7 @@ impl<'a> IncomingRequest<'a> {
 
     /// Notifies the recorder that the request has arrived.
     #[inline]
-    pub(super) fn record_beginning(&mut self) {
+    pub(super) fn record_arrival(&mut self) {
         let Responder { context, connection, view, origin } = &mut self.responder;
         context.recorder.began(
             origin,
@@ -299,7 +299,7 @@ impl AdmittedRequest<'_, '_> {
 
     /// Sends a request to the sequencer. Its reply goes to a new call, whose state receives the admission so that
     /// the request can continue with it.
-    pub(super) fn request_for(
+    pub(super) fn send_request_with_admission(
         self,
         request: SequencerRequest,
         state: impl FnOnce(Admission) -> CallState,
@@ -311,7 +311,7 @@ impl AdmittedRequest<'_, '_> {
 
     /// Requests a membership change from the sequencer. If the client cancels its call before a leader has
     /// received the change, the change is abandoned.
-    pub(super) fn request_change(self, request: SequencerRequest, member: u64) -> HandlerOutcome {
+    pub(super) fn request_membership_change(self, request: SequencerRequest, member: u64) -> HandlerOutcome {
         let call = self.responder.open_call(CallState::Members { changed: member });
         self.responder.context.send_request(call, request);
         HandlerOutcome(NextAction::Nothing)
@@ -334,7 +334,7 @@ impl AdmittedRequest<'_, '_> {
     }
 
     /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
-    pub(super) fn propose_for(
+    pub(super) fn propose_cancellable(
         self,
         proposal: Proposal,
         state: impl FnOnce(Admission) -> CallState,
@@ -344,10 +344,10 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Like [`AdmittedRequest::request_for`], for a possibly long response that is built in one piece. The request
-    /// waits until its connection builds no other long response, and then blocks later ones. It blocks them only
-    /// for a limited time, because the reply is late if the leader fails.
-    pub(super) fn send_request_alone(
+    /// Like [`AdmittedRequest::send_request_with_admission`], for a possibly long response that is built in one
+    /// piece. The request waits until its connection builds no other long response, and then blocks later ones. It
+    /// blocks them only for a limited time, because the reply is late if the leader fails.
+    pub(super) fn send_exclusive_request(
         self,
         request: SequencerRequest,
         state: impl FnOnce(Admission) -> CallState,
@@ -549,7 +549,7 @@ impl<'a> Responder<'a> {
         let ShardContext { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
         watches.hub.create(stream, watch, Ok(()), &self.view.kv);
-        recorder.counters.bounds_reached[ClientLimit::Watches as usize] += watches.hub.drain_rejected();
+        recorder.counters.bounds_reached[ClientLimit::Watches as usize] += watches.hub.take_rejected_count();
         stream
     }
 

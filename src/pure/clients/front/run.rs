@@ -83,7 +83,7 @@ fn wait_for_revision(request: &mut IncomingRequest<'_>) {
     let call = request.suspend(|message, meta| CallState::Early { message, meta });
     let (origin, context) = (request.origin(), request.scope().context);
     context.early_reads.add(call, context.now + election_timeout);
-    context.catch_up(origin);
+    context.start_shared_read_index(origin);
 }
 
 /// Resumes a suspended call: reruns a read that waited for its revision, or continues a contender or observer.
@@ -246,7 +246,7 @@ pub(super) fn resume_deferred(scope: &mut ConnectionScope<'_>) {
 
 /// Begins the requests of a connection that have waited for a leader, if one is known now and as long as the
 /// turn has work left.
-pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
+pub(super) fn begin_calls_awaiting_leader(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.waiting_for_leader.front().copied() {
         scope.context.wants_leader |= scope.view.leader == 0;
         if scope.view.leader == 0 || !scope.context.may_work(scope.connection) {
@@ -265,7 +265,7 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
 
 /// Runs a connection's requests that are queued behind its long responses, while there is capacity for another one
 /// and the turn has work left.
-pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
+pub(super) fn run_queued_long_requests(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
             || scope.context.may_start_first_waiting(scope.connection)
@@ -283,7 +283,7 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
     }
 }
 
-/// Unblocks a connection's long responses if the request that blocks them (see `send_request_alone`) has passed its
+/// Unblocks a connection's long responses if the request that blocks them (see `send_exclusive_request`) has passed its
 /// deadline without a reply.
 pub(super) fn release_overdue_exclusive_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let long_responses = &mut scope.connection.long_responses;
@@ -295,7 +295,7 @@ pub(super) fn release_overdue_exclusive_turn(scope: &mut ConnectionScope<'_>, no
 
 /// Handles the sequencer's reply for a call, whose connection may have closed. It also returns the request's
 /// credits, and counts a failed proposal.
-pub(super) fn take_reply(
+pub(super) fn handle_call_reply(
     context: &mut ShardContext,
     mut connection: Option<&mut ClientConnection>,
     view: &View,
@@ -307,7 +307,7 @@ pub(super) fn take_reply(
     context.sequencer.in_flight.remove(call.in_flight);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
     context.scheduler.note_response(call.origin.client, call.in_flight, took, units);
-    if context.handle_late_reply(call, &reply) {
+    if context.handle_clientless_reply(call, &reply) {
         if let Some(connection) = connection
             && call.charged_bytes > 0
         {
@@ -364,13 +364,13 @@ pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, r
 }
 
 /// Resumes sending for a call whose stream was full and has space again.
-pub(super) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
+pub(super) fn handle_writable(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     match scope.context.calls.get(key).map(|call| &call.state) {
-        Some(CallState::Watch { .. }) => services::watch::deliver_and_pace(scope, key),
+        Some(CallState::Watch { .. }) => services::watch::deliver_with_backpressure(scope, key),
         Some(CallState::KeepAlive { .. }) => {
-            lease::pace(scope, key);
+            lease::apply_backpressure(scope, key);
         }
-        Some(CallState::Observer(_)) => election::handle_space(scope, key),
+        Some(CallState::Observer(_)) => election::handle_writable(scope, key),
         Some(CallState::RangeStream(_) | CallState::Snapshot(_) | CallState::Responding(_)) => {
             scope.context.calls.queue_for_slice(key);
         }

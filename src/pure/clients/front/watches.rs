@@ -87,7 +87,7 @@ impl ShardWatches {
         view: &View,
         now: Monotonic,
     ) {
-        if !self.hub.keeps_compacted(&view.kv) {
+        if !self.hub.may_pin_compacted(&view.kv) {
             self.pins = None;
             return;
         }

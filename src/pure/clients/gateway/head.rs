@@ -17,7 +17,7 @@ const METADATA: &str = "grpc-metadata-";
 
 /// The part of a path below the gateway's prefix, without percent encoding. `/v3beta/` is the older prefix
 /// and has the same meaning. `None` if the path does not belong to the gateway.
-pub(super) fn path_below(path: &str) -> Option<Cow<'_, str>> {
+pub(super) fn path_after_prefix(path: &str) -> Option<Cow<'_, str>> {
     let path = path.strip_prefix('/')?;
     if !path.contains('%') {
         return path.strip_prefix("v3/").or_else(|| path.strip_prefix("v3beta/")).map(Cow::Borrowed);
@@ -75,7 +75,7 @@ impl<'a> RequestFields<'a> {
     ///
     /// # Errors
     /// The response to a value that is not base64.
-    pub(super) fn check_binary(self) -> Result<(), GatewayError> {
+    pub(super) fn check_binary_headers(self) -> Result<(), GatewayError> {
         let is_binary = |name: &str| name.starts_with(METADATA) && name.ends_with("-bin");
         let mut wrong = self.0.iter().filter(|(name, _)| is_binary(name));
         let wrong = wrong.find_map(|(name, value)| Some((name, invalid_base64_at(value)?)));

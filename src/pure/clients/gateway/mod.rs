@@ -52,7 +52,7 @@ pub type GatewayError = (u16, Status);
 
 /// True if the path is under `/v3/` or `/v3beta/`, whether or not it names an RPC.
 pub fn is_path(path: &str) -> bool {
-    head::path_below(path).is_some()
+    head::path_after_prefix(path).is_some()
 }
 
 /// Parses a request to a path of the gateway. Each of its messages may have `message_bytes_max` bytes.
@@ -68,7 +68,7 @@ pub fn parse_request(request: &HttpRequest, message_bytes_max: usize) -> Result<
         return Err((501, Status::new(Code::Unimplemented, "Method Not Allowed")));
     }
     let timeout = fields.timeout()?;
-    fields.check_binary()?;
+    fields.check_binary_headers()?;
     let messages =
         parse_messages(rpc, &request.body).map_err(|text| rejected(Code::InvalidArgument, text))?;
     fields.check_metadata()?;
@@ -81,7 +81,7 @@ pub fn parse_request(request: &HttpRequest, message_bytes_max: usize) -> Result<
 
 /// The RPC at a path of the gateway.
 fn rpc_at(path: &str) -> Option<Rpc> {
-    let path = head::path_below(path)?;
+    let path = head::path_after_prefix(path)?;
     Rpc::ALL.iter().find(|rpc| rpc.row().gateway_paths.contains(&&path[..])).copied()
 }
 
@@ -108,7 +108,7 @@ fn parse_messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
     // unknown enum name is an error instead: etcd does parse it, so its clients would not expect that silence.
     let messages = std::iter::from_fn(|| next().transpose());
     let messages =
-        messages.take_while(|message| message.as_ref().err().is_none_or(|error| read::is_about_enum(error)));
+        messages.take_while(|message| message.as_ref().err().is_none_or(|error| read::is_enum_error(error)));
     let messages = messages.take(JSON_REQUESTS_MAX + 1).collect::<Result<Vec<Bytes>, String>>()?;
     if messages.len() > JSON_REQUESTS_MAX {
         return Err(format!("more than {JSON_REQUESTS_MAX} requests in one body"));

@@ -16,7 +16,7 @@ use etchd_protocol::wire::protobuf::{
 use etchd_state::api::schema::{Schema, SchemaField};
 
 /// True if this error of [`message`] is about the value of an enum.
-pub(super) fn is_about_enum(error: &str) -> bool {
+pub(super) fn is_enum_error(error: &str) -> bool {
     error.contains("): invalid value for enum field ")
 }
 

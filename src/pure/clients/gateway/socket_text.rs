@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::read::is_about_enum;
+use super::read::is_enum_error;
 use super::{check_lengths, take_message};
 use etchd_protocol::session::{Code, SocketTextError, TextReader};
 use etchd_state::api::rpcs::{Rpc, StreamingKind};
@@ -85,7 +85,7 @@ impl TextReader for SocketText {
         }
         let mut rest = &self.text[self.taken..];
         let unreadable = |error: String| {
-            if is_about_enum(&error) {
+            if is_enum_error(&error) {
                 SocketTextError::Rejected(Code::InvalidArgument, error)
             } else {
                 SocketTextError::Invalid(error)

@@ -73,7 +73,7 @@ impl<'a> Tokenizer<'a> {
             }
             _ => {
                 let rest = &self.json[at..];
-                self.at += rest.iter().take_while(|byte| is_of_word(**byte)).count();
+                self.at += rest.iter().take_while(|byte| continues_literal(**byte)).count();
                 match first {
                     b'n' => JsonTokenKind::Null,
                     b't' | b'f' => JsonTokenKind::Bool(first == b't'),
@@ -189,7 +189,7 @@ impl<'a> Tokenizer<'a> {
 }
 
 /// True for a byte that can continue a number or a literal, by protojson's rule.
-fn is_of_word(byte: u8) -> bool {
+fn continues_literal(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.' | b'_')
 }
 
@@ -219,7 +219,7 @@ pub(super) fn integer(text: &[u8]) -> Option<i128> {
         (exponent, rest) = after.split_at(sign + digits(&after[sign..]));
     }
     let is_complete = !whole.is_empty() && !matches!(exponent, b"+" | b"-");
-    if !is_complete || rest.first().is_some_and(|byte| is_of_word(*byte)) {
+    if !is_complete || rest.first().is_some_and(|byte| continues_literal(*byte)) {
         return None;
     }
     let whole = if whole == b"0" { b"" } else { whole };

@@ -164,7 +164,7 @@ impl SliceEvents {
         if let Some(batch) = &self.lists[list as usize].batch {
             return batch.clone();
         }
-        let order = self.take_order(list);
+        let order = self.take_event_numbers(list);
         let batch = Arc::new(self.build(&order));
         self.order = order;
         self.lists[list as usize].batch = Some(batch.clone());
@@ -176,7 +176,7 @@ impl SliceEvents {
         if let Some(at) = self.fragments.iter().position(|(of, _)| *of == list) {
             return &self.fragments[at].1;
         }
-        let order = self.take_order(list);
+        let order = self.take_event_numbers(list);
         let (mut batches, mut first, mut bytes) = (Vec::new(), 0, 0);
         for (at, &event) in order.iter().enumerate() {
             let more = self.events[event as usize].bytes;
@@ -209,7 +209,7 @@ impl SliceEvents {
 
     /// The event numbers of a list, oldest first. This takes the reusable buffer `self.order`, which the caller
     /// puts back.
-    fn take_order(&mut self, list: EventListId) -> Vec<u32> {
+    fn take_event_numbers(&mut self, list: EventListId) -> Vec<u32> {
         let mut order = std::mem::take(&mut self.order);
         order.clear();
         let mut at = list;

@@ -144,13 +144,13 @@ impl WatchFlow {
     }
 
     /// The approximate extra memory needed by the events found so far for the current revision.
-    pub(crate) fn bytes_to_finish(&self) -> usize {
+    pub(crate) fn unfinished_revision_bytes(&self) -> usize {
         if matches!(self.phase, FlowPhase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
 
     /// The watchers that have events in the unfinished revision, and at least `bytes_min` bytes of events not yet
     /// queued.
-    pub(crate) fn watchers_awaiting(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
+    pub(crate) fn watchers_with_pending_bytes(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
         let entries = self.touched.iter().map(|at| &self.entries[*at as usize]);
         let entries =
             entries.filter(move |entry| entry.is_touched && self.events.bytes(entry.list) >= bytes_min);
@@ -190,7 +190,7 @@ impl WatchFlow {
     /// One step of skipping revisions that are missing from an installed snapshot: cancels the next watcher if it
     /// is synced and needs them. Once all watchers are checked, the head seeks to the first revision that exists.
     #[cold]
-    fn cross_gap(&mut self, registry: &mut WatcherRegistry) {
+    fn step_over_compacted_gap(&mut self, registry: &mut WatcherRegistry) {
         let (number, first) = (self.checked, self.floor);
         if number >= registry.watchers.len() {
             return self.seek(first);
@@ -231,7 +231,7 @@ impl WatchFlow {
             }
             if self.next < self.floor && !self.is_mid_revision() {
                 work.charge(1);
-                self.cross_gap(registry);
+                self.step_over_compacted_gap(registry);
                 continue;
             }
             if self.skip_unwatched(registry, view, work) {
@@ -444,7 +444,7 @@ impl WatchFlow {
                     self.ahead.push_front(record);
                     return SliceStep::Done(None);
                 }
-                Some(record) if self.is_dropped(registry, view, &record) => work.charge(1),
+                Some(record) if self.is_dropped_by_bug(registry, view, &record) => work.charge(1),
                 Some(record) => {
                     assert!(record.main() >= self.next, "the log is in order");
                     work.charge(1);
@@ -456,13 +456,13 @@ impl WatchFlow {
 
     /// Injected bug M9: watchers that catch up do not get the deletes of the compact revision.
     #[cfg(any(test, feature = "testing"))]
-    fn is_dropped(&self, registry: &WatcherRegistry, view: &KvView, record: &RecordRef) -> bool {
+    fn is_dropped_by_bug(&self, registry: &WatcherRegistry, view: &KvView, record: &RecordRef) -> bool {
         let at_compaction = record.is_tombstone() && record.main() == view.compact_revision();
         at_compaction && self.place != WatcherState::Synced && registry.has_bug(WatchBug::Drop)
     }
 
     #[cfg(not(any(test, feature = "testing")))]
-    fn is_dropped(&self, _: &WatcherRegistry, _: &KvView, _: &RecordRef) -> bool {
+    fn is_dropped_by_bug(&self, _: &WatcherRegistry, _: &KvView, _: &RecordRef) -> bool {
         false
     }
 
@@ -590,7 +590,7 @@ impl WatchFlow {
             }
             return;
         }
-        stream.congest(more, bytes_max);
+        stream.mark_congested(more, bytes_max);
         if registry.has_bug(WatchBug::Swallow) {
             self.entries[at as usize].list = committed;
             return;
@@ -650,7 +650,7 @@ impl WatchFlow {
         let is_split = registry.has_bug(WatchBug::Split) && self.events.count(list) >= 2;
         if !is_cut && !is_split {
             let batch = self.events.batch(list);
-            registry.push_among(
+            registry.push_in_fan_out(
                 key,
                 QueuedMessage::Events { watch_id, revision, batch, fragment: false },
                 self.entries.len(),

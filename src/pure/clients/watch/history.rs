@@ -50,7 +50,7 @@ impl WatchHub {
 
     /// True if lagging watchers may be keeping the cleaner from removing compacted revisions.
     #[inline]
-    pub fn keeps_compacted(&self, view: &KvView) -> bool {
+    pub fn may_pin_compacted(&self, view: &KvView) -> bool {
         self.registry.behind_count > 0 && self.registry.history_start < view.compact_revision()
     }
 

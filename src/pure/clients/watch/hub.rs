@@ -240,7 +240,7 @@ impl WatchHub {
     pub fn cancel(&mut self, key: StreamKey, id: i64, view: &KvView) {
         let Some(stream) = self.registry.streams.get(key.0) else { return };
         let Some(number) = self.registry.find(stream, id) else {
-            self.release_lost(key, id, view);
+            self.release_canceled_id(key, id, view);
             return;
         };
         self.registry.push(key, QueuedMessage::Canceled { watch_id: id, revision: view.revision() });
@@ -249,7 +249,7 @@ impl WatchHub {
 
     /// Handles the cancel request for a watch that a compaction has already cancelled. Its id is free from
     /// then on.
-    fn release_lost(&mut self, key: StreamKey, id: i64, view: &KvView) {
+    fn release_canceled_id(&mut self, key: StreamKey, id: i64, view: &KvView) {
         let Some(stream) = self.registry.streams.get_mut(key.0) else { return };
         if stream.lost.remove(&id) {
             self.registry.push(key, QueuedMessage::Canceled { watch_id: id, revision: view.revision() });
@@ -320,7 +320,7 @@ impl WatchHub {
             let used_before = work.used();
             let was_spent = work.is_spent();
             let steps = [
-                self.run_quantum(work, |hub, work| hub.run_chores(work)),
+                self.run_quantum(work, |hub, work| hub.clean_up_and_unblock(work)),
                 self.run_flow(
                     |hub| &mut hub.head.wait,
                     work,
@@ -361,14 +361,14 @@ impl WatchHub {
     }
 
     /// The approximate extra memory needed by the events found so far for unfinished revisions.
-    pub fn bytes_to_finish(&self) -> usize {
-        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(WatchFlow::bytes_to_finish).sum()
+    pub fn unfinished_revision_bytes(&self) -> usize {
+        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(WatchFlow::unfinished_revision_bytes).sum()
     }
 
     /// The streams with a watcher that has at least `bytes_min` bytes of events pending in an unfinished revision.
-    pub fn streams_awaiting(&self, bytes_min: usize) -> BTreeSet<StreamKey> {
+    pub fn streams_with_pending_bytes(&self, bytes_min: usize) -> BTreeSet<StreamKey> {
         let flows = [&self.head, &self.near, &self.far, &self.resumed].into_iter();
-        let watchers = flows.flat_map(|flow| flow.watchers_awaiting(bytes_min));
+        let watchers = flows.flat_map(|flow| flow.watchers_with_pending_bytes(bytes_min));
         watchers.map(|number| self.registry.watchers[number].stream).collect()
     }
 
@@ -411,7 +411,7 @@ impl WatchHub {
             stream.is_stalled = !stream.is_drained();
             return None;
         }
-        if stream.begins_unread() {
+        if stream.front_needs_disk_read() {
             self.unread.add(key, stream);
             return None;
         }
@@ -437,12 +437,12 @@ impl WatchHub {
 
     /// The number of watch ids in use on a stream. A watch that the server has cancelled keeps its id until the
     /// client cancels it too.
-    pub fn watches_of(&self, key: StreamKey) -> usize {
+    pub fn watch_count(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
     }
 
     /// The number of create requests rejected by a limit since the last call.
-    pub fn drain_rejected(&mut self) -> u64 {
+    pub fn take_rejected_count(&mut self) -> u64 {
         std::mem::take(&mut self.registry.rejected)
     }
 
@@ -645,7 +645,7 @@ impl WatchHub {
     }
 
     /// Removes watchers of closed streams, and resumes blocked watchers whose streams have space.
-    fn run_chores(&mut self, work: &mut WorkBudget) -> SliceStep<()> {
+    fn clean_up_and_unblock(&mut self, work: &mut WorkBudget) -> SliceStep<()> {
         self.remove_closed_watchers(work);
         if !self.closing.is_empty() {
             return SliceStep::More;

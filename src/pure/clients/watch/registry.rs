@@ -485,14 +485,14 @@ impl WatcherRegistry {
 
     /// Queues a message on a stream, unless the stream is closed.
     pub(crate) fn push(&mut self, key: StreamKey, message: QueuedMessage) {
-        self.push_among(key, message, 1);
+        self.push_in_fan_out(key, message, 1);
     }
 
     /// Queues a message that is one of `count` for the same events. In a large fan-out it is marked as deferrable,
     /// so that it can share a send with later ones, but only while the queues are too short for that to make a
     /// watcher fall behind.
     #[inline]
-    pub(crate) fn push_among(&mut self, key: StreamKey, message: QueuedMessage, count: usize) {
+    pub(crate) fn push_in_fan_out(&mut self, key: StreamKey, message: QueuedMessage, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         self.events_pending += message.events();
         self.queued_bytes += message.cost();

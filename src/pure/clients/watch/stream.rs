@@ -173,7 +173,7 @@ impl WatchStream {
 
     /// Records that events of this size did not fit. No more events are accepted until most of the queue has
     /// drained and these events fit. Watchers that fell behind then catch up in large batches.
-    pub(crate) fn congest(&mut self, bytes: usize, bytes_max: usize) {
+    pub(crate) fn mark_congested(&mut self, bytes: usize, bytes_max: usize) {
         let resume_bytes = (bytes_max / 8).min(bytes_max.saturating_sub(bytes));
         self.resume_bytes = if self.congested { self.resume_bytes.min(resume_bytes) } else { resume_bytes };
         self.congested = true;
@@ -217,7 +217,7 @@ impl WatchStream {
 
     /// True if the first message can't be sent without waiting for the disk.
     #[inline]
-    pub(crate) fn begins_unread(&self) -> bool {
+    pub(crate) fn front_needs_disk_read(&self) -> bool {
         self.queue.front().is_some_and(|message| message.unread_pieces().len() > self.read_pieces)
     }
 

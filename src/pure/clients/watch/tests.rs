@@ -1343,15 +1343,15 @@ fn the_watches_of_a_member_are_bounded() {
     assert_eq!(scene.create(on("a")), Some(0));
     assert_eq!(scene.hub.create(other, &on("a"), Ok(()), &view), Some(0));
     assert_eq!(scene.create(on("b")), Some(1));
-    assert_eq!((scene.create(on("c")), scene.hub.drain_rejected()), (None, 1));
+    assert_eq!((scene.create(on("c")), scene.hub.take_rejected_count()), (None, 1));
     let rejected = scene.all().pop().expect("an answer");
     assert!(rejected.created && rejected.canceled && rejected.watch_id == -1);
     assert_eq!(rejected.cancel_reason, "etcdserver: too many watches on the member");
     scene.hub.cancel(other, 0, &view);
-    assert_eq!((scene.create(on("c")), scene.hub.drain_rejected()), (Some(2), 0));
+    assert_eq!((scene.create(on("c")), scene.hub.take_rejected_count()), (Some(2), 0));
     scene.hub.cancel(scene.stream, 0, &view);
     scene.hub.set_watches_elsewhere(1);
-    assert_eq!((scene.create(on("d")), scene.hub.drain_rejected()), (None, 1));
+    assert_eq!((scene.create(on("d")), scene.hub.take_rejected_count()), (None, 1));
     scene.hub.set_watches_elsewhere(0);
     assert_eq!(scene.create(on("d")), Some(3));
     // Watches that are behind count too.

@@ -57,7 +57,7 @@ impl UnreadStreams {
                     }
                 }
                 stream.read_pieces += self.required;
-                stream.is_being_read = stream.begins_unread();
+                stream.is_being_read = stream.front_needs_disk_read();
                 if stream.is_being_read {
                     self.streams.push_back(key);
                 } else if !std::mem::replace(&mut stream.is_ready, true) {

@@ -33,7 +33,7 @@ pub(crate) struct NewPassword {
 
 impl LoginCall {
     /// True if a reply from the sequencer is pending.
-    pub(crate) fn is_requested(&self) -> bool {
+    pub(crate) fn waits_for_sequencer(&self) -> bool {
         self.phase == LoginPhase::Requested
     }
 

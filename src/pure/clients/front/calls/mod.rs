@@ -114,7 +114,7 @@ impl CallTable {
     }
 
     /// Parks a read until its records have been fetched.
-    pub(crate) fn fetch_for(&mut self, key: SlabKey, fetch: Fetch) {
+    pub(crate) fn suspend_for_fetch(&mut self, key: SlabKey, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
         let is_pinning = call.pinned_revision().is_some();
         #[cfg(any(test, feature = "testing"))]
@@ -320,7 +320,7 @@ impl SliceOutcome {
 
 impl CallState {
     /// True for reads that have not passed any of their response to the session, and so can be restarted.
-    pub(crate) fn is_unsent(&self) -> bool {
+    pub(crate) fn is_restartable(&self) -> bool {
         match self {
             CallState::Range { .. } | CallState::Txn { .. } | CallState::Hash { .. } | CallState::Size(_) => {
                 true
@@ -366,7 +366,7 @@ impl CallState {
     }
 
     /// The purpose under which [`CallState::kept_bytes`] is charged to the connection's account.
-    pub(crate) fn held_for(&self) -> MemoryPurpose {
+    pub(crate) fn memory_purpose(&self) -> MemoryPurpose {
         match self {
             CallState::Waiting { .. }
             | CallState::ReadIndex { .. }
@@ -422,8 +422,8 @@ impl Call {
             | CallState::Withdrawal(_)
             | CallState::CatchUp
             | CallState::Members { .. } => true,
-            CallState::Login(login) => login.is_requested(),
-            CallState::Contender(contender) => contender.is_requested(),
+            CallState::Login(login) => login.waits_for_sequencer(),
+            CallState::Contender(contender) => contender.waits_for_sequencer(),
             _ => false,
         }
     }

@@ -109,7 +109,8 @@ impl SnapshotPins {
         self.0.iter().filter_map(|pinned| pinned.upgrade()).map(|pinned| pinned.revision).min()
     }
 
-    /// True if no pin is listed. The pin of an ended snapshot stays listed until [`SnapshotPins::below`] is called.
+    /// True if no pin is listed. The pin of an ended snapshot stays listed until
+    /// [`SnapshotPins::downloads_holding_back`] is called.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -117,7 +118,7 @@ impl SnapshotPins {
 
     /// The connections and streams of the snapshots that hold back a compaction at this revision. It also forgets
     /// the snapshots that have ended.
-    pub(crate) fn below(&mut self, compact_revision: Revision) -> Vec<(SlabKey, StreamId)> {
+    pub(crate) fn downloads_holding_back(&mut self, compact_revision: Revision) -> Vec<(SlabKey, StreamId)> {
         self.0.retain(|pinned| pinned.strong_count() > 0);
         let pins = self.0.iter().filter_map(Weak::upgrade);
         pins.filter(|pin| pin.revision < compact_revision).map(|pin| pin.origin).collect()

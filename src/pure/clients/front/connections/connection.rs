@@ -182,13 +182,13 @@ impl ClientConnection {
         call.charged_bytes = call.state.kept_bytes(call.request_bytes);
         call.weight = call.state.weight();
         self.long_responses.weight += call.weight;
-        self.account().charge(call.state.held_for(), call.charged_bytes);
+        self.account().charge(call.state.memory_purpose(), call.charged_bytes);
     }
 
     /// Releases the bytes and the weight charged for a call, because it has ended or continues outside the account.
     pub(crate) fn release(&mut self, call: &mut Call) {
         self.long_responses.weight -= call.weight;
-        self.account().release(call.state.held_for(), call.charged_bytes);
+        self.account().release(call.state.memory_purpose(), call.charged_bytes);
         call.charged_bytes = 0;
         call.weight = 0;
     }

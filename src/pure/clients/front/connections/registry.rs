@@ -1,6 +1,6 @@
 //! A shard's connections and their timers.
 //!
-//! Counts and timers reflect the state that [`ConnectionTable::note`] last recorded for each connection. A
+//! Counts and timers reflect the state that [`ConnectionTable::update_tracking`] last recorded for each connection. A
 //! connection is taken out of its slot while it is being served.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -59,7 +59,7 @@ impl Default for ConnectionTable {
 impl ConnectionTable {
     /// Adds the connection of a new client.
     pub(crate) fn insert(&mut self, mut connection: Box<ClientConnection>) {
-        self.note(&mut connection);
+        self.update_tracking(&mut connection);
         let key = connection.key;
         if self.slots.len() <= key.slot() {
             self.slots.resize_with(key.slot() + 1, || None);
@@ -70,7 +70,7 @@ impl ConnectionTable {
     }
 
     /// Sets the number of connections for which the shard has descriptors.
-    pub(crate) fn set_live_max(&mut self, most: usize) {
+    pub(crate) fn set_connections_max(&mut self, most: usize) {
         self.live_max = most;
         self.live_plenty = most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR);
     }
@@ -107,7 +107,7 @@ impl ConnectionTable {
     }
 
     /// Updates the idle set, the handshake queue and the timers from a connection's current state.
-    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
+    pub(crate) fn update_tracking(&mut self, connection: &mut ClientConnection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
@@ -178,7 +178,7 @@ impl ConnectionTable {
     /// happens only if no descriptor is left and it is not the only idle one, because all clients connect at once
     /// after a restart.
     #[inline]
-    pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<SlabKey> {
+    pub(crate) fn poll_idle_to_close(&self, now: Monotonic) -> Option<SlabKey> {
         let (since, key) = self.eviction_candidate()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
@@ -214,7 +214,7 @@ impl ConnectionTable {
     }
 
     /// If too many handshakes are unfinished, returns the oldest, but only after its grace period.
-    pub(crate) fn poll_late_handshake(&mut self, now: Monotonic) -> Option<SlabKey> {
+    pub(crate) fn poll_handshake_to_close(&mut self, now: Monotonic) -> Option<SlabKey> {
         // Most connections in the queue finished their handshake long ago.
         if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
             let mut handshakes = std::mem::take(&mut self.handshakes);

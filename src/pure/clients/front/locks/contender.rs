@@ -117,7 +117,7 @@ impl LockContender {
     }
 
     /// True while the sequencer's reply is pending.
-    pub(crate) fn is_requested(&self) -> bool {
+    pub(crate) fn waits_for_sequencer(&self) -> bool {
         matches!(self.stage, ContenderStage::Entering | ContenderStage::Confirming)
     }
 

@@ -22,7 +22,7 @@ const LEASE_SECONDS: i64 = 60;
 
 /// Changes the code of an `etcdserver: ` error to `Unknown`, as etcd's Lock and Election services do. Other errors
 /// are unchanged.
-pub(crate) fn without_code(status: Status) -> Status {
+pub(crate) fn with_unknown_code(status: Status) -> Status {
     if status.message.starts_with("etcdserver: ") { Status { code: Code::Unknown, ..status } } else { status }
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn respond_to_change(to: &mut Responder<'_>, reply: SequencerReply) {
         }
         Ok(ApplyOutcome::Txn(txn)) => to.respond(&HeaderOnly { header: to.header(txn.header.revision) }),
         Ok(_) => unreachable!("a transaction was proposed"),
-        Err(status) => to.end(&without_code(status)),
+        Err(status) => to.end(&with_unknown_code(status)),
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn enter(request: &mut IncomingRequest<'_>, mut contender: Box<LockCo
         let txn = entry_txn(rpc, &contender, reported);
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_typed(header, &txn))
     };
-    Ok(admitted.propose_for(proposal?, |admission| {
+    Ok(admitted.propose_cancellable(proposal?, |admission| {
         contender.admission = Some(admission);
         CallState::Contender(contender)
     }))

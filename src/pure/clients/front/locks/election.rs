@@ -94,7 +94,7 @@ fn begin_leader_search(
 /// Makes each observer check whether its user was deleted. This cannot wait for its next event, because the user
 /// may have been recreated by then.
 #[cold]
-pub(crate) fn follow_users(calls: &mut CallTable, auth: &AuthState) {
+pub(crate) fn detect_deleted_users(calls: &mut CallTable, auth: &AuthState) {
     let observers = calls.iter().filter(|(_, call)| matches!(call.state, CallState::Observer(_)));
     for key in observers.map(|(key, _)| key).collect::<Vec<_>>() {
         if let Some(Call { state: CallState::Observer(observer), .. }) = calls.get_mut(key) {
@@ -114,7 +114,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     let SliceStep::Done((leader, revision)) = observer.search(&to.view.kv, work) else {
         return SliceOutcome::More;
     };
-    if let Some(status) = observer.denial(&to.view.auth) {
+    if let Some(status) = observer.denial_status(&to.view.auth) {
         to.end(&status);
         return SliceOutcome::Done;
     }
@@ -169,7 +169,7 @@ pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<ElectionObserver>)
 }
 
 /// Resumes an observer whose stream has space again.
-pub(crate) fn handle_space(scope: &mut ConnectionScope<'_>, key: SlabKey) {
+pub(crate) fn handle_writable(scope: &mut ConnectionScope<'_>, key: SlabKey) {
     let Some(Call { state: CallState::Observer(observer), .. }) = scope.context.calls.get(key) else {
         return;
     };
@@ -193,7 +193,7 @@ pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: SlabKey) {
             return;
         };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
-        if let Some(status) = observer.denial(&scope.view.auth) {
+        if let Some(status) = observer.denial_status(&scope.view.auth) {
             return scope.context.end_stream(scope.connection, key, &status);
         }
         let space = scope.connection.session.stream_space(origin.stream);

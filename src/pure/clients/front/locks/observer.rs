@@ -45,7 +45,7 @@ impl ElectionObserver {
 
     /// The status that ends the call if the client may no longer read the keys of the election. A client from
     /// before `auth enable` may retry with its credentials.
-    pub(crate) fn denial(&mut self, auth: &AuthState) -> Option<Status> {
+    pub(crate) fn denial_status(&mut self, auth: &AuthState) -> Option<Status> {
         let subscriber = self.subscriber.as_mut().filter(|_| auth.is_enabled())?;
         subscriber.detect_deletion(auth);
         if subscriber.may_read(auth, &prefix(&self.name), &prefix_end(&self.name)) {

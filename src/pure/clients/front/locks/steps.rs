@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::contender::{ContenderStage, LockContender};
-use super::contest::{enter, outcome_of, without_code};
+use super::contest::{enter, outcome_of, with_unknown_code};
 use super::{election, lock};
 use crate::front::calls::{Call, CallOrigin, CallState, SliceOutcome};
 use crate::front::request::{ConnectionScope, IncomingRequest, Responder};
@@ -59,7 +59,7 @@ fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
     let (meta, message) = (contender.meta.clone(), Bytes::new());
     let mut request = IncomingRequest::new(to, meta, &message);
     if let Err(status) = enter(&mut request, contender) {
-        request.without_admission().end(&without_code(status));
+        request.without_admission().end(&with_unknown_code(status));
     }
 }
 
@@ -188,6 +188,6 @@ fn lose(to: &mut Responder<'_>, contender: &mut LockContender) {
 
 /// Ends the request of a contender, and cleans up after it.
 fn fail(to: &mut Responder<'_>, contender: &mut LockContender, status: Status) {
-    to.end(&without_code(status));
+    to.end(&with_unknown_code(status));
     to.context.withdraw(to.origin, contender);
 }

@@ -159,7 +159,7 @@ impl WaitingLine {
             work.charge(1);
             if self.known < created - 1 {
                 if self.should_list(created, view) {
-                    self.list_some(name, view, work, space)?;
+                    self.list_next_page(name, view, work, space)?;
                 } else {
                     self.read_record(name, view, space)?;
                 }
@@ -189,7 +189,7 @@ impl WaitingLine {
 
     /// Lists the next page of the lock's keys, and replaces the line's keys after the last page. Pages may read
     /// different views, which is safe: a key that exists throughout the listing is in all of them.
-    fn list_some(
+    fn list_next_page(
         &mut self,
         name: &[u8],
         view: &KvView,

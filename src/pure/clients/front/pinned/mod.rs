@@ -148,7 +148,7 @@ fn slow_snapshots(
     view: &View,
 ) -> Vec<AbortTarget> {
     let space = FreeSpace::of(view);
-    let behind = context.calls.snapshot_pins.below(view.kv.compact_revision()).into_iter();
+    let behind = context.calls.snapshot_pins.downloads_holding_back(view.kv.compact_revision()).into_iter();
     let victims = behind.filter_map(|(connection, stream)| {
         let key = *connections.get_mut(connection)?.calls.get(&stream)?;
         let Call { state: CallState::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };

@@ -104,7 +104,7 @@ fn holders_of(connection: &ClientConnection) -> BTreeSet<PinHolder> {
 }
 
 /// The record behind this shared memory, or `None` if it is not a record.
-fn record_in(memory: &SharedBytes) -> Option<&RecordRef> {
+fn as_record(memory: &SharedBytes) -> Option<&RecordRef> {
     (&**memory as &dyn Any).downcast_ref().map(|RecordMemory(record)| record)
 }
 
@@ -131,7 +131,7 @@ impl RecordVisitor<'_> {
                 self.scan.ledger.set_progress(self.holder, bytes);
                 self.count_own_bytes(connection.oversized_send);
                 for memory in connection.in_flight.iter().filter_map(Weak::upgrade) {
-                    record_in(&memory).into_iter().for_each(|record| self.count_if_orphaned(record));
+                    as_record(&memory).into_iter().for_each(|record| self.count_if_orphaned(record));
                 }
             }
             PinHolder::Send(..) => {}
@@ -171,11 +171,11 @@ impl RecordVisitor<'_> {
     }
 
     fn visit_records(&mut self, records: &mut [impl BorrowMut<RecordRef>]) {
-        self.each(records.len(), |visitor, at| visitor.visit_record(records[at].borrow_mut()));
+        self.for_each_in_slice(records.len(), |visitor, at| visitor.visit_record(records[at].borrow_mut()));
     }
 
     fn visit_response_pieces(&mut self, pieces: &mut [responses::BodyPiece]) {
-        self.each(pieces.len(), |visitor, at| {
+        self.for_each_in_slice(pieces.len(), |visitor, at| {
             if let responses::BodyPiece::Record(record) = &mut pieces[at] {
                 visitor.visit_record(record);
             }
@@ -183,10 +183,10 @@ impl RecordVisitor<'_> {
     }
 
     fn visit_session_pieces(&mut self, pieces: &mut [session::ResponsePiece]) {
-        self.each(pieces.len(), |visitor, at| match &mut pieces[at] {
+        self.for_each_in_slice(pieces.len(), |visitor, at| match &mut pieces[at] {
             session::ResponsePiece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
             session::ResponsePiece::Shared(memory, _) => {
-                if let Some(copy) = record_in(memory).and_then(|record| visitor.count_or_copy(record)) {
+                if let Some(copy) = as_record(memory).and_then(|record| visitor.count_or_copy(record)) {
                     *memory = Arc::new(RecordMemory(copy));
                 }
             }
@@ -194,7 +194,7 @@ impl RecordVisitor<'_> {
     }
 
     fn visit_batch(&mut self, batch: &mut Arc<EventBatch>) {
-        self.each(batch.pieces.len(), |visitor, at| {
+        self.for_each_in_slice(batch.pieces.len(), |visitor, at| {
             let record = match &batch.pieces[at] {
                 watch::MessagePiece::Bytes(buffer) => {
                     return visitor.scan.ledger.add_buffer(visitor.holder, buffer);
@@ -211,12 +211,12 @@ impl RecordVisitor<'_> {
 
     /// Counts memory that only this holder uses, as one item.
     fn count_own_bytes(&mut self, bytes: usize) {
-        self.each(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
+        self.for_each_in_slice(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
     }
 
     /// Calls `look` for the indexes `0..count`. It skips the items that earlier slices have visited, and stops when
     /// the work budget is spent.
-    fn each(&mut self, count: usize, mut look: impl FnMut(&mut Self, usize)) {
+    fn for_each_in_slice(&mut self, count: usize, mut look: impl FnMut(&mut Self, usize)) {
         let first = self.skip.min(count);
         self.skip -= first;
         for at in first..count {

@@ -101,7 +101,7 @@ impl UsageMeter {
 
     /// Registers a connection that may have uncollected usage.
     #[inline]
-    pub(crate) fn note(&mut self, connection: &mut ClientConnection) {
+    pub(crate) fn mark_uncollected(&mut self, connection: &mut ClientConnection) {
         if !connection.is_counting {
             connection.is_counting = true;
             self.counting.push(connection.key);
@@ -109,7 +109,7 @@ impl UsageMeter {
     }
 
     /// Takes the registered connections. Each must be passed to [`UsageMeter::collect`].
-    pub(crate) fn take_counting(&mut self) -> Vec<SlabKey> {
+    pub(crate) fn take_uncollected(&mut self) -> Vec<SlabKey> {
         std::mem::take(&mut self.counting)
     }
 

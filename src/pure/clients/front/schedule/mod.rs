@@ -107,7 +107,7 @@ impl ClientScheduler {
 
     /// Sets `work` to the budget that one connection of this client may use now.
     #[inline]
-    pub(crate) fn begin_part(&mut self, client: ClientKey) {
+    pub(crate) fn begin_connection_work(&mut self, client: ClientKey) {
         let left = EVENTS_UNITS_PER_TURN - self.units_of_turn;
         self.work = WorkBudget::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
@@ -116,7 +116,7 @@ impl ClientScheduler {
     /// connection to another client: the turn's share is charged to the client `at_beginning`, and pacing to the
     /// one `at_end`.
     #[inline]
-    pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
+    pub(crate) fn end_connection_work(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
         self.units_of_turn += units;
         self.units_since_reads = self.units_since_reads.saturating_add(units);
@@ -184,7 +184,7 @@ impl ClientScheduler {
     /// True if the connection may continue although its client's share is used up: its next event is urgent, such
     /// as a keepalive, and the client has credit for that. Having no event counts as urgent too, because a queued
     /// connection is not read, so its next keepalive would wait.
-    pub(crate) fn may_go_first(
+    pub(crate) fn may_bypass_share(
         &self,
         connection: &ClientConnection,
         view: &View,

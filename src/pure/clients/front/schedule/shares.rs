@@ -231,7 +231,7 @@ impl ClientShares {
     }
 
     /// The divisor that gives a connection's fair share of memory: clients times this client's connections.
-    pub(crate) fn parts_of_memory(&self, client: ClientKey) -> usize {
+    pub(crate) fn memory_share_divisor(&self, client: ClientKey) -> usize {
         (self.clients.len() * self.clients.get(client).map_or(1, |share| share.connections)).max(1)
     }
 

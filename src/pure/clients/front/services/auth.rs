@@ -174,7 +174,7 @@ fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Res
             phase: LoginPhase::Requested,
         }))
     };
-    admitted.request_for(SequencerRequest::Propose(entry), state);
+    admitted.send_request_with_admission(SequencerRequest::Propose(entry), state);
     Ok(())
 }
 

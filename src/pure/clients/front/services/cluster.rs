@@ -52,7 +52,7 @@ pub(crate) fn member_promote(request: &mut IncomingRequest<'_>) -> HandlerResult
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
     let query = SequencerRequest::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
-    Ok(request.admit(RequiredAccess::Propose)?.request_change(query, id))
+    Ok(request.admit(RequiredAccess::Propose)?.request_membership_change(query, id))
 }
 
 /// Admits the request, and sends a configuration change for `member` to the sequencer. `context` is the encoded
@@ -66,7 +66,7 @@ fn change_members(
     let mut admitted = request.admit(RequiredAccess::Propose)?;
     let id = admitted.context.config.ids.next();
     let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
-    Ok(admitted.request_change(SequencerRequest::ChangeMembers(change), member))
+    Ok(admitted.request_membership_change(SequencerRequest::ChangeMembers(change), member))
 }
 
 /// Responds to a membership change with the resulting member list. For MemberAdd, it includes the member with the
@@ -88,7 +88,7 @@ pub(crate) fn member_list(request: &mut IncomingRequest<'_>) -> HandlerResult {
 }
 
 /// The freshness that MemberList requires.
-pub(crate) fn freshness_of_list(message: &Bytes, _: usize) -> ViewFreshness {
+pub(crate) fn freshness_of_member_list(message: &Bytes, _: usize) -> ViewFreshness {
     let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
     if is_linearizable { ViewFreshness::Linearizable } else { ViewFreshness::ANY }
 }

@@ -65,7 +65,7 @@ pub(crate) fn storage_version(to: &Responder<'_>) -> String {
 }
 
 /// The storage version in the Status response. Up to 3.5 there was none, and etcd then reports 3.5.0.
-pub(crate) fn shown_storage_version(to: &Responder<'_>) -> String {
+pub(crate) fn storage_version_for_status(to: &Responder<'_>) -> String {
     let is_old =
         to.view.cluster_version.as_deref().and_then(major_minor).is_some_and(|version| version < (3, 6));
     if is_old { "3.5.0".to_owned() } else { storage_version(to) }

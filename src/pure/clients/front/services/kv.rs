@@ -101,11 +101,11 @@ pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> ViewFreshness {
 
 /// The revision that a range reads, checked as in etcd.
 fn resolve_revision(requested: Revision, kv: &KvView) -> Result<Revision, Status> {
-    kv.resolve(requested).map_err(status_out_of_reach)
+    kv.resolve(requested).map_err(unreadable_revision_status)
 }
 
 /// The status for a revision that can't be read.
-pub(crate) fn status_out_of_reach(why: OutOfReach) -> Status {
+pub(crate) fn unreadable_revision_status(why: OutOfReach) -> Status {
     match why {
         OutOfReach::Compacted => status::COMPACTED,
         OutOfReach::Future => status::FUTURE_REV,
@@ -164,7 +164,7 @@ fn respond_from_files(to: &mut Responder<'_>, body: BodyBuilder) {
     to.context.scheduler.work.charge(work.used());
     if !matches!(slice, SliceOutcome::Done) {
         let call = Call::new(to.origin, CallState::Responding(Box::new(response)));
-        to.scope().keep_read(call, slice);
+        to.scope().suspend_read(call, slice);
     }
 }
 
@@ -322,7 +322,7 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.send_request_alone(SequencerRequest::Propose(proposal), |_| CallState::Requested),
+        None => admitted.send_exclusive_request(SequencerRequest::Propose(proposal), |_| CallState::Requested),
     })
 }
 
@@ -380,7 +380,7 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkB
         SliceStep::More => return SliceOutcome::More,
         SliceStep::Done(Ok(mut response)) => {
             response.header = to.header(*revision);
-            if records_of(&response) > WHOLE_RECORDS_MAX {
+            if record_count(&response) > WHOLE_RECORDS_MAX {
                 call.state = CallState::Responding(Box::new(LongResponse::of_txn(response)));
                 return read_response(to, call, work);
             }
@@ -398,20 +398,20 @@ pub(crate) fn respond_to_txn(to: &mut Responder<'_>, mut response: TxnResponse) 
     // Thousands of transactions may be in flight when the client stops reading, and a short response copies its
     // records.
     let records_max = if to.connection.session.is_backlogged() { 1 } else { WHOLE_RECORDS_MAX };
-    if records_of(&response) > records_max {
+    if record_count(&response) > records_max {
         let state = CallState::Responding(Box::new(LongResponse::of_txn(response)));
         let call = Call::new(to.origin, state);
-        to.scope().keep_read(call, SliceOutcome::More);
+        to.scope().suspend_read(call, SliceOutcome::More);
     } else {
         respond_to_short_txn(to, &response);
     }
 }
 
 /// The number of records in a transaction's ranges.
-fn records_of(response: &TxnResponse) -> usize {
+fn record_count(response: &TxnResponse) -> usize {
     let lists = response.responses.iter().map(|response| match response {
         ResponseOp::Range(range) => range.records.len(),
-        ResponseOp::Txn(nested) => records_of(nested),
+        ResponseOp::Txn(nested) => record_count(nested),
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
     });
     lists.sum()

@@ -67,7 +67,7 @@ pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let wanted = if keys { RequiredAccess::LeaseKeys(lease) } else { RequiredAccess::Nothing };
     let query = SequencerRequest::TimeToLive { lease, with_keys: keys };
     let (admitted, state) = (request.admit(wanted)?, |admission| CallState::TimeToLive { lease, admission });
-    Ok(if keys { admitted.send_request_alone(query, state) } else { admitted.request_for(query, state) })
+    Ok(if keys { admitted.send_exclusive_request(query, state) } else { admitted.send_request_with_admission(query, state) })
 }
 
 /// Responds with a lease's remaining TTL, or fails if the user may not read the returned keys. `left` is `None` for
@@ -91,7 +91,7 @@ pub(crate) fn leases(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request
         .admit(RequiredAccess::AllLeases)?
-        .send_request_alone(SequencerRequest::Leases, |_| CallState::Requested))
+        .send_exclusive_request(SequencerRequest::Leases, |_| CallState::Requested))
 }
 
 pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
@@ -129,7 +129,7 @@ pub(crate) fn keep_alive(request: &mut IncomingRequest<'_>, stream: SlabKey) -> 
     let header = admitted.newest_header();
     admitted
         .send_request(SequencerRequest::KeepAlive(lease), CallState::Renewal { lease, of: stream, header });
-    pace(&mut request.scope(), stream);
+    apply_backpressure(&mut request.scope(), stream);
     Ok(())
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn respond_to_keepalive(
     to.send(&LeaseKeepAliveResponse { header, id: lease, ttl });
     if ends {
         scope.context.end_stream(scope.connection, stream, &Status::OK);
-    } else if pace(scope, stream) {
+    } else if apply_backpressure(scope, stream) {
         // Handle the released requests in the next turn, even if this client sends nothing else.
         scope.context.scheduler.queue_connection(scope.connection);
     }
@@ -166,7 +166,7 @@ pub(crate) fn respond_to_keepalive(
 
 /// Applies backpressure to a keepalive stream while too many of its responses are unsent. Returns true if held
 /// requests were released and must be handled.
-pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: SlabKey) -> bool {
+pub(crate) fn apply_backpressure(scope: &mut ConnectionScope<'_>, stream: SlabKey) -> bool {
     let Some(call) = scope.context.calls.get(stream) else { return false };
     let (stream, CallState::KeepAlive { outstanding, .. }) = (call.origin.stream, &call.state) else {
         return false;

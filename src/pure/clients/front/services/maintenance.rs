@@ -1,8 +1,8 @@
 //! The Maintenance service: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has its
 //! own file.
 
-use super::downgrade::{shown_storage_version, storage_version};
-use super::kv::status_out_of_reach;
+use super::downgrade::{storage_version_for_status, storage_version};
+use super::kv::unreadable_revision_status;
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::snapshot::{SnapshotPart, SnapshotRead};
 use crate::front::calls::{CallState, SliceOutcome};
@@ -66,7 +66,7 @@ pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
             .collect(),
         db_size_in_use: saturating_i64(view.db_bytes_in_use.max(EMPTY_BYTES)),
         is_learner: view.is_learner,
-        storage_version: shown_storage_version(&admitted),
+        storage_version: storage_version_for_status(&admitted),
         // etcd shows the value of its flag, which is negative without a quota.
         db_size_quota: view.settings.quota_bytes.map_or(-1, saturating_i64),
         downgrade_info: DowngradeInfo {
@@ -129,7 +129,7 @@ pub(crate) fn hash_kv(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let admitted = request.admit(RequiredAccess::Nothing)?;
     let view = admitted.view;
     let revision_now = view.kv.revision();
-    match HashKv::begin(&view.kv, &view.hashes, revision).map_err(status_out_of_reach)? {
+    match HashKv::begin(&view.kv, &view.hashes, revision).map_err(unreadable_revision_status)? {
         HashKv::Walk(walk) => Ok(admitted.read(CallState::Hash { walk, revision: revision_now })),
         HashKv::Known(HistoryHash { revision, compact_revision, hash }) => {
             let header = admitted.header(revision_now);

@@ -25,7 +25,7 @@ use bytes::Bytes;
 pub(crate) use freshness::ViewFreshness;
 
 use super::calls::{Call, CallState, SliceOutcome};
-use super::locks::contest::{self, without_code};
+use super::locks::contest::{self, with_unknown_code};
 use super::locks::{election, lock, steps};
 use super::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::{InstallPhase, SequencerReply};
@@ -72,7 +72,7 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::MemberAdd => Call(cluster::member_add),
         Rpc::MemberRemove => Call(cluster::member_remove),
         Rpc::MemberUpdate => Call(cluster::member_update),
-        Rpc::MemberList => Read(cluster::member_list, cluster::freshness_of_list),
+        Rpc::MemberList => Read(cluster::member_list, cluster::freshness_of_member_list),
         Rpc::MemberPromote => Call(cluster::member_promote),
         Rpc::Alarm => Call(maintenance::alarm),
         Rpc::Status => Call(maintenance::status),
@@ -118,19 +118,19 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::AuthRoleRevokePermission => {
             Call(|request| auth::propose_operation(request, AuthOperation::RoleRevokePermission))
         }
-        Rpc::Lock => Call(|request| lock::lock(request).map_err(without_code)),
-        Rpc::Unlock => Call(|request| lock::unlock(request).map_err(without_code)),
-        Rpc::Campaign => Call(|request| election::campaign(request).map_err(without_code)),
-        Rpc::Proclaim => Call(|request| election::proclaim(request).map_err(without_code)),
+        Rpc::Lock => Call(|request| lock::lock(request).map_err(with_unknown_code)),
+        Rpc::Unlock => Call(|request| lock::unlock(request).map_err(with_unknown_code)),
+        Rpc::Campaign => Call(|request| election::campaign(request).map_err(with_unknown_code)),
+        Rpc::Proclaim => Call(|request| election::proclaim(request).map_err(with_unknown_code)),
         Rpc::ElectionLeader => Read(
-            |request| election::leader(request).map_err(without_code),
+            |request| election::leader(request).map_err(with_unknown_code),
             |_, _| ViewFreshness::Linearizable,
         ),
         Rpc::Observe => Read(
-            |request| election::observe(request).map_err(without_code),
+            |request| election::observe(request).map_err(with_unknown_code),
             |_, _| ViewFreshness::Linearizable,
         ),
-        Rpc::Resign => Call(|request| election::resign(request).map_err(without_code)),
+        Rpc::Resign => Call(|request| election::resign(request).map_err(with_unknown_code)),
         Rpc::HealthCheck => Call(health::check),
         Rpc::HealthWatch => Call(health::watch),
         Rpc::HealthList => Call(health::list),

@@ -58,11 +58,11 @@ pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -
     let mut scope = request.scope();
     if let Some(Call { state: CallState::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
         if let Some((id, key_bytes)) = changed {
-            watches.note_keys(id, key_bytes);
+            watches.set_key_bytes(id, key_bytes);
         }
-        watches.set(scope.context.watches.hub.watches_of(hub_stream));
+        watches.set(scope.context.watches.hub.watch_count(hub_stream));
     }
-    deliver_and_pace(&mut scope, call);
+    deliver_with_backpressure(&mut scope, call);
     Ok(())
 }
 
@@ -113,7 +113,7 @@ fn create(
         context.watches.permitted.add(hub_stream, subscriber, is_json, &view.auth);
     }
     context.recorder.counters.bounds_reached[ClientLimit::Watches as usize] +=
-        context.watches.hub.drain_rejected();
+        context.watches.hub.take_rejected_count();
     id
 }
 
@@ -127,7 +127,7 @@ fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), Stri
 
 /// Sends the messages of a watch stream, and then holds back its requests while responses to them are unsent.
 /// Events have their own limit.
-pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: SlabKey) {
+pub(crate) fn deliver_with_backpressure(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     let has_space = deliver(scope, call);
     let Some(hub_stream) = hub_stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };

@@ -66,7 +66,7 @@ fn a_request_over_http_is_awaited_until_its_client_leaves() {
 #[test]
 fn silent_connections_stay_until_descriptors_run_low() {
     let mut world = World::new(usize::MAX);
-    world.front.connections.set_live_max(1_600);
+    world.front.connections.set_connections_max(1_600);
     let (grpc, idle) = (world.connect(), world.accept(0, RemotePeer::default()));
     world.send(idle, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
     let (origin, _) = world.front.poll_http().expect("a request has come");
