@@ -263,8 +263,8 @@ impl<'a> EtcdImport<'a> {
         self.transaction_id
     }
 
-    /// Resumes an interrupted import of the same source after the segments in its manifest, of which `last` is the
-    /// last one. Returns false and changes nothing if the source lacks the last record of that segment.
+    /// Continues an interrupted import of the same source. `written` is its manifest, and `last` its last segment.
+    /// Returns false and changes nothing if the source lacks the last record of that segment.
     ///
     /// # Errors
     /// The database is corrupt.
@@ -338,7 +338,7 @@ impl<'a> EtcdImport<'a> {
         Ok(Some(DecodedPair { record, key: b"", message: b"" }))
     }
 
-    /// The bytes of the records that were read, and an estimate for all records.
+    /// The record bytes converted so far, and an estimate of the total.
     pub fn progress(&self) -> (u64, u64) {
         let read = self.log.record_bytes();
         // Both are 0 before the first record.
@@ -378,12 +378,12 @@ impl<'a> EtcdImport<'a> {
     }
 }
 
-/// False also for a member that is not in its own list: it has just joined, or was removed.
+/// True if `own` is the only listed member. A member that has just joined or was removed is not in its own list.
 fn is_only_member(membership: &EtcdMembership, own: MemberId) -> bool {
     matches!(&membership.members[..], [only] if only.id == own.0)
 }
 
-/// Checks whether a member can continue in its cluster.
+/// Checks that `own` was not removed from the cluster, and that etchd supports the cluster's version.
 fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), ImportError> {
     match membership.cluster_version.clone() {
         _ if membership.removed.contains(&own.0) => Err(ImportError::Removed),
@@ -404,7 +404,7 @@ fn foreign_record<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecor
     ForeignRecord { main, sub, create, version, lease, key, value, message }
 }
 
-/// The replicated state besides the keys.
+/// Converts etcd's tables to etchd's replicated state, which is everything except the keys.
 fn replicated(tables: EtcdTables) -> ReplicatedState {
     let EtcdTables { membership, auth, alarms, downgrade, leases: granted, .. } = tables;
     let mut leases = LeaseTable::default();

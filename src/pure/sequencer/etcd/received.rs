@@ -83,14 +83,14 @@ pub struct DatabaseReceiver {
 }
 
 impl DatabaseReceiver {
-    /// Starts a new database and abandons the previous one.
+    /// Queues the start of a new database, and drops the queued jobs of the previous one.
     pub fn begin(&mut self) {
         self.forget_jobs();
         self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0 });
         self.rejections_left = self.rejections_left.saturating_sub(1);
     }
 
-    /// Adds the next part of the database.
+    /// Queues the write of the next part of the database.
     pub fn add(&mut self, part: Bytes) {
         match self.jobs.back_mut() {
             Some(ReceiveJob::Add(parts)) => parts.push(part),
@@ -98,7 +98,7 @@ impl DatabaseReceiver {
         }
     }
 
-    /// Ends the database after its last part. The term and the vote of `mark` are not used.
+    /// Queues the job that makes the complete database durable. The term and the vote of `mark` are not used.
     pub fn end(&mut self, mark: &InstallMark) {
         self.jobs.push_back(ReceiveJob::Finish(mark.to_string()));
     }
@@ -108,12 +108,13 @@ impl DatabaseReceiver {
         self.outcome == Some(JobResult::Durable)
     }
 
-    /// Makes the next start use the database, and replaces the WAL.
+    /// Queues the job that writes the marker, so that the next start uses the database, and replaces the WAL.
     pub fn accept(&mut self, mark: &InstallMark) {
         self.jobs.push_back(ReceiveJob::Accept(mark.to_string()));
     }
 
-    /// Installs the accepted database.
+    /// Queues the job that installs and loads the accepted database. `has_old_state` is true if the old state is
+    /// still in memory; the job then stops before any step that does not fit beside it.
     pub fn install(&mut self, has_old_state: bool) {
         self.jobs.push_back(ReceiveJob::Install { has_old_state });
     }
@@ -124,6 +125,7 @@ impl DatabaseReceiver {
         self.jobs.push_back(ReceiveJob::Discard);
     }
 
+    /// Drops the queued jobs, and ignores the result of the one in flight.
     fn forget_jobs(&mut self) {
         self.jobs.clear();
         self.outcome = None;
@@ -148,8 +150,8 @@ impl DatabaseReceiver {
         Some(job)
     }
 
-    /// Reports that the job has completed. Returns the result for the current database. An error cancels its
-    /// remaining jobs.
+    /// Reports that the job in flight has completed. Returns what it achieved, or `None` if its database was
+    /// abandoned. An error cancels the remaining jobs.
     pub fn handle_done<E>(&mut self, result: Result<(), E>) -> Option<Result<JobResult, E>> {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let outcome = self.outcome.take()?;
@@ -232,7 +234,8 @@ impl InstallMark {
         self.message.as_ref().map(|message| (message.metadata.term, message.metadata.index))
     }
 
-    /// Checks that a database can follow the WAL that [`accept_received`] creates.
+    /// Checks that the database is not ahead of the snapshot message, after whose index [`accept_received`] starts
+    /// the new WAL.
     ///
     /// # Errors
     /// The database contains entries beyond its message, which would be applied twice.
@@ -245,7 +248,8 @@ impl InstallMark {
         }
     }
 
-    /// Starts the import that makes the state in a database this member's own.
+    /// Starts converting the received database to this member's state, with the identity, hard state and members
+    /// from this marker.
     ///
     /// # Errors
     /// The reason why the state cannot be imported.
@@ -274,7 +278,7 @@ pub trait StateReplacer {
     /// Why a call failed.
     type Error;
 
-    /// Reads the marker, if there is a snapshot to be used.
+    /// Reads the marker; `None` if no accepted snapshot is waiting to be installed.
     fn mark(&self) -> Result<Option<InstallMark>, Self::Error>;
 
     /// Writes the marker atomically and durably.
@@ -294,7 +298,7 @@ pub trait StateReplacer {
     /// it is already gone. Deletes the old records first if their disk space is needed.
     fn convert(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
-    /// The position of the converted checkpoint, unless it has already replaced the member's own.
+    /// The term and index of the converted checkpoint; `None` if it has already replaced the member's own.
     fn converted(&self) -> Result<Option<(Term, LogIndex)>, Self::Error>;
 
     /// Replaces the member's checkpoint with the converted one.
@@ -307,8 +311,8 @@ pub trait StateReplacer {
     fn clear(&self) -> Result<(), Self::Error>;
 }
 
-/// Commits the member to a snapshot that Raft has accepted, and returns the writer of the new WAL. No WAL
-/// write may be in flight.
+/// Durably records that Raft has accepted a snapshot, replaces the WAL with an empty one that follows it, and
+/// returns its writer. No WAL write may be in flight.
 ///
 /// # Errors
 /// The error of a call. The member has to stop, because its old WAL may be gone.

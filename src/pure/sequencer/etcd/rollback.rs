@@ -25,8 +25,8 @@ impl MinorVersion {
     /// The oldest version that can replace etchd.
     pub const OLDEST: MinorVersion = MinorVersion(3, 5);
 
-    /// The version that etchd reports. It can lower the cluster version from this one only, and by one minor
-    /// version.
+    /// The etcd version that etchd reports. etchd can lower the cluster version only from this version, and only by
+    /// one minor version.
     pub fn own() -> MinorVersion {
         MinorVersion::parse(ETCD_VERSION).expect("it is a version")
     }

@@ -4,7 +4,7 @@ use super::bolt::{BoltWriter, LayoutPlan};
 use super::schema::{RevisionKey, TablePair};
 use etchd_protocol::wire::protobuf as pb;
 
-/// A database with these pairs in its buckets.
+/// Builds a bbolt file with these buckets. `pairs` returns the contents of a bucket, given its name.
 pub(super) fn database(pairs: impl Fn(&str) -> Vec<TablePair>, buckets: &[&str]) -> Vec<u8> {
     let mut plan = LayoutPlan::default();
     for name in buckets {

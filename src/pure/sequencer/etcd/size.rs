@@ -21,8 +21,9 @@ const SAMPLE_BYTES: u64 = 4 << 20;
 const GROWTH_MAX: u64 = 8;
 
 impl EtcdSource<'_> {
-    /// Returns the memory usage of a member with this data, if it would reject writes. `bytes` is the size of the
-    /// database, and `before` the usage without any data. The records are read only if they may not fit.
+    /// The estimated memory usage after importing this data, if it is so high that the member would reject writes;
+    /// otherwise `None`. `bytes` is the size of the database, and `before` the usage without any data. The records
+    /// are read only if they may not fit.
     pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
         let data = with(bytes.saturating_mul(GROWTH_MAX))
@@ -31,16 +32,16 @@ impl EtcdSource<'_> {
         Some(with(data)).filter(|after| after.is_short() && data >= after.data_budget_min())
     }
 
-    /// Like [`Self::shortage`], but only if the member could not even start. A member still accepts a leader's
-    /// state that merely leaves it short of memory.
+    /// Like [`Self::shortage`], but `Some` only if the member could not even start with this data. That is the test
+    /// for a leader's snapshot, which is accepted even if it leaves the member short of memory.
     pub fn excess(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
         self.shortage(bytes, before).filter(|after| after.used + after.margin() / 8 > after.limit)
     }
 
-    /// The memory that the keys take, plus their records unless those `stay_in_files`. The size of the database
-    /// says little about that, because most of its pages may be free. This reads all records up to the first
-    /// corrupt one, which an import then reports. Version lists are counted exactly for one key in `rarity`, and
-    /// that sample corrects the overall estimate.
+    /// Estimates the memory of the keys and the unapplied entries, plus the records unless they `stay_in_files`.
+    /// The database size is no guide, because most of its pages may be free, so this reads all records up to the
+    /// first corrupt one, which an import then reports. For one key in `rarity` the version list is sized exactly,
+    /// and that sample corrects the estimate.
     fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();

@@ -51,8 +51,9 @@ impl RaftSnapshot {
         is_whole.then_some((RaftSnapshot { metadata, membership }, store))
     }
 
-    /// The members at the time of the snapshot. `stored` is the database's list, and supplies what the snapshot
-    /// lacks. Raft's configuration overrides both on who is a member and who votes.
+    /// The membership at the time of the snapshot: its own list, or the database's list `stored` if it has none. A
+    /// missing cluster version also comes from `stored`. Raft's configuration decides who is a member and who
+    /// votes.
     pub fn members_or(&self, stored: EtcdMembership) -> EtcdMembership {
         let mut membership = match self.membership.clone() {
             Some(own) => {

@@ -46,13 +46,13 @@ impl SnapshotGenerator {
         }
     }
 
-    /// The snapshot needs the whole history from this revision on.
+    /// The compact revision of the snapshot. The caller must pin it, so that cleaning keeps all history from there
+    /// on.
     pub fn pinned(&self) -> Revision {
         self.pairs.records.compact_revision()
     }
 
-    /// Continues measuring the file for one slice. This must finish before `read`, and then returns the size in
-    /// bytes.
+    /// Runs one slice of the first pass, which computes the file's size in bytes. It must be done before `read`.
     ///
     /// # Panics
     /// When the snapshot has been measured before.
@@ -155,8 +155,8 @@ impl SnapshotParts {
         SnapshotParts { snapshot, remaining_bytes: None, part: Vec::new(), part_bytes }
     }
 
-    /// Continues measuring the file for one slice, unless that is done. Once it is, returns the number of bytes
-    /// after the last complete part.
+    /// Runs one slice of computing the file's size, unless that is known. Returns the number of bytes that `step`
+    /// has yet to return, or `None` while the size is unknown.
     pub fn measure(&mut self, view: &KvView, work: &mut WorkBudget) -> Option<u64> {
         if self.remaining_bytes.is_none()
             && let SliceStep::Done(file_bytes) = self.snapshot.measure(view, work)
@@ -166,7 +166,8 @@ impl SnapshotParts {
         self.remaining_bytes
     }
 
-    /// The few records of the pages that are being written. Each may be replaced by a copy of itself.
+    /// The few records that the writer still refers to. The caller may replace each with a copy, to release its
+    /// segment.
     pub fn records_mut(&mut self) -> Vec<&mut RecordRef> {
         let SnapshotStage::Write { writer, .. } = &mut self.snapshot.stage else { return Vec::new() };
         let records = writer.values_mut().filter_map(|value| match value {
@@ -176,9 +177,9 @@ impl SnapshotParts {
         records.collect()
     }
 
-    /// Continues until a part is complete. Returns the part and the number of bytes after it; after the last part,
-    /// an empty one. `None` means that the work budget ran out first. `note` gets all bytes of the file once and
-    /// in order.
+    /// Generates the next part, and returns it with the number of bytes that follow it. After the last part it
+    /// returns an empty one. `None` means that the work budget ran out first. `note` is called with all bytes of
+    /// the file, once and in order.
     pub fn step(
         &mut self,
         view: &KvView,

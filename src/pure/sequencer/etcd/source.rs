@@ -261,9 +261,9 @@ impl<'a> EtcdSource<'a> {
         Ok(())
     }
 
-    /// Raft's configuration after the last entry in the database, if the snapshot and the WAL determine it. A 3.6
-    /// database may have inherited wrong members and voter flags from 3.5, and the configuration that it stores is
-    /// outdated after a restore.
+    /// Raft's configuration as of the last entry in the database, replayed from the snapshot and the WAL; `None` if
+    /// they do not determine it. The database is not trusted for this: a 3.6 one may have inherited wrong members
+    /// and voter flags from 3.5, and its stored configuration is outdated after a restore.
     fn conf_state(&self, log: &EtcdWal, snapshot: Option<RaftSnapshot>) -> Option<ConfState> {
         let (cut, at_cut) = match snapshot {
             Some(RaftSnapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),
@@ -319,8 +319,8 @@ impl<'a> EtcdSource<'a> {
     }
 }
 
-/// True if the member commits entries without any other member. Then everything in its WAL is valid, because
-/// clients may have received responses before the member saved the commit index.
+/// True if no other member votes. Then every entry in the WAL counts as committed, because clients may have
+/// received responses before the member saved the commit index.
 fn is_sole_voter(membership: &EtcdMembership, member: MemberId) -> bool {
     membership.members.iter().all(|other| other.is_learner || other.id == member.0)
 }

@@ -66,7 +66,7 @@ impl EtcdWalWriter {
     }
 }
 
-/// Encodes a message whose first fields are these numbers.
+/// Encodes the numbers as the protobuf varint fields 1, 2, ..., including zeros.
 pub(super) fn message_of(numbers: &[u64]) -> Vec<u8> {
     let mut message = Vec::new();
     for (field, number) in (1..).zip(numbers) {

@@ -92,7 +92,7 @@ impl ApplyProgress {
         (self.is_running() || !core.committed.is_empty()) && self.may_go_on()
     }
 
-    /// False while no entry may be applied.
+    /// False while records are being fetched from disk for the next entry, or a test has suspended applying.
     pub(super) fn may_go_on(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_held {
@@ -106,8 +106,8 @@ impl ApplyProgress {
         self.units
     }
 
-    /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
-    /// entry is left, or the next one has to wait for memory or for a fetch.
+    /// Applies committed entries until there is a step for the node to handle. Returns `None` if the work budget is
+    /// spent, no entry is left, or the next one has to wait for memory or for a fetch.
     pub(super) fn next(
         &mut self,
         core: &mut SharedNodeState,
@@ -265,7 +265,8 @@ impl ApplyProgress {
         ApplyStep::Applied { index, id, outcome }
     }
 
-    /// Begins an operation that may take several slices. Returns its outcome if it has already ended.
+    /// Begins an operation that may take several slices. Returns `Applied` if it has finished at once, and `None`
+    /// if `step` has to continue it.
     fn begin(
         &mut self,
         core: &mut SharedNodeState,

@@ -47,7 +47,7 @@ impl ApplyTimes {
         }
     }
 
-    /// Ends a slice of entries.
+    /// Adds the puts that `add_put` has batched to the histogram.
     pub(super) fn end_slice(&mut self) {
         if self.puts > 0 {
             let puts = std::mem::take(&mut self.puts);

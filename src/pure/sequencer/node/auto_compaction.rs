@@ -41,7 +41,7 @@ impl AutoCompactor {
         AutoCompactor::new(AutoCompaction::Off, 0, Monotonic(0))
     }
 
-    /// Begins now with the current revision. The times of older revisions are not known.
+    /// Starts with `revision` as the only sample, because the times of older revisions are not known.
     fn new(kept: AutoCompaction, revision: Revision, now: Monotonic) -> AutoCompactor {
         let mut compactor = AutoCompactor {
             kept,
@@ -56,8 +56,8 @@ impl AutoCompactor {
         compactor
     }
 
-    /// Restarts once the member has replayed its log, or when the setting has changed. All existing history counts
-    /// as new.
+    /// Restarts the retention period from now, so all existing history counts as new. Called once the member has
+    /// replayed its log, and when the setting changes.
     pub(super) fn begin(&mut self, core: &SharedNodeState) {
         *self = AutoCompactor::new(
             core.config.settings.auto_compaction,
@@ -86,8 +86,9 @@ impl AutoCompactor {
         }
     }
 
-    /// Returns the revision to compact to, if it is time and this member leads. This is repeated until
-    /// [`AutoCompactor::succeeded`] is called. Also samples `revision` and schedules the next check.
+    /// If a check is due, samples `revision`, schedules the next check, and returns the revision to compact to.
+    /// `None` if there is none or `leads` is false. Later checks retry until [`AutoCompactor::succeeded`] is
+    /// called.
     fn poll(&mut self, revision: Revision, leads: bool, now: Monotonic) -> Option<Revision> {
         if self.next_timeout().is_none_or(|next| next > now) {
             return None;

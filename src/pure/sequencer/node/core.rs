@@ -113,7 +113,8 @@ impl SharedNodeState {
             || self.bugs().serves_during_repair && self.repair.is_some()
     }
 
-    /// The part of a repair that Raft carries out, until the log has reached the floor.
+    /// Raft's state of a repair from the peers. `None` without a repair, or once the durable log has caught up to
+    /// the repair's `VoteFloor`.
     pub fn repair(&self) -> Option<&RepairState> {
         self.raft.repair()
     }
@@ -123,14 +124,14 @@ impl SharedNodeState {
         self.raft.doubts_members()
     }
 
-    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has to
-    /// check it.
+    /// True if all learners and a majority of the voters have confirmed this member's member list, so that no later
+    /// start has to check it.
     pub fn has_confirmed_members(&self) -> bool {
         self.has_confirmed_members
     }
 
-    /// True from the time when this member has applied everything that was in its log until it is ready.
-    /// During this time the state shows the attributes from the previous start.
+    /// True while startup waits for the entry with this member's name and client URLs to be applied. Until then the
+    /// state shows those of the previous start.
     pub fn is_publishing(&self) -> bool {
         matches!(self.startup, StartupSequence::Publishing(_))
     }
@@ -237,14 +238,14 @@ impl SharedNodeState {
         MemberId(self.config.member_id)
     }
 
-    /// True if this member is the whole cluster. A follower that replays the cluster's first entries is not,
-    /// although its membership says so.
+    /// True if this is the only member. False for a follower that replays the cluster's first entries, even while
+    /// they list only one member.
     pub(super) fn is_whole_cluster(&self) -> bool {
         self.raft.is_alone() && (self.leads() || !self.has_leader())
     }
 
-    /// True while this member is a shadow. Once promoted to voter it is an ordinary member, because the quorum
-    /// depends on it.
+    /// True while this member is a shadow: a learner that only compares its data with the voters'. Once promoted it
+    /// is an ordinary member, because the quorum depends on it.
     pub(super) fn is_shadow(&self) -> bool {
         self.started_as_shadow && !self.raft.conf_state().voters.contains(&self.own_id())
     }
@@ -254,7 +255,7 @@ impl SharedNodeState {
         self.connected.iter().find(|(id, _)| *id == member).map(|(_, since)| *since)
     }
 
-    /// True if this member and the voters from which a stream is open are a majority.
+    /// True if this member and the voters that have a stream open to it form a quorum.
     pub(super) fn hears_majority(&self) -> bool {
         let conf = self.raft.conf_state();
         let is_heard = |id: &&MemberId| **id == self.own_id() || self.connected_since(**id).is_some();
@@ -271,12 +272,12 @@ impl SharedNodeState {
         Monotonic(self.now.0.saturating_add_signed(self.bugs().wall_ahead))
     }
 
-    /// The monotonic time at which the clock of leases shows `at`.
+    /// Converts a `lease_time` back to monotonic time. They differ only if a test has injected a bug.
     pub(super) fn monotonic_of(&self, at: Monotonic) -> Monotonic {
         Monotonic(at.0.saturating_add_signed(-self.bugs().wall_ahead))
     }
 
-    /// Reports the effect of the entry `index`, unless the entry is replayed.
+    /// Reports what the entry `index` has changed, unless it was already in the log when the process started.
     pub(super) fn report_effect(&mut self, index: LogIndex, effect: NodeReport) {
         if index > self.reported_to {
             self.report(effect);
@@ -301,8 +302,8 @@ impl SharedNodeState {
         self.effects.push_back(NodeEffect::File(token, job));
     }
 
-    /// Starts fetching the records on which a slice has blocked, if any. The operation gets no further slice until
-    /// `wait` is over.
+    /// If `work` has stopped at records that must be read from disk, starts that read and sets `wait` to track it.
+    /// The operation gets no further slice until `wait` is over.
     #[inline]
     pub(super) fn fetch(&mut self, work: &mut WorkBudget, wait: &mut FetchWait) {
         if let Some(fetch) = work.take_fetch() {
@@ -329,8 +330,8 @@ impl SharedNodeState {
         self.wait_with_reserve(id, waiter, 0);
     }
 
-    /// Like [`SharedNodeState::wait_for`], and reserves `bytes` of memory until then. On a sole member it has no
-    /// deadline.
+    /// Like [`SharedNodeState::wait_for`], and reserves `bytes` of memory until the request is applied or
+    /// abandoned. The request gets a deadline unless this is the only member.
     pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
         self.requests.wait(id, waiter, bytes, deadline);
@@ -361,9 +362,9 @@ impl SharedNodeState {
         }
     }
 
-    /// Encodes a request of the member itself, and returns it with its id. The member acts as root, so it may do
-    /// anything. That user exists whenever authentication is enabled, even if it is enabled just before the entry
-    /// is applied.
+    /// Encodes an operation that the member itself proposes, and returns its request id and log payload. It runs as
+    /// root, who may do anything. That user exists whenever authentication is enabled, even if it is enabled just
+    /// before the entry is applied.
     pub(super) fn encode(&mut self, operation: LogOperation) -> (u64, Bytes) {
         let id = self.requests.next_id();
         let (username, auth_revision) = (ROOT.to_owned(), self.applier.auth().revision());
@@ -376,7 +377,7 @@ impl SharedNodeState {
         self.now
     }
 
-    /// True if no other member could serve the clients of this one when it stops.
+    /// True if the cluster has only this member, so its clients cannot fail over when it stops.
     pub fn stops_alone(&self) -> bool {
         self.members().len() == 1 && !self.bugs().stops_slowly
     }
@@ -395,8 +396,9 @@ impl SharedNodeState {
             && self.members().iter().any(|member| member.id == self.config.member_id)
     }
 
-    /// A request sent to a previous leader is lost if it is still unapplied once all entries of earlier terms are
-    /// applied. Returns the deadline up to which requests must be abandoned for this reason, once per leader.
+    /// Once per leader change, returns a cutoff: pending requests with a deadline up to it were sent to a previous
+    /// leader, and are lost. `None` until all entries of earlier terms are applied, and an election timeout has
+    /// passed.
     pub(super) fn take_lost_until(&mut self) -> Option<Monotonic> {
         let is_settled = self.applied_term == self.raft.term() && self.committed.is_empty();
         let transit = self.config.election_timeout;
@@ -404,8 +406,7 @@ impl SharedNodeState {
         Some(since + self.request_timeout())
     }
 
-    /// The rejection for an abandoned request. A stopping member abandons requests early if it cannot get their
-    /// results.
+    /// `Stopped` during shutdown, when requests that cannot complete are abandoned early, and otherwise `TimedOut`.
     pub(super) fn timed_out_or_stopped(&self) -> RequestRejection {
         if self.stop == StopState::No { RequestRejection::TimedOut } else { RequestRejection::Stopped }
     }

@@ -96,7 +96,8 @@ impl CorruptionChecker {
         next.filter(|_| self.running.is_none())
     }
 
-    /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
+    /// True if no startup comparison with the peers' data is required, or it has passed. Otherwise starts that
+    /// comparison, unless one is running.
     pub(super) fn may_serve(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher) -> bool {
         // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
@@ -134,8 +135,9 @@ impl CorruptionChecker {
         }
     }
 
-    /// True if a CORRUPT alarm calls for a comparison now, in which case the next one is scheduled with
-    /// exponential backoff. Resets that schedule while there is no alarm that this member could repair.
+    /// True if a CORRUPT alarm is active and the next comparison for self-repair is due; the one after it is then
+    /// scheduled with exponential backoff. Resets the backoff if there is no alarm or this member cannot repair
+    /// itself.
     #[inline]
     fn is_due_for_alarm(&mut self, core: &SharedNodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
@@ -152,8 +154,8 @@ impl CorruptionChecker {
         at <= core.now
     }
 
-    /// Starts a comparison. Compactions use their known hashes. The others first request this member's hash: of
-    /// the current revision (0), or of the middle of the range that is being bisected.
+    /// Starts a comparison. For `Compactions` the local hashes are already known. Otherwise this first requests the
+    /// local hash of the current revision, or during a bisection that of the middle of the range.
     fn begin(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher, what: ComparedData) {
         let taken = hashes.compaction_hashes().iter().filter(|hash| hash.revision > self.same_at);
         let earlier = taken.filter(|_| what == ComparedData::Compactions).copied().collect();
@@ -181,7 +183,7 @@ impl CorruptionChecker {
         }
     }
 
-    /// Requests the other members' hashes of the revision for which this member has the hash `own`.
+    /// Sends a HashKV query for `own.revision` to all other members, to compare their hashes with `own`.
     pub(super) fn compare(&mut self, core: &mut SharedNodeState, own: HistoryHash) {
         let awaited =
             core.query_others(QueryOrigin::Comparison, &PeerQuery::HashKv { revision: own.revision });
@@ -216,9 +218,10 @@ impl CorruptionChecker {
         }
     }
 
-    /// Acts on a comparison once all members have responded, and reports each difference. An outvoted member stops
-    /// in order to be repaired. Otherwise the result decides startup, raises the CORRUPT alarm, or during an alarm
-    /// clears it or narrows the bisection.
+    /// Decides a comparison once all members have responded, and reports each difference. A member that
+    /// `is_outvoted` at startup or during an alarm stops in order to be repaired. Otherwise a startup check allows
+    /// or blocks serving, a periodic one may raise the CORRUPT alarm, and one during an alarm may clear it or
+    /// narrow the bisection.
     pub(super) fn evaluate(&mut self, core: &mut SharedNodeState) {
         let running = self.running.as_mut().expect("only a comparison asks for this");
         let (what, own) = (running.what, running.own_hash());
@@ -287,8 +290,8 @@ impl CorruptionChecker {
         }
     }
 
-    /// Raises alarms for the minority if the hashes of a compaction differ. If they are equal but some are
-    /// missing, goes on to an earlier compaction.
+    /// Evaluates the hashes of one compaction. If they differ, raises the CORRUPT alarm for the minority. If they
+    /// are equal but some are missing, compares the next older compaction.
     fn check_compaction(&mut self, core: &mut SharedNodeState) {
         let running = self.running();
         if running.is_vague {
@@ -324,8 +327,8 @@ impl CorruptionChecker {
     }
 }
 
-/// The number of other voters with this hash. Only those of this release count, because a difference between
-/// releases is not corruption.
+/// The number of other voters that returned `hash`. Only those that run this release of etchd count, because a
+/// difference between releases is not corruption.
 fn votes_for(core: &SharedNodeState, running: &RunningComparison, hash: u32) -> usize {
     let own = running.own_hash();
     let agrees = |theirs: PeerHash| is_comparable(&own, &theirs.1) && theirs.1.hash == hash;
@@ -333,7 +336,8 @@ fn votes_for(core: &SharedNodeState, running: &RunningComparison, hash: u32) -> 
     of_release.filter(|(_, theirs)| theirs.is_some_and(agrees)).count()
 }
 
-/// True if this member may repair itself, because a majority of all voters agrees on another hash.
+/// True if self-repair is on, a majority of all voters agrees on a hash other than this member's, and no voter of
+/// another release has returned a hash.
 fn is_outvoted(core: &SharedNodeState, running: &RunningComparison) -> bool {
     if core.bugs().follows_alarm {
         return core
@@ -374,8 +378,8 @@ fn first_corrupt_member(running: &RunningComparison, present: (Revision, Revisio
     responses.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
 }
 
-/// The members whose hash differs from that of the majority. If there is no majority, the result is 0, which
-/// stands for all members.
+/// The ids in `hashes` (member id, hash) whose hash differs from that of a majority of all `members`. Without a
+/// majority it returns `[0]`, the id that stands for all members.
 fn minority(hashes: &[(u64, u32)], members: usize) -> Vec<u64> {
     let count = |hash| hashes.iter().filter(|(_, other)| *other == hash).count();
     match hashes.iter().find(|(_, hash)| count(*hash) > members / 2) {

@@ -60,7 +60,8 @@ impl DataAge {
         }
     }
 
-    /// Handles the end of a request. `requested` is the time at which it was made, if its index is now applied.
+    /// Handles the end of a ReadIndex request. `requested` is the time at which it was made if its index is now
+    /// applied, and `None` if it failed.
     pub(crate) fn note_response(&mut self, core: &mut SharedNodeState, requested: Option<Monotonic>) {
         self.open -= 1;
         let requested =

@@ -38,6 +38,7 @@ struct LeaderSilence {
 }
 
 impl ForeignLeader {
+    /// True while this sole voter rejects clients, because it hears from another leader of its cluster.
     pub(super) fn is_superseded(&self) -> bool {
         self.silence.is_some()
     }
@@ -73,8 +74,8 @@ impl ForeignLeader {
         }
     }
 
-    /// Ends the exemption of a restored member once it has a second voter, and lets a superseded member serve
-    /// again after `SILENT_ELECTIONS` silent election timeouts.
+    /// Lets a superseded member serve again once the other leader has been silent for `SILENT_ELECTIONS` election
+    /// timeouts. Also clears `is_restored` once the cluster has a second voter.
     pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         // Before it is ready, the member may be replaying the membership from before the restore.
         if core.policy.is_restored && core.is_ready() && !core.raft.is_sole() {
@@ -94,9 +95,9 @@ impl ForeignLeader {
     }
 }
 
-/// Stops a follower that has reached its leader's term and is still the sole voter. The entry that made the leader
-/// a voter came earlier, so this member has a different one at that index. Raft misses that if both sides have led
-/// a term with the same number.
+/// Sets the fatal error `Diverged` if this follower has applied an entry of the current term and is still the sole
+/// voter. The entry that made the leader a voter came earlier, so this member has a different one at that index.
+/// Raft misses that if both sides have led a term with the same number.
 pub(super) fn check_history(core: &mut SharedNodeState) {
     // The entries of term 1 add the first members one by one.
     if !core.leads()

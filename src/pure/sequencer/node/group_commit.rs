@@ -17,8 +17,8 @@ const UNCOMMITTED_MIN: u64 = 3;
 /// This many proposals are worth a message of their own.
 const PROPOSALS_MAX: usize = 32;
 
-/// The latest time until which the queued proposals wait, or `None` if there are none or they need not wait.
-/// `writing_since` is the start of the WAL write in flight.
+/// The deadline until which the leader holds queued proposals back to batch them; `None` if there are none, or they
+/// should be proposed now. `writing_since` is the start of the WAL write in flight.
 pub(super) fn waits_until(core: &SharedNodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {
@@ -28,6 +28,8 @@ pub(super) fn waits_until(core: &SharedNodeState, writing_since: Option<Monotoni
     end_of_wait(core.requests.queued(), uncommitted, began, core.now)
 }
 
+/// The end of the batching window for a WAL write that started at `began`. `None` if the window has passed, or if
+/// batching does not pay for these numbers of queued proposals and uncommitted entries.
 fn end_of_wait(proposals: usize, uncommitted: u64, began: Monotonic, now: Monotonic) -> Option<Monotonic> {
     let pays = (1..PROPOSALS_MAX).contains(&proposals) && uncommitted >= UNCOMMITTED_MIN;
     Some(began + WAIT).filter(|end| pays && now < *end)

@@ -58,8 +58,8 @@ impl KeySpaceHasher {
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }
 
-    /// Starts the hash of a compaction from `previous` to `revision`, unless one is in progress. Otherwise a
-    /// client that compacts constantly would cause a walk over all keys each time.
+    /// Starts hashing a compaction from `previous` to `revision`. It is skipped if an earlier one is still being
+    /// hashed, so that a client that compacts constantly does not cause a walk over all keys each time.
     pub(super) fn compacted(&mut self, previous: Revision, revision: Revision) {
         if self.taking.is_none() {
             self.taking = Some(CompactionHashWalk::new(previous, revision));
@@ -89,7 +89,7 @@ impl KeySpaceHasher {
         self.taking.is_some() || !self.requested.is_empty()
     }
 
-    /// True if a cleaner that has work has to wait.
+    /// True if cleaning must wait: a hash is being computed, or one is queued and it is not the cleaner's turn.
     pub(super) fn holds_cleaner_up(&self) -> bool {
         self.taking.is_some()
             || self.walk.is_some()
@@ -149,7 +149,7 @@ impl KeySpaceHasher {
     }
 }
 
-/// The response to another member. `present` is the current revision of this member.
+/// Converts a hash result to the response to a peer's HashKV query. `present` is this member's current revision.
 pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse {
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     match found {
@@ -159,8 +159,8 @@ pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse 
     }
 }
 
-/// The response during a snapshot install. The old state is no longer the cluster's: if a compaction has left no
-/// key, the comparing member could get a different hash from it, as with etcd.
+/// The response to a peer's HashKV query during a snapshot install: the "compacted" error. The old state is no
+/// longer the cluster's: if a compaction has left no key, its hash could differ from the peer's, as with etcd.
 pub(super) fn response_during_install() -> PeerResponse {
     response_of(Err(OutOfReach::Compacted), 0)
 }

@@ -70,7 +70,7 @@ impl InstallProgress {
         (self.generation, install)
     }
 
-    /// True while completing file jobs still belong to the old WAL or checkpoint.
+    /// True while the install waits for the I/O on the old WAL and checkpoint to finish.
     pub(super) fn is_draining(&self) -> bool {
         matches!(self.stage, Some(InstallStage::Draining(_)))
     }
@@ -95,12 +95,14 @@ impl InstallProgress {
         self.load(core);
     }
 
+    /// Asks the event loop to install and load the accepted snapshot.
     fn load(&mut self, core: &mut SharedNodeState) {
         self.stage = Some(InstallStage::Loading);
         core.effects.push_back(NodeEffect::InstallSnapshot { has_old_state: !self.has_no_data });
     }
 
-    /// Takes the new state, or drops the old one if the new one did not fit next to it.
+    /// Handles the result of loading the snapshot. `None` means that it did not fit beside the old state, which is
+    /// then dropped so that loading can be retried.
     pub(super) fn loaded(
         &mut self,
         core: &mut SharedNodeState,
@@ -174,7 +176,8 @@ impl InstallProgress {
         None
     }
 
-    /// Passes a replaced state without views to the background thread, once that has freed the previous one.
+    /// Sends one replaced state that has no views left to the background thread to be freed, unless that thread is
+    /// still freeing the previous one.
     #[cold]
     fn free_replaced(&mut self, core: &mut SharedNodeState) {
         self.freeing.take_if(|freeing| freeing.strong_count() == 0);

@@ -222,7 +222,9 @@ impl LeaderQueries {
 }
 
 impl LeaderServices<'_> {
-    /// Serves the query. Returns false if this member cannot, or not yet.
+    /// Serves the query as the leader, or hands it to the component that will reply. Returns false if it must stay
+    /// queued, because this member does not lead, has not confirmed that or caught up yet, or has spent its work
+    /// budget.
     fn respond(&mut self, core: &mut SharedNodeState, waiting: &PendingLeaderQuery) -> bool {
         let PendingLeaderQuery { recipient, query, came, committed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };

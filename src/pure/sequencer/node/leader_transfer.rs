@@ -73,8 +73,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Chooses among the reachable voters. Writes wait until the successor has the whole log, so it matters most
-    /// that it responds and keeps up.
+    /// The best reachable voter to transfer leadership to; `None` if none suits `reason`. Writes wait until the
+    /// successor has the whole log, so voters that respond and keep up come first.
     fn choose_successor(&self, core: &SharedNodeState, reason: TransferReason) -> Option<MemberId> {
         let has = |voter: &FollowerContact, index: Option<&LogIndex>| {
             voter.is_responsive && index.is_none_or(|index| voter.matched >= *index)
@@ -128,9 +128,9 @@ impl LeaderTransfer {
         self.committed.truncate((LAG_MAX * election_ticks).round() as usize);
     }
 
-    /// Campaigns because the leader is transferring leadership to this member. The leader sends its request only
-    /// once, so it is kept for half an election timeout if this member still has a write or a membership change to
-    /// finish.
+    /// Passes the leader's TimeoutNow message to Raft, so that this member campaigns. The leader sends it only
+    /// once, so if a write or a membership change has to finish first, it is kept for retries for half an election
+    /// timeout.
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
@@ -145,7 +145,8 @@ impl LeaderTransfer {
         taken
     }
 
-    /// Retries the request that [`LeaderTransfer::take_over`] has kept.
+    /// Passes the TimeoutNow message that [`LeaderTransfer::take_over`] has kept to Raft again, or drops it once it
+    /// has expired.
     pub(super) fn retry_take_over(&mut self, core: &mut SharedNodeState) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
@@ -153,8 +154,9 @@ impl LeaderTransfer {
         });
     }
 
-    /// A leader that avoids leading waits at first, because the previous one may be stopping. A failed attempt
-    /// blocks all writes for an election timeout, so attempts back off exponentially.
+    /// True if a voluntary transfer may be attempted. The first waits an election timeout, because the previous
+    /// leader may be stopping. Later ones back off exponentially, because a failed one blocks all writes for an
+    /// election timeout.
     fn has_led_long_enough(&self, core: &SharedNodeState) -> bool {
         let (since, doublings) = match self.attempts {
             Some(TransferAttempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
@@ -175,8 +177,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Completes the calls whose target now leads, and fails those with a deadline up to `until`. A stopping
-    /// member does not wait for calls that another one has superseded.
+    /// Replies to the MoveLeader calls whose target now leads, and fails those with a deadline up to `until`.
+    /// During shutdown it fails all the rest as soon as another member leads.
     pub(super) fn end_calls(&mut self, core: &mut SharedNodeState, until: Monotonic) {
         let is_over = core.stop != StopState::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
@@ -203,7 +205,8 @@ impl LeaderTransfer {
         self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
     }
 
-    /// True while other members may still send this stopping one requests that are meant for the leader.
+    /// True while shutdown must wait for its leadership transfer, because peers may still send this member requests
+    /// that are meant for the leader.
     pub(super) fn delays_stop(&self, core: &SharedNodeState, now: Monotonic) -> bool {
         self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
             // The others have learned of the new leader at about the same time, and their last messages are in
@@ -228,15 +231,14 @@ fn transfer(
     Ok(())
 }
 
-/// True if a voter is reachable. One that has just stopped is no longer replicating, because the loss of its
-/// connections makes the leader probe it. One behind a firewall may only have the connections that it opened
+/// True if the leader is replicating to the voter, or has a stream open from it. A voter that has just stopped is
+/// being probed instead of replicated to. One behind a firewall may only have the connections that it opened
 /// itself.
 fn is_reached(core: &SharedNodeState, voter: &FollowerContact) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
-/// False if this member follows no leader and reaches too few voters, so that no request can complete before one
-/// of them returns.
+/// True if requests can still be committed: this member follows a leader, or reaches a quorum of the voters.
 pub(super) fn may_commit(core: &SharedNodeState) -> bool {
     if !core.leads() {
         return core.has_leader() || core.hears_majority();

@@ -129,16 +129,16 @@ impl LeaseExpiry {
         self.keepalives.push((ticket, id));
     }
 
-    /// Rejects the keepalives that wait for revocations if an alarm blocks those. In a corrupt cluster that can
-    /// last indefinitely.
+    /// Rejects the keepalives that wait for a lease to be revoked, if an alarm now blocks revocations. In a corrupt
+    /// cluster that can last indefinitely.
     pub(super) fn alarms_changed(&mut self, core: &mut SharedNodeState) {
         if core.applier.alarms().change_error().is_some() {
             self.keepalives.drain(..).for_each(|(ticket, _)| core.reject(ticket, RequestRejection::Corrupt));
         }
     }
 
-    /// Extends all leases, because this member has not handled clients for this long, and keepalives that arrived
-    /// in time may still be queued. Overlapping stalls count once.
+    /// Extends all leases by up to `time`, the duration of a stall until `now` in which keepalives could not be
+    /// processed. Those that arrived in time may still be queued. Overlapping stalls count once.
     pub(super) fn extend_for_stall(&mut self, time: Duration, now: Monotonic) {
         let since_last = now.since(std::mem::replace(&mut self.stalled_until, now));
         if let Some(deadlines) = &mut self.deadlines {
@@ -146,9 +146,9 @@ impl LeaseExpiry {
         }
     }
 
-    /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow. That
-    /// counts as a stall only if keepalives are queued behind the writes of their connections. For the clients of
-    /// other members, a long backlog in the log is the only sign of that.
+    /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow and may be
+    /// delaying keepalives. That is assumed if backpressure holds a local connection with keepalives, or if the log
+    /// has a long backlog, which is the only sign of it for the clients of other members.
     pub(super) fn note_write(&mut self, core: &SharedNodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
@@ -178,8 +178,8 @@ impl LeaseExpiry {
         self.listers.push_back(ticket);
     }
 
-    /// Serves as many of those requests as a turn's work budget allows, and returns true if some are left. The ids
-    /// are sorted by deadline if this member knows the deadlines.
+    /// Serves queued requests for the ids of all leases, up to a turn's work budget. Returns true if some are left.
+    /// The ids are sorted by deadline if this member knows the deadlines.
     pub(super) fn list_ids(&mut self, core: &mut SharedNodeState) -> bool {
         let mut work = WorkBudget::new(LEASE_LIST_UNITS);
         while !work.is_spent()

@@ -47,7 +47,7 @@ impl ListCheck {
         self.send_at
     }
 
-    /// True until the list is confirmed, if it needs that.
+    /// True while this member's member list still has to be confirmed by its peers.
     pub(super) fn is_pending(&self, core: &SharedNodeState) -> bool {
         self.send_at.is_some() || core.doubts_members()
     }
@@ -94,8 +94,8 @@ impl ListCheck {
         core.effects.extend(others.into_iter().map(request));
     }
 
-    /// Lets this member proceed if enough others agree with its list, and ends the check if nothing more can be
-    /// learned.
+    /// Trusts the member list once enough peers have responded without contradicting it. Ends the check once all
+    /// learners and a majority of the voters have.
     fn count_responses(&mut self, core: &mut SharedNodeState) {
         self.disputed = None;
         let conf_state = core.raft.conf_state();
@@ -119,7 +119,9 @@ impl ListCheck {
         }
     }
 
-    /// Checks whether this member merely lacks the entry that explains the difference, and makes it exit if not.
+    /// Handles that the list of `reporter` contradicts the local one about `member`. This member first catches up
+    /// with a linearizable read, in case it only lacks an entry. If the difference outlasts that and the timeout,
+    /// it is fatal.
     fn dispute(
         &mut self,
         core: &mut SharedNodeState,
@@ -140,7 +142,8 @@ impl ListCheck {
         }
     }
 
-    /// Another member, and the member about which its list contradicts that of this one.
+    /// The first contradiction between a peer's member list and the local one, as (the peer, the member in
+    /// dispute).
     fn difference(&self, core: &SharedNodeState) -> Option<(MemberId, MemberId)> {
         // A voter is never demoted, so a single list proves that a member votes, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());

@@ -98,9 +98,9 @@ impl MembershipChanges {
         }
     }
 
-    /// Queues a forwarded change that may have to wait, as if this leader had requested it. Its own removal
-    /// waits for a leadership transfer. A URL update waits for the previous change, because Raft would drop
-    /// it, and its sender does not retry. Returns false if the message is something else.
+    /// On the leader, queues two kinds of forwarded membership change instead of passing them to Raft, and returns
+    /// true for them. The leader's own removal must wait for a leadership transfer. A URL update must wait for the
+    /// previous change, because Raft would drop it, and its sender does not retry.
     pub(super) fn take_forwarded(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
@@ -118,8 +118,8 @@ impl MembershipChanges {
         true
     }
 
-    /// Promotes a learner. The leader proposes this if the learner has enough of the log, or the learner itself
-    /// does.
+    /// Queues the promotion of a learner to voter, or rejects it as `change` does. Called on the leader, or on the
+    /// learner itself.
     pub(super) fn promote(&mut self, core: &mut SharedNodeState, learner: MemberId, waiter: RequestWaiter) {
         let context = context::encode_promotion(learner.0).into();
         let id = core.requests.next_id();
@@ -127,8 +127,9 @@ impl MembershipChanges {
         self.change(core, change, waiter);
     }
 
-    /// Promotes this learner as soon as it has applied everything that is committed now. The learner proposes that
-    /// itself: the leader would accept such a request only from an authorized user, and a member is not a user.
+    /// With `--auto-promote`, starts a linearizable read, after which this learner proposes its own promotion. Does
+    /// nothing while it `lacks_space` (quota or memory). It does not ask the leader, which accepts that request
+    /// only from an authorized user, and a member is not a user.
     pub(super) fn request_promotion(
         &mut self,
         core: &SharedNodeState,
@@ -252,15 +253,15 @@ impl MembershipChanges {
         self.former = None;
     }
 
-    /// Continues as the only member of the cluster, even if the cluster has others. Raft's configuration already
-    /// has no other voter.
+    /// Prepares `--force-new-cluster`: membership changes that are already in the log will not affect Raft, whose
+    /// configuration must already have no other voter.
     pub(super) fn leave_others(&mut self, core: &SharedNodeState) {
         self.former = Some(core.raft.last_index());
     }
 
-    /// Removes the next of the members left behind by `leave_others`. Returns false if none is left. They are
-    /// removed one at a time before this member publishes its attributes. If this member is a learner, it first
-    /// promotes itself.
+    /// For `--force-new-cluster`, queues the removal of one other member, or first this member's promotion if it is
+    /// a learner. Returns false if there is nothing to do. Startup repeats this before it publishes the member's
+    /// attributes.
     pub(super) fn remove_next_former(&mut self, core: &mut SharedNodeState) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
@@ -321,9 +322,9 @@ impl MembershipChanges {
         self.leaves_at.is_some_and(|at| at <= now)
     }
 
-    /// Keeps a removed member running while the only remaining voter requests its vote. That voter has not learned
-    /// that the removal is committed, and could never be elected alone. A message that shows the commit shortens
-    /// the wait again.
+    /// Postpones the exit of this removed member if `message` is a vote request of the only remaining voter. That
+    /// voter has not learned that the removal is committed, and could never be elected alone. A message that shows
+    /// the commit shortens the wait again.
     pub(super) fn adjust_departure(&mut self, core: &SharedNodeState, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;
@@ -358,19 +359,20 @@ fn removes_itself(core: &SharedNodeState, change: &ConfChange) -> bool {
     change.kind == ConfChangeKind::RemoveNode && change.member == core.own_id()
 }
 
-/// True if a learner has nine tenths of the leader's log, which is etcd's condition.
+/// False for a learner that has less than 90 % of the leader's log, which is etcd's condition for promotion.
 fn is_ready_to_vote(core: &SharedNodeState, learner: MemberId) -> bool {
     let has = core.raft.match_index(learner).unwrap_or(LogIndex(0));
     !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
 }
 
-/// When to resend a change, because the leader may have lost it, or had to finish another one first.
+/// When to resend a change that was last sent at `given`. The leader may have lost it, or had to finish another one
+/// first.
 fn send_again_at(core: &SharedNodeState, given: Monotonic) -> Monotonic {
     given + core.config.election_timeout / 2
 }
 
-/// Sends a change to the leader, and resends it if the previous leader may have lost it. That is harmless: the
-/// second of two equal changes has no effect, unless a later change of the same URLs came between them.
+/// Proposes a change unless it is already in flight. A change that may have been lost is resent, which is harmless
+/// because a duplicate has no effect. URL updates are never resent, because a duplicate could undo a later one.
 fn send_to_leader(core: &mut SharedNodeState, transfer: &mut LeaderTransfer, wanted: &mut PendingChange) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {

@@ -11,8 +11,8 @@ const KEY_BYTES: u64 = 130;
 /// The extra bytes per key that startup needs to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
 
-/// The bytes that starting with this store needs beyond what its keys take now: space to sort them, and what an
-/// unfinished cleaning pass has freed.
+/// The memory that a restart would need beyond what the keys take now: space to sort them, plus what an unfinished
+/// cleaning pass has freed.
 pub(super) fn start_bytes(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }
@@ -39,7 +39,7 @@ pub struct MemoryUse {
 }
 
 impl MemoryUse {
-    /// The memory of a process that the kernel kills at its limit.
+    /// A measurement whose `limit` is also its hard limit, at which the kernel kills the process.
     pub fn within(limit: u64, used: u64, budget: Option<u64>) -> MemoryUse {
         MemoryUse { limit, hard_limit: limit, used, budget }
     }
@@ -49,13 +49,13 @@ impl MemoryUse {
         (self.limit / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX).min(self.limit / 4)
     }
 
-    /// The smallest limit that this usage needs.
+    /// The used bytes plus the margin. A lower limit is a shortage.
     pub fn needed(self) -> u64 {
         self.used.saturating_add(self.margin())
     }
 
-    /// The bytes that the data may always take, whatever else fills the memory. Below that, rejecting writes would
-    /// not help.
+    /// The memory that the data is always allowed, however much other consumers use. With less data than this,
+    /// rejecting writes would not help.
     pub fn data_budget_min(self) -> u64 {
         self.limit / 8
     }
@@ -77,8 +77,8 @@ impl MemoryUse {
         bytes.saturating_add(self.used) <= self.budget.unwrap_or(self.limit) / 4 * 3
     }
 
-    /// If startup must leave a checkpoint of `records` bytes and `keys` keys in its files, returns how many bytes
-    /// to read at a time.
+    /// How many bytes startup should read at a time from a checkpoint with `records` bytes and `keys` keys that is
+    /// too large to keep in memory. `None` if it fits, or if records may not be evicted.
     pub fn start_step(self, records: u64, keys: u64) -> Option<u64> {
         (self.budget.is_some() && self.is_tight_for_start(records, keys)).then(|| self.margin() / 4)
     }
@@ -92,7 +92,7 @@ impl MemoryUse {
         if self.budget.is_some() { left.max(self.margin()) / 2 } else { u64::MAX }
     }
 
-    /// The bytes of a dropped state that unread responses may keep while a snapshot is loaded.
+    /// The most bytes of the old state's segments that unread responses may keep alive while a snapshot is loaded.
     pub fn orphans_beside_load(self) -> u64 {
         self.margin() / 4
     }

@@ -251,20 +251,22 @@ impl SequencerNode {
         self.storage.identity()
     }
 
-    /// Makes this member a shadow, with its earlier verdict. This has to be called before the first turn.
+    /// Makes this member a shadow (`--shadow`), which continues from the `verdict` that earlier runs have stored.
+    /// This has to be called before the first turn.
     pub fn start_shadow(&mut self, config: ShadowConfig, verdict: ShadowVerdict) {
         self.core.started_as_shadow = true;
         self.shadow = Some(Box::new(ShadowVerifier::new(config, verdict)));
     }
 
-    /// Resumes the repair whose floor Raft was given. This has to be called before the first turn.
+    /// Resumes the repair from the peers that `marker` describes. Raft must have been created with the marker's
+    /// floor. This has to be called before the first turn.
     pub fn start_repair(&mut self, marker: RepairMarker) {
         self.core.counters.corrupt_files += u64::from(marker.file.is_some());
         self.core.repair = Some(marker);
     }
 
-    /// The marker with which the next start repairs a member that has stopped. `None` if that start would find
-    /// the corruption by itself, or must not repair.
+    /// After a fatal error, the marker to write so that the next start repairs this member from its peers. `None`
+    /// if that start would find the corruption by itself, or must not repair.
     pub fn repair_marker(&self) -> Option<RepairMarker> {
         repair::marker_for(&self.core, self.identity())
     }
@@ -283,7 +285,7 @@ impl SequencerNode {
             std::mem::replace(&mut self.core.config.settings.quota_bytes, quota_bytes) != quota_bytes;
     }
 
-    /// The member's knowledge of itself and its cluster.
+    /// The node's shared state, read-only: its role, leader, members, readiness and counters.
     pub fn status(&self) -> &SharedNodeState {
         &self.core
     }
@@ -389,8 +391,8 @@ impl SequencerNode {
         taken
     }
 
-    /// Handles the message of a snapshot of size `bytes` that is durable. If Raft accepts it, the install begins
-    /// (see [`SharedNodeState::is_installing`]).
+    /// Passes a leader's snapshot message to Raft, once its database of `bytes` bytes is durable. If Raft accepts
+    /// it, the install begins (see [`SharedNodeState::is_installing`]).
     ///
     /// # Errors
     /// Returns an error if the message was not accepted.
@@ -578,8 +580,9 @@ impl SequencerNode {
         }
     }
 
-    /// Calls `measure` if the process's memory is due to be measured. The argument says whether writes are being
-    /// rejected or delayed for lack of memory. Without such calls, memory counts as unlimited.
+    /// If a measurement of the process's memory is due, calls `measure` and updates the memory policy. `measure`
+    /// gets true if writes are being rejected or delayed for lack of memory. Until the first call, memory counts as
+    /// unlimited.
     pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce(bool) -> MemoryUse) {
         if self.storage.wants_memory_measured(&self.core, now) {
             self.core.now = now;
@@ -594,8 +597,9 @@ impl SequencerNode {
         self.storage.log.poll_write(buffer, now)
     }
 
-    /// Makes the next WAL write prove that all earlier writes were durable, if none does yet (see
-    /// [`WalWriter::needs_idle_batch`]), and updates the end mark. Returns true until both are on disk.
+    /// At shutdown, records on disk that the whole WAL is durable, so that corruption at its end is not mistaken
+    /// for a torn write. Writes the end mark, and an empty batch if [`WalWriter::needs_idle_batch`]. Call it until
+    /// it returns false.
     pub fn prove_end(&mut self) -> bool {
         self.storage.log.prove_end(&mut self.core)
     }
@@ -764,8 +768,8 @@ impl SequencerNode {
         }
     }
 
-    /// The state for a member that is too far behind, and its snapshot message. Returns `None` while an entry is
-    /// half applied. The caller must then retry.
+    /// Prepares the snapshot for a member that is too far behind. Returns `message` with the snapshot's metadata
+    /// filled in, and the view to send. `None` while an entry is half applied; the caller must then retry.
     pub fn state_for(&mut self, message: &Message) -> Option<(Message, View)> {
         if self.core.applier.is_busy() {
             return None;
@@ -784,7 +788,7 @@ impl SequencerNode {
         (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
     }
 
-    /// True if a slice of cleaning would find work despite `oldest_pinned` (see [`SequencerNode::clean`]).
+    /// True if [`SequencerNode::clean`] can run now and has cleaning or hashing to do. `oldest_pinned` is as there.
     #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_hashing() || self.storage.wants_cleaning(&self.core, oldest_pinned);
@@ -794,7 +798,7 @@ impl SequencerNode {
             && !self.core.is_installing()
     }
 
-    /// Grows whenever a reader keeps a segment alive that cleaning has replaced.
+    /// A counter of the segments that readers have kept alive after the store replaced them.
     #[inline]
     pub fn orphans_created(&self) -> u64 {
         self.core.applier.store().orphans().created()
@@ -926,7 +930,7 @@ impl SequencerNode {
         }
     }
 
-    /// The due work that pauses while a snapshot is installed, because it would act on the outdated state.
+    /// Runs the timers that act on the replicated state. They pause during a snapshot install, when it is outdated.
     fn run_state_timers(&mut self) {
         let core = &mut self.core;
         self.auto_compactor.turn(core);
@@ -957,7 +961,7 @@ impl SequencerNode {
         }
     }
 
-    /// Passes new requests to Raft, and carries out the results.
+    /// Proposes the queued requests and lease revocations, and carries out all of Raft's effects.
     fn feed_raft(&mut self) {
         self.leases.propose_revokes(&mut self.core);
         if group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none() {
@@ -1237,8 +1241,8 @@ impl SequencerNode {
         }
     }
 
-    /// Times out the requests with a deadline up to `until`. `reject` gets the plain client requests that were
-    /// never proposed.
+    /// Times out the requests with a deadline up to `until`. A `RequestWaiter::Client` whose request never reached
+    /// Raft is failed through `reject`, so that the caller can choose another rejection.
     fn give_up_requests(
         &mut self,
         until: Monotonic,
@@ -1300,7 +1304,8 @@ impl SequencerNode {
         }
     }
 
-    /// Fails linearizable reads. `reject` gets those of clients, with `TimedOut`.
+    /// Fails linearizable reads. For those of clients it calls `reject` with `TimedOut`, which the caller may
+    /// replace.
     fn give_up_reads(
         &mut self,
         readers: Vec<ReadIndexRequester>,
@@ -1318,9 +1323,9 @@ impl SequencerNode {
         }
     }
 
-    /// Proposes this member's attributes if its startup is at the step `reached`, and starts auto-compaction. A
-    /// sole member also proposes the cluster version. If the data must be compared or former members removed
-    /// first, it starts that instead.
+    /// If startup is at the step `reached`, proposes this member's name and client URLs, and starts
+    /// auto-compaction. A sole member also proposes the cluster version. If the data must first be compared with
+    /// the peers', or `--force-new-cluster` must first remove members, it starts that instead.
     fn publish_if(&mut self, reached: StartupSequence) {
         let core = &mut self.core;
         if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {

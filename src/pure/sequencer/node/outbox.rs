@@ -37,9 +37,10 @@ impl MessageOutbox {
         }
     }
 
-    /// True for an acknowledgement that only repeats the last one, in response to a new commit index. It would
-    /// wake the leader for nothing. A leader that missed the last one resends after its next heartbeat, without a
-    /// new commit, and gets a response. Also records the message for the next call.
+    /// True if `message` is an append response that repeats the previous one, and was caused only by a new commit
+    /// index. It would wake the leader for nothing. If the previous one was lost, the leader resends after its next
+    /// heartbeat, without a new commit, and gets a response. Also records `message` and `committed` for the next
+    /// call.
     fn acknowledges_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {

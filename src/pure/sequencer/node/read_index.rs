@@ -87,6 +87,8 @@ impl ReadIndex {
             .min()
     }
 
+    /// True if a reader waits for a round, or `has_led_since` has requested one and the keepalive spacing has
+    /// passed.
     fn needs_round(&self) -> bool {
         self.is_wanted && self.paused_until.is_none() || !self.waiting.is_empty()
     }
@@ -100,8 +102,8 @@ impl ReadIndex {
         self.rounds.iter().any(|round| !round.readers.is_empty()).then(|| newest + ROUND_RETRY)
     }
 
-    /// True if [`ReadIndex::turn`] would begin a round. No timeout reports that when the last open round has
-    /// just ended. Without a leader, the readers wait for one.
+    /// True if [`ReadIndex::turn`] would begin a round now, which requires a known leader. `next_timeout` does not
+    /// cover this when no round is open.
     pub(super) fn is_round_due(&self, core: &SharedNodeState) -> bool {
         self.next_round_at().map_or(self.needs_round(), |at| at <= core.now) && core.has_leader()
     }
@@ -218,15 +220,16 @@ impl ReadIndex {
         self.waiting.drain(..).chain(known).chain(requested).map(|(_, reader)| reader).collect()
     }
 
-    /// Makes keepalives count as frequent if this one has arrived during a round.
+    /// Records a keepalive. If it arrives while a round is open, keepalives count as frequent for `FREQUENT_FOR`,
+    /// which spaces out the rounds that only they need.
     pub(super) fn note_keepalive(&mut self, now: Monotonic) {
         if !self.rounds.is_empty() {
             self.frequent_until = now + FREQUENT_FOR;
         }
     }
 
-    /// True if this member, which believes that it leads, is confirmed to have led at `time` or later. Otherwise
-    /// it requests a round, unless the newest one began after `time` and is still recent.
+    /// True if a quorum has confirmed this member's leadership in a round that began at `time` or later, or it is
+    /// the only member. Otherwise requests such a round, unless a recent one is open.
     pub(super) fn has_led_since(&mut self, core: &SharedNodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
         let is_useless =

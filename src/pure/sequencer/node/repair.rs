@@ -85,7 +85,8 @@ impl SelfRepair {
     }
 }
 
-/// The marker for a repair after the member has stopped, if its files look intact and would not trigger one.
+/// The marker that makes the next start repair this member, if its fatal error is one that startup could not detect
+/// in the files: a hash mismatch, or a lost WAL tail. `None` otherwise, or if no repair is allowed or possible.
 pub(super) fn marker_for(core: &SharedNodeState, identity: WalIdentity) -> Option<RepairMarker> {
     let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
     let (floor, reason) = match error {

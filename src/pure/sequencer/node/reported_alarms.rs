@@ -62,14 +62,16 @@ impl ReportedAlarms {
         self.changed(core, core.applied);
     }
 
-    /// Reports once, when the member has caught up, the alarms that are still active since before the start.
+    /// Reports the alarms that were raised before this process started and are still active. Called when the member
+    /// has caught up.
     pub(super) fn report_old(&mut self, core: &mut SharedNodeState) {
         let old = std::mem::take(&mut self.old);
         old.iter().for_each(|alarm| core.report(NodeReport::AlarmActive(*alarm)));
         self.measure_for(&old, core);
     }
 
-    /// Reports the largest prefixes, now or after a search, if one of these alarms is NOSPACE.
+    /// If one of `alarms` is NOSPACE, starts a search for the key prefixes with the most bytes. If the store is
+    /// unchanged since the last search, reports that result instead.
     pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut SharedNodeState) {
         if self.largest.is_some() || alarms.iter().all(|alarm| alarm.alarm != kind::NO_SPACE) {
             return;
@@ -90,7 +92,7 @@ impl ReportedAlarms {
         self.largest.is_some() && self.wait.is_over()
     }
 
-    /// Continues that search for a slice, and reports its result.
+    /// Runs one slice of the search for the largest prefixes, and reports them when it is complete.
     pub(super) fn turn(&mut self, core: &mut SharedNodeState) {
         let Some(walk) = self.largest.as_mut() else {
             return;

@@ -26,7 +26,8 @@ impl RequestTimeouts {
         self.queue.push_back((deadline, id));
     }
 
-    /// The next request with a deadline up to `until`. It may have been applied meanwhile.
+    /// Removes and returns the id of the next request with a deadline up to `until`. It may have been applied
+    /// meanwhile.
     pub(super) fn take_late(&mut self, until: Monotonic) -> Option<u64> {
         self.queue.front().filter(|(at, _)| *at <= until)?;
         self.queue.pop_front().map(|(_, id)| id)
@@ -44,9 +45,9 @@ impl RequestTimeouts {
         }
     }
 
-    /// Returns, once per leader, the time at which it became known. Requests from before that time are lost unless
-    /// they are applied by now. `is_settled` is true if this member has applied all entries of earlier terms.
-    /// `transit` is how long a request may be in flight to the current leader.
+    /// Once per leader, returns the time at which it became known; requests from before then that are still
+    /// unapplied are lost. `None` until this member has applied all entries of earlier terms (`is_settled`), and
+    /// `transit`, the longest time that a request may be in flight to the leader, has passed.
     pub(super) fn take_settled(
         &mut self,
         is_settled: bool,

@@ -144,14 +144,14 @@ impl PendingRequests {
         self.waiters.len()
     }
 
-    /// Removes the waiters for the entries with which this member publishes itself, because these are
-    /// proposed again.
+    /// Removes the waiters of the startup entries (this member's attributes and the cluster version), because those
+    /// will be proposed again.
     pub(super) fn forget_published(&mut self) {
         self.waiters.retain(|_, (waiter, _)| !matches!(waiter, RequestWaiter::Published));
     }
 
-    /// The next waiter with a deadline up to `until`. The flag is true if there was no leader to send the request
-    /// to. It was then withdrawn, and its client may retry it.
+    /// Removes and returns the next waiter with a deadline up to `until`. The flag is true if Raft had not taken
+    /// its request yet, which is then withdrawn, so that its client can safely retry.
     pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(RequestWaiter, bool)> {
         while let Some(id) = self.timeouts.take_late(until) {
             if let Some(waiter) = self.take_waiter(id) {
@@ -162,7 +162,8 @@ impl PendingRequests {
         None
     }
 
-    /// Removes the chosen requests of clients that Raft has not taken yet, and returns them in order.
+    /// Removes the client requests that Raft has not taken yet and whose ticket `is_chosen`, and returns them in
+    /// order.
     pub(super) fn withdraw(&mut self, is_chosen: impl Fn(Ticket) -> bool) -> Vec<(Ticket, Proposal)> {
         let mut withdrawn = Vec::new();
         self.queue.retain(|(id, payload)| match self.waiters.get(id) {
@@ -221,7 +222,7 @@ impl PendingRequests {
         self.waiters.is_empty() && self.queue.is_empty()
     }
 
-    /// The numbers of requests that wait for entries: this member's own, and keepalives of other members.
+    /// The numbers of requests that wait for their entries, as (this member's own, other members' keepalives).
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn waiting(&self) -> (usize, usize) {
         let is_of_other = |waiter: &&RequestWaiter| {

@@ -89,7 +89,8 @@ struct PendingComparison {
 }
 
 impl PendingComparison {
-    /// The result so far. It can still improve only if the shadow is behind or has a different member list.
+    /// The result from the responses so far. Only `Behind` and `OtherMembers` can still change, as the shadow
+    /// catches up.
     fn finding(&self, core: &SharedNodeState) -> ShadowFinding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
@@ -106,7 +107,7 @@ impl PendingComparison {
     }
 }
 
-/// False for a message that a shadow must not send, which is any proposal but that of its name and addresses.
+/// True if a shadow may send this message. The only proposal that it may forward is its own name and client URLs.
 pub(super) fn may_send(message: &Message) -> bool {
     let is_publication = |payload| {
         log_payload::decode(payload)
@@ -215,15 +216,16 @@ impl ShadowVerifier {
         (began_unix + core.now.since(began)).as_secs()
     }
 
-    /// Takes the hash of the current data. The query is delayed, because a follower may learn the commit index
-    /// only with the next heartbeat.
+    /// Stores the local hash of the current data, and schedules its comparison two heartbeats from now, because a
+    /// follower may learn the commit index only with the next one. `has_keys` is true if a key is live at that
+    /// revision.
     pub(super) fn present_hashed(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
         self.present =
             LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
 
     /// Queues the hash of a compaction, to be compared after the configured delay. A full queue drops its oldest
-    /// hash.
+    /// hash. `has_keys` is true if a key is live at that revision.
     pub(super) fn compaction_hashed(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
         if self.compactions.len() == WAITING_MAX {
             self.compactions.remove(0);
@@ -234,8 +236,8 @@ impl ShadowVerifier {
         }
     }
 
-    /// Starts a comparison with all voters, or for the current data (`is_of_present`) with only one follower at
-    /// first.
+    /// Starts comparing `own` with the voters' hashes. For a compaction, all voters are queried. For the current
+    /// data (`is_of_present`), which etcd must hash first, only one follower is queried at first.
     fn compare(&mut self, core: &mut SharedNodeState, own: OwnHash, is_of_present: bool) {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
@@ -383,9 +385,10 @@ impl ShadowVerifier {
         }
     }
 
-    /// Schedules the next comparison of the current data. It substitutes for compactions that can't be compared:
-    /// older releases of etcd store no hashes, and newer ones lose them at a restart. The flags describe the
-    /// comparison that has just ended; an undecided one brings the next one sooner.
+    /// Schedules the next comparison of the current data, after any comparison has ended. `is_of_present` is true
+    /// if that one was of the current data, too; unless it `is_decided`, the next comes sooner. These comparisons
+    /// stand in for those of compactions, whose hashes older releases of etcd do not store, and newer ones lose at
+    /// a restart.
     fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {
@@ -414,7 +417,7 @@ impl ShadowVerifier {
         }
     }
 
-    /// Handles the end of a write. One that failed for lack of space is retried later.
+    /// Handles the end of the write of the verdict file. If the disk was full, the write is retried later.
     pub(super) fn written(&mut self, core: &mut SharedNodeState, result: Result<(), NoSpace>) {
         self.is_writing = false;
         if result.is_err() {
@@ -428,8 +431,8 @@ fn voters(core: &SharedNodeState) -> impl Iterator<Item = MemberId> {
     core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
 }
 
-/// The revision to request from the voters. For their compact revision they would return the hash that the
-/// compaction has stored, or an error, so the current revision (0) is requested instead.
+/// The revision to put in the HashKV query for `own`. If `own` is at the compact revision, this is 0 (the current
+/// revision), because for the compact revision the voters would return the compaction's stored hash, or an error.
 fn requested_revision(own: HistoryHash) -> Revision {
     if own.revision == own.compact_revision { 0 } else { own.revision }
 }

@@ -17,8 +17,8 @@ impl MemberTokens {
         MemberTokens(tokens)
     }
 
-    /// Invalidates the tokens that the entries skipped by a snapshot would have invalidated. `before` is the old
-    /// state.
+    /// After a snapshot install, invalidates the tokens of users who were deleted or changed their password since
+    /// the old state `before`, or all tokens if authentication is now off.
     pub(super) fn state_replaced(&mut self, core: &SharedNodeState, before: &AuthState) {
         let auth = core.applier.auth();
         if !auth.is_enabled() {

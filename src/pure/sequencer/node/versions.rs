@@ -74,8 +74,8 @@ impl PeerVersions {
     }
 }
 
-/// The operation to propose, given the other members' versions: the next cluster version, or the end of a
-/// downgrade. The end of a downgrade is also reported.
+/// The operation to propose, given the other members' versions: a new cluster version, or the end of a downgrade,
+/// which is also reported. `None` if nothing has to change.
 pub(super) fn next_version_operation(
     core: &mut SharedNodeState,
     others: &[(MemberId, MajorMinor)],

@@ -112,7 +112,7 @@ pub struct View {
 }
 
 impl View {
-    /// True for a learner that serves only what etcd's learners serve.
+    /// True for a learner without `--learner-serves`, which rejects most client requests, as etcd's learners do.
     pub fn rejects_clients(&self) -> bool {
         self.is_learner && !self.serves_as_learner
     }

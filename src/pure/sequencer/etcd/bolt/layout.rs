@@ -99,7 +99,8 @@ impl<K: BoltKey> PagePacker<K> {
         self.next_page
     }
 
-    /// Adds the next pair. Returns the pages that were completed before it, in page number order.
+    /// Adds the next pair. Returns the pages that were completed before it, in page number order. `key` is called
+    /// only for the first pair of a leaf.
     pub(crate) fn add(
         &mut self,
         key: impl FnOnce() -> K,
@@ -122,8 +123,8 @@ impl<K: BoltKey> PagePacker<K> {
         complete
     }
 
-    /// Ends the current bucket. Returns its root and its last pages. A small one is stored inline, and has no
-    /// pages.
+    /// Ends the current bucket, and returns its root and its remaining pages. A bucket of at most a quarter page is
+    /// stored inline, and has no pages.
     pub(crate) fn end(&mut self) -> (BucketRoot, Vec<PackedPage<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
@@ -136,7 +137,8 @@ impl<K: BoltKey> PagePacker<K> {
         (BucketRoot::Page(root), complete)
     }
 
-    /// Ends the current bucket. Returns its root page, and the last pages, which are now complete.
+    /// Ends the current bucket, which gets its own pages however small it is. Returns the number of its root page,
+    /// and its remaining pages.
     pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<PackedPage<K>>) {
         let mut complete = Vec::new();
         let first = self.first.take();
@@ -160,8 +162,8 @@ impl<K: BoltKey> PagePacker<K> {
         (root, complete)
     }
 
-    /// Adds a page to the branch of a level. If that branch is full, it is complete and is added to the
-    /// branch above it in the same way.
+    /// Adds `child`, a page's first key and number, to the open branch at `level`. If that branch is full, it is
+    /// pushed to `complete` and added to the level above in the same way.
     fn add_child(&mut self, level: usize, mut child: (K, u64), complete: &mut Vec<PackedPage<K>>) {
         for level in level.. {
             if level == self.branches.len() {
@@ -184,6 +186,7 @@ impl<K: BoltKey> PagePacker<K> {
         }
     }
 
+    /// Assigns the current leaf its page number, pushes it to `complete`, and returns the number.
     fn end_leaf(&mut self, complete: &mut Vec<PackedPage<K>>) -> u64 {
         let bytes = std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES);
         let id = self.allocate(bytes);
@@ -191,6 +194,7 @@ impl<K: BoltKey> PagePacker<K> {
         id
     }
 
+    /// Assigns `branch` its page number, pushes it to `complete`, and returns the number.
     fn end_branch(&mut self, branch: OpenBranch<K>, complete: &mut Vec<PackedPage<K>>) -> u64 {
         let id = self.allocate(branch.bytes);
         complete.push(PackedPage::Branch { id, children: branch.children });

@@ -107,8 +107,8 @@ pub struct TransactionId {
     pub checksum: u64,
 }
 
-/// The size of a database according to its first meta page, given its first bytes. It is `None` if they hold
-/// no intact meta page. The file may turn out to be longer.
+/// The database size that the first meta page declares, given the `first` bytes of the file. `None` if they hold no
+/// intact meta page. The file may turn out to be longer.
 pub fn announced_bytes<'a>(first: impl Iterator<Item = &'a u8>) -> Option<u64> {
     let meta = MetaPage::at(&first.take(super::PAGE_BYTES).copied().collect::<Vec<u8>>(), 0).ok()?;
     meta.pages.checked_mul(meta.page_bytes)
@@ -170,7 +170,7 @@ impl<'a> BoltDatabase<'a> {
         Ok(buckets)
     }
 
-    /// The bucket that an element represents; `None` if it is not a bucket.
+    /// Opens the bucket that an element of the root bucket describes; `None` if the element is not a bucket.
     fn bucket_of(&self, element: &LeafElement<'a>) -> Option<Result<BucketPairs<'a>, BoltError>> {
         let header = element.value.get(..BUCKET_HEADER_BYTES).filter(|_| element.is_bucket)?;
         let root = match u64_at(header, 0) {
@@ -339,8 +339,8 @@ struct LeafElements<'a> {
 }
 
 impl<'a> LeafElements<'a> {
-    /// The next element in key order. `leave` gets the byte range of each page that the walk has finished with.
-    /// That excludes the root, which may be inline in another page.
+    /// The next element in key order. Calls `leave` with the file range of each page that has been read completely,
+    /// except for the root, which may be inline in another page.
     fn next(&mut self, mut leave: impl FnMut(Range<u64>)) -> Result<Option<LeafElement<'a>>, BoltError> {
         while let Some(frame) = self.open.last_mut() {
             let (page, number) = (frame.page, frame.next);
@@ -441,7 +441,7 @@ impl<'a> BucketPairs<'a> {
         self.next_leaving(drop)
     }
 
-    /// Like [`BucketPairs::next`]. `leave` gets the byte ranges of the pages that no later pair needs.
+    /// Like [`BucketPairs::next`], and calls `leave` with the file range of each page that no later pair needs.
     ///
     /// # Errors
     /// As for [`BucketPairs::next`].

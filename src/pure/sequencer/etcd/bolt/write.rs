@@ -130,7 +130,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         bytes_max - left
     }
 
-    /// True if there is nothing to take, so the next pair may be added.
+    /// True if no output is waiting for `take`, so the next pair may be added.
     pub fn is_empty(&self) -> bool {
         self.output.is_empty()
     }
@@ -140,7 +140,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         self.finished && self.is_empty()
     }
 
-    /// The values that were added and not taken yet, apart from those that were copied.
+    /// The large values that are still waiting to be written. Small ones were copied, and are not included.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.output.iter_mut().chain(&mut self.leaf.data).filter_map(|piece| match piece {
             FilePiece::Bytes(_) => None,
@@ -264,8 +264,8 @@ fn branch_page(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
     page
 }
 
-/// One of the two meta pages. bbolt uses the one with the higher transaction and writes the next transaction
-/// to the other.
+/// Encodes meta page `number` (0 or 1), which is also its transaction id. bbolt uses the page with the higher id,
+/// and writes the next transaction to the other.
 fn meta_page(layout: &FileLayout, number: u64) -> Vec<u8> {
     let mut page = page_header(number, META, 0, PAGE_BYTES);
     for field in [MAGIC, VERSION, length_u32(PAGE_BYTES), 0] {

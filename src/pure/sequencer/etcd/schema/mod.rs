@@ -67,8 +67,7 @@ impl fmt::Display for SchemaError {
 
 impl std::error::Error for SchemaError {}
 
-/// Reads all buckets but the key space. The pairs of the key space are returned without being read; each of
-/// them is a [`KeyRecord`].
+/// Decodes all buckets except `key`, and returns a cursor over that one. Each of its pairs is a [`KeyRecord`].
 ///
 /// # Errors
 /// The file is corrupt, or is not etcd's.

@@ -107,7 +107,8 @@ impl EtcdTables {
         Some(())
     }
 
-    /// The pairs of a bucket in their order in the file. The key space and the leases are not available here.
+    /// Encodes the pairs of a bucket, sorted by key. Panics for the buckets `key` and `lease`, which are written
+    /// pair by pair.
     pub fn pairs(&self, bucket: &str) -> Vec<TablePair> {
         let mut pairs = match bucket {
             "meta" => self.meta_pairs(),
@@ -240,7 +241,7 @@ fn hex(id: u64) -> Vec<u8> {
     format!("{id:x}").into_bytes()
 }
 
-/// Decodes a member and its id.
+/// Decodes a pair of the `members` bucket: a hexadecimal id, and the member as JSON.
 fn member(key: &[u8], text: &[u8]) -> Option<Member> {
     decode_member(member_id(key)?, &[&serde_json::from_slice(text).ok()?])
 }

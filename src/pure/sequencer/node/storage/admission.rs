@@ -42,7 +42,8 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// True while a new leader can't check requests, because nothing is reserved for the entries of previous leaders.
+/// True while memory is tight and a new leader has not yet applied the entries of previous terms. Nothing is
+/// reserved for those, so it cannot admit requests.
 fn awaits_former_entries(core: &SharedNodeState, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
@@ -98,8 +99,9 @@ impl WriteAdmission {
         }
     }
 
-    /// Checks another member's proposals, and reserves their bytes if they fit. Those that need an exact estimate
-    /// are queued and checked one by one, because each can change what the next one needs.
+    /// Checks another member's proposals, and reserves their bytes if they fit. A message with several that need an
+    /// exact estimate gets `Waits`, so that they are queued and checked one by one: each can change what the next
+    /// needs.
     pub(super) fn check_forwarded(
         &mut self,
         core: &SharedNodeState,
@@ -121,8 +123,8 @@ impl WriteAdmission {
         verdict
     }
 
-    /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the
-    /// log.
+    /// The memory reserved for admitted requests. It is at least the size of the uncommitted log, because a request
+    /// that has timed out loses its reservation, but may still be in the log.
     #[inline]
     fn reserved(&self, core: &SharedNodeState) -> u64 {
         if core.bugs().reserves_nothing {
@@ -204,7 +206,8 @@ impl WriteAdmission {
         }
     }
 
-    /// Makes a new leader recheck those of its own requests that it admitted as a follower and could not forward.
+    /// On a new leader with tight memory, moves the client requests that it admitted as a follower but could not
+    /// forward back to the front of the admission queue.
     #[inline]
     pub(super) fn recheck_unproposed_if_memory_is_tight(
         &mut self,
@@ -227,13 +230,14 @@ impl WriteAdmission {
         Some(first)
     }
 
-    /// Puts a request at the front of the queue.
+    /// Puts a request at the front of the queue. `since` is the time at which it was first queued.
     pub(super) fn put_back(&mut self, since: Monotonic, request: AdmissionRequest) {
         self.waiting_bytes += request.bytes();
         self.waiting.push_front((since, request));
     }
 
-    /// True if reservations may have been released since the first request was checked.
+    /// True if requests are queued and entries were applied since the last check, which may have released
+    /// reservations.
     #[inline]
     pub(super) fn has_updates(&self, core: &SharedNodeState) -> bool {
         self.has_waiting() && self.checked_at != core.applied

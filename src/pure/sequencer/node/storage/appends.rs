@@ -28,9 +28,9 @@ pub(super) struct AppendReservations {
 }
 
 impl AppendReservations {
-    /// Truncates an append message to the entries that fit. Returns `None` if nothing useful remains. The leader
-    /// resends the rest, as after a lost message. Memory is reserved for the entries that stay. If the next entry
-    /// does not fit although the whole log is applied, appends are blocked.
+    /// Truncates a leader's append message to the entries that fit in memory, and reserves memory for them. Returns
+    /// `None` if Raft should not get the message at all. The leader resends the rest, as after a lost message. If
+    /// the next entry does not fit even with the whole log applied, appends are blocked until it does.
     pub(super) fn admit(
         &mut self,
         core: &SharedNodeState,
@@ -66,8 +66,8 @@ impl AppendReservations {
         (!message.entries.is_empty() || message.commit.min(kept) > core.raft.committed()).then_some(message)
     }
 
-    /// Cuts the message at the first entry that does not fit. Returns the bytes that the new entries before
-    /// it need, and the bytes that this entry needs.
+    /// Cuts the message before the first new entry that does not fit in memory. Returns the bytes that the kept new
+    /// entries need, and the bytes that the cut entry needs, or `None` if all fit.
     #[cold]
     fn truncate(
         &self,

@@ -98,7 +98,8 @@ impl CheckpointScheduler {
         self.durable = (self.begun_at, self.applied);
     }
 
-    /// Takes over the waiting clients from the checkpoints of a state that was replaced.
+    /// Takes over the clients that were waiting on `former`, the scheduler of the state that a snapshot has
+    /// replaced.
     pub(super) fn inherit(&mut self, former: CheckpointScheduler) {
         self.waiting.extend(former.served.into_iter().chain(former.waiting));
     }
@@ -135,9 +136,9 @@ impl CheckpointScheduler {
         self.lacks_space
     }
 
-    /// The bytes that a new WAL segment must leave free. If the WAL took the space needed to checkpoint the
-    /// records that only it holds, it could never shrink. If the checkpoint does not fit anyway, the WAL has
-    /// priority, because deletes need it.
+    /// The disk space that a new WAL segment must leave free for the next checkpoint, without which the WAL could
+    /// never shrink. It is 0 if a checkpoint would release no WAL, or does not fit anyway: deletes then need the
+    /// WAL more.
     pub(super) fn owed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> u64 {
         if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
@@ -167,8 +168,8 @@ impl CheckpointScheduler {
         self.taken.is_some() || self.writer.is_writing()
     }
 
-    /// The approximate memory that startup would need to hold the WAL: now, and once the latest checkpoint is
-    /// durable.
+    /// The approximate memory that a restart would need to replay the WAL, as (from the last durable checkpoint,
+    /// from the last one that has begun).
     pub(super) fn replayed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
@@ -246,7 +247,7 @@ impl CheckpointScheduler {
         }
     }
 
-    /// True if nothing is left to be written or removed.
+    /// True if no checkpoint is in progress, and the files that the last one has made obsolete are removed.
     fn is_tidy(&self) -> bool {
         self.taken.is_none() && self.writer.is_tidy()
     }

@@ -53,7 +53,8 @@ impl CleanerDriver {
         }
     }
 
-    /// Takes over the waiting clients from the cleaner of a store that was replaced.
+    /// Takes over the clients and the demand for space that were waiting on `former`, the cleaner of a replaced
+    /// store.
     pub(super) fn inherit(&mut self, former: CleanerDriver) {
         (self.compactions, self.defragments) = (former.compactions, former.defragments);
         self.space_demanded = former.space_demanded;
@@ -65,7 +66,7 @@ impl CleanerDriver {
         self.compactions.push((revision, ticket, outcome));
     }
 
-    /// Holds the reply until all dead records are removed.
+    /// Requests a pass that removes all dead records, and holds the client's reply until it has ended.
     pub(crate) fn defragment(&mut self, ticket: Ticket) {
         self.defragments.push(ticket);
     }
@@ -80,7 +81,8 @@ impl CleanerDriver {
         self.space_demanded = true;
     }
 
-    /// Requests such a pass once per compact revision. `None` means that memory is not short.
+    /// Calls `demand_space` once for each new value of `to`, which is the compact revision while memory is short,
+    /// and otherwise `None`.
     pub(super) fn clean_all(&mut self, to: Option<Revision>) {
         self.space_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
@@ -90,7 +92,7 @@ impl CleanerDriver {
         self.is_in_pass() || self.is_forced()
     }
 
-    /// Returns true once after a requested pass has ended.
+    /// Returns true once after the pass that `demand_space` requested has ended.
     pub(super) fn take_space_made(&mut self) -> bool {
         std::mem::take(&mut self.space_made)
     }
@@ -110,7 +112,8 @@ impl CleanerDriver {
         self.pass.is_some()
     }
 
-    /// True if a slice would find work.
+    /// True if there is cleaning to do: a pass is running or awaited, or compacted versions are left that no reader
+    /// pins.
     pub(super) fn wants_slice(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
         let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to

@@ -19,7 +19,8 @@ pub(super) struct Eviction {
 }
 
 impl Eviction {
-    /// Maps the oldest segment in memory that has a durable file, unless another one is being mapped.
+    /// Starts evicting the oldest in-memory segment that has a durable file, by mapping the file over its memory.
+    /// Does nothing while another eviction is in flight.
     pub(super) fn move_oldest(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler) {
         let store = core.applier.store();
         let is_early = |file| core.bugs().maps_early && file + 1 < store.next_file();

@@ -53,12 +53,12 @@ impl WalDriver {
         }
     }
 
-    /// Stops writing to this WAL, which a snapshot replaces.
+    /// Stops writing to this WAL, which a snapshot replaces. Further appends are queued until `replace`.
     pub(super) fn close(&mut self) {
         self.queued = Some(Vec::new());
     }
 
-    /// Continues in the WAL that follows the snapshot.
+    /// Switches to the new WAL that follows the snapshot, and appends what was queued since `close`.
     pub(super) fn replace(&mut self, core: &mut SharedNodeState, writer: WalWriter) {
         let queued = std::mem::replace(self, WalDriver::new(writer)).queued.expect("the old WAL was closed");
         queued.into_iter().for_each(|persist| self.append(core, persist));
@@ -110,8 +110,8 @@ impl WalDriver {
         }
     }
 
-    /// Requests the segments that the WAL will need. `owed` returns the disk bytes that a new one must leave free.
-    /// Also starts the idle timer if an empty batch is needed.
+    /// Starts the jobs that create the WAL's next segments. `owed` returns the disk bytes that a new one must leave
+    /// free. Also starts the idle timer if an empty batch is needed.
     pub(super) fn request_segments(
         &mut self,
         core: &mut SharedNodeState,
@@ -199,8 +199,8 @@ impl WalDriver {
         self.writer.handle_write_failed(token)
     }
 
-    /// Updates the end mark and, if needed, writes an empty batch to prove that all earlier writes are durable.
-    /// Returns true until both are on disk.
+    /// At shutdown, writes the final end mark and, if needed, an empty batch, to prove that all earlier writes are
+    /// durable. Returns true while either is still in flight.
     pub(crate) fn prove_end(&mut self, core: &mut SharedNodeState) -> bool {
         let is_marked = self.has_last_mark && self.mark_at.is_none();
         if !is_marked && !self.is_marking && self.queued.is_none() {

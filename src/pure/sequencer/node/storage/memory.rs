@@ -53,7 +53,7 @@ impl RemainingBudget {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
     }
 
-    /// The bytes available for `step` at the time of the measurement.
+    /// The bytes that entries at the stage `step` may take, as of the measurement. `spent` is not subtracted.
     fn for_entry(&self, step: EntryStage) -> u64 {
         match step {
             EntryStage::Append(_) => self.budget.append_max,
@@ -62,21 +62,23 @@ impl RemainingBudget {
         }
     }
 
-    /// Bytes that requests may take if they are admitted now. `is_local` is false for those that another member
-    /// has forwarded.
+    /// The bytes still available to requests that are admitted now. `adds_data` is false for requests such as
+    /// deletes, which may use more of the margin. `is_local` is false for those that another member has forwarded.
     pub(crate) fn for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
     }
 
-    /// Bytes that all unapplied entries may take if a follower appends a put now.
+    /// The bytes that a follower's unapplied entries may need in total, including the one that it is about to
+    /// append.
     pub(crate) fn for_appends(&self, core: &SharedNodeState) -> u64 {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
-    /// An upper bound on the memory that plain requests of size `bytes` need. Returns `None` if too little is left
-    /// after `reserved` bytes, so that they must be decoded for an exact figure.
+    /// A cheap upper bound on the memory that plain requests (see `need::is_plain`) of size `bytes` need. `None` if
+    /// memory is tight or the bound does not fit beside the `reserved` bytes; they must then be decoded for an
+    /// exact figure.
     #[inline]
     pub(crate) fn estimate(&self, bytes: u64, reserved: u64) -> Option<u64> {
         let AdmissionMode::Estimated { reserved_max } = self.budget.admission else { return None };
@@ -221,7 +223,7 @@ impl MemoryPolicy {
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
     }
 
-    /// True if a measurement is due.
+    /// True if a measurement is due. `written` is the current value of `StorageManager::memory_write_counter`.
     pub(super) fn is_due(&self, core: &SharedNodeState, written: u64, now: Monotonic) -> bool {
         self.space.as_ref().is_none_or(|space| {
             written.abs_diff(self.marks.written).max(space.received_bytes)
@@ -379,8 +381,8 @@ impl MemoryPolicy {
             || self.is_exhausted() != (before == MemoryState::Exhausted);
     }
 
-    /// Accounts for received entries or a request of size `bytes`, if they fit. They may use half of the reserve
-    /// that applying entries leaves free.
+    /// True if `bytes` of received entries or requests fit in memory, in which case they are charged to the budget.
+    /// They may use half of the reserve that applying entries leaves free.
     #[inline]
     pub(super) fn may_receive(&mut self, core: &SharedNodeState, bytes: u64) -> bool {
         let Some(space) = &mut self.space else { return true };
@@ -389,7 +391,8 @@ impl MemoryPolicy {
         fits
     }
 
-    /// Notes that the whole log is applied, and that the leader's next entry needs `bytes` and does not fit.
+    /// Blocks appends, because the leader's next entry needs `bytes` and does not fit although the whole log is
+    /// applied.
     pub(super) fn block_append(&mut self, core: &SharedNodeState, bytes: u64) {
         self.blocked =
             Some(BlockedEntry { bytes, step: EntryStage::Append(core.raft.term()), since: core.now });
@@ -401,16 +404,18 @@ impl MemoryPolicy {
         matches!(self.blocked, Some(BlockedEntry { step: EntryStage::Append(_), .. }))
     }
 
-    /// True if a put whose log entry has size `bytes` may be applied. Otherwise it is blocked until the next
-    /// measurement. The reserve covers the version chunk that it may allocate.
+    /// True if there is memory to apply a put whose log entry has size `bytes`. Otherwise it is blocked until a
+    /// measurement shows that it fits. A version chunk that it may allocate is not counted, because the reserve
+    /// covers it.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &SharedNodeState, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, EntryStage::Apply)
     }
 
-    /// Decides whether any other entry may be applied. `has_response` returns whether a client of this member
-    /// waits for it. An entry that does not fit is blocked, and a large response is charged to the budget.
+    /// Decides whether there is memory to apply an entry other than a plain put. `has_response` returns whether a
+    /// client of this member waits for it. An entry that does not fit is blocked, and a large response is charged
+    /// to the budget.
     pub(crate) fn may_apply(
         &mut self,
         core: &SharedNodeState,

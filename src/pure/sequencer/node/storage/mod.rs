@@ -145,7 +145,8 @@ impl StorageManager {
         self.checkpoints.wal_replaced(core);
     }
 
-    /// Continues with the snapshot's checkpoint, whose state the core now has.
+    /// Resets the components for the store and checkpoint of an installed snapshot. Waiting clients are carried
+    /// over.
     pub(super) fn state_replaced(&mut self, core: &SharedNodeState, checkpointer: Checkpointer) {
         // This names every part, so that the compiler reports a new one that is missing.
         let StorageManager {
@@ -243,8 +244,8 @@ impl StorageManager {
         ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
-    /// True if the leader's entries do not fit on disk or in memory. The other members continue without this one,
-    /// and should serve its clients.
+    /// True if this follower has no disk space or memory for the leader's entries. The other members continue
+    /// without it, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &SharedNodeState) -> bool {
         let wal = &self.log.writer;
         let is_wal_full =
@@ -304,16 +305,16 @@ impl StorageManager {
         }
     }
 
-    /// True if forwarded proposals must wait here for the next leader. If Raft held them and this member were
-    /// elected, they would bypass admission.
+    /// True if forwarded proposals must be queued here, because memory is tight and leadership is changing. If Raft
+    /// held them and this member were elected, they would bypass admission.
     fn holds_for_next_leader(&self, core: &SharedNodeState) -> bool {
         core.raft.is_between_leaders()
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
 
-    /// Runs admission for forwarded proposals. If they do not fit, their sender has more memory than this member
-    /// and should lead, so they wait for a leadership transfer. They are `TooLarge` if this member goes on
-    /// leading.
+    /// Runs admission for a peer's proposals. `is_behind_held` is true if earlier requests wait for memory. If they
+    /// do not fit, this tries to transfer leadership to the sender, which has more memory. They then wait, or are
+    /// `TooLarge` if no transfer is in progress.
     fn check_forwarded(
         &mut self,
         core: &mut SharedNodeState,
@@ -337,8 +338,8 @@ impl StorageManager {
         verdict
     }
 
-    /// True if a learner should not request promotion, because as a voter it would reject writes or block those of
-    /// the whole cluster.
+    /// True if this member is over its quota or short of memory. A learner should then not request promotion,
+    /// because as a voter it would reject writes or block those of the whole cluster.
     pub(super) fn is_ineligible_to_vote(&self, core: &SharedNodeState) -> bool {
         !QuotaGate::has_space(core, 0) || self.memory.shortage().is_some()
     }
@@ -704,7 +705,7 @@ impl StorageManager {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
-    /// True if a compaction has left garbage that `oldest_pinned` does not protect.
+    /// True if the cleaner has work that `oldest_pinned` does not prevent, and the memory policy has not paused it.
     pub(super) fn wants_cleaning(&self, core: &SharedNodeState, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
             && self.cleaner.wants_slice(core.applier.store().compact_revision(), oldest_pinned)

@@ -39,7 +39,7 @@ impl QuotaGate {
         core.config.settings.quota_bytes.is_none_or(|quota| total + bytes < quota)
     }
 
-    /// True if the cleaner may find dead bytes. Those of a compaction may not be counted yet.
+    /// True if cleaning may free space: some records are dead, or the cleaner has work left that may find some.
     pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
         bytes.retained < bytes.total || cleaner.wants_slice(core.applier.store().compact_revision(), None)
@@ -53,9 +53,9 @@ impl QuotaGate {
         }
     }
 
-    /// Checks whether the data has become larger than the quota. Other members may have a higher quota than
-    /// this one, and accept writes that do not fit here. As in etcd, this member then raises the alarm. This
-    /// is only checked after a write, so that an operator can clear the alarm and free space.
+    /// Raises the alarm if writes through other members, whose quota may be higher, have exceeded this member's, as
+    /// in etcd. Cleaning is tried first, and a non-voter only warns. This is checked only after a put, so that an
+    /// operator can clear the alarm and free space.
     pub(super) fn turn(&mut self, core: &mut SharedNodeState, cleaner: &mut CleanerDriver) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();

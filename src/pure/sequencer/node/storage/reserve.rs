@@ -70,8 +70,8 @@ impl DiskReserve {
         core.start_job(JobToken::Reserve, FileJob::MakeReserve { bytes });
     }
 
-    /// Releases the reserve because the disk is full. This also applies in `Wanted`: an earlier process may have
-    /// left a reserve that occupies the space this startup needs.
+    /// Deletes the reserve file because the disk is full. It does so even before this process has created one,
+    /// because an earlier process may have left it.
     pub(crate) fn spend(&mut self, core: &mut SharedNodeState) {
         if matches!(self, DiskReserve::Held | DiskReserve::Wanted) {
             *self = DiskReserve::Freeing;

@@ -55,7 +55,8 @@ impl Scrubber {
         if self.is_busy { None } else { self.check_at.min(self.find_at) }
     }
 
-    /// Begins a new pass without pauses between the files. Each job throttles itself.
+    /// Requests a pass without pauses between the files, which replaces a regular pass in progress. Each job
+    /// throttles itself.
     pub(super) fn request(&mut self, now: Monotonic) {
         // Frequent requests must not keep a pass from finishing.
         if self.pause.is_some() {
@@ -153,8 +154,8 @@ impl Scrubber {
     }
 }
 
-/// The size of a revision file, which could be truncated between two records, or the durable bytes of a WAL
-/// segment.
+/// The size to check a file against: the length of a revision file, which could be truncated unnoticed between two
+/// records, or the durable bytes of a WAL segment. `None` for other files.
 fn expected_bytes(file: StoredFile, core: &SharedNodeState, log: &WalDriver) -> Option<u64> {
     match file {
         StoredFile::Checkpoint(FileName::Records(number)) => {

@@ -99,7 +99,8 @@ pub(crate) struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Divides the memory that a measurement has found unused.
+    /// Computes how much memory each consumer may use, from a measurement and the usage that the member can account
+    /// for.
     pub(super) fn new(memory: MemoryUse, usage: AccountedUsage) -> MemoryBudget {
         let margin = memory.margin();
         let evictable = if memory.budget.is_some() { usage.records_in_memory } else { 0 };

@@ -5,7 +5,7 @@
 pub(super) struct Fraction(u64, u64);
 
 impl Fraction {
-    /// Divides first, so that an unlimited amount does not overflow.
+    /// This fraction of `bytes`. It divides first, so that `u64::MAX` does not overflow.
     #[inline]
     pub(super) const fn of(self, bytes: u64) -> u64 {
         bytes / self.1 * self.0
