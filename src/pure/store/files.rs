@@ -35,6 +35,7 @@ impl FileName {
         self.parts().0
     }
 
+    /// The number and the extension of the name.
     fn parts(self) -> (u64, &'static str) {
         match self {
             FileName::Records(number) => (number, "records"),
@@ -111,8 +112,8 @@ impl FileContent {
 /// Files that are synced together.
 pub type SyncBatch = Vec<(FileName, FileContent)>;
 
-/// Takes files until the batch has [`BATCH_FILES_MAX`] of them, or [`BATCH_BYTES`] of segments. It is empty only
-/// if no file is left.
+/// Takes the next files to write and fsync together: at most [`BATCH_FILES_MAX`], and no more once their segments
+/// reach [`BATCH_BYTES`]. The batch is empty only if no file is left.
 pub fn next_batch(files: impl Iterator<Item = (FileName, FileContent)>) -> SyncBatch {
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (name, content) in files.take(BATCH_FILES_MAX) {

@@ -77,7 +77,8 @@ impl WritePacing {
         self.wal_bytes
     }
 
-    /// The scrubber's pause after a read that `took` this long. Nothing waits for the scrubber.
+    /// How long the scrubber pauses after a read that `took` this long. Nothing waits for the scrubber, so it
+    /// pauses much longer while the WAL is being written.
     pub fn scrub_pause(&self, took: Duration, now: Monotonic) -> Duration {
         match self.baseline.filter(|_| now < self.idle_at) {
             // A write overlaps the read if it begins during the read, or less than its own duration earlier.

@@ -111,7 +111,8 @@ impl Cleaner {
         self.cleaned
     }
 
-    /// Prevents the input files of the current rewrite from standing in for its output.
+    /// Forgets which files the rewrite in progress copies from, so that no checkpoint lists them in place of its
+    /// output. Called when a file is corrupt.
     pub(crate) fn distrust_originals(&mut self) {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
@@ -215,8 +216,9 @@ impl Store {
         }
     }
 
-    /// Returns true if the record is dead. First cuts the version list of its key at `up_to`, unless the list is
-    /// long and this pass has already done so. The cut may mark an older record as dead, and remove the key.
+    /// Drops the versions of the record's key that no read at or above `up_to` needs, and returns true if the
+    /// record is dead. That may also mark an older record as dead, and remove the key. A long version list is cut
+    /// only once per pass.
     fn cut_and_check_dead(
         &mut self,
         record: &RecordRef,
@@ -280,9 +282,9 @@ impl Store {
         });
     }
 
-    /// The adjacent segments at the scan's position that fit into one segment, and where the scan resumes. Only
-    /// sealed segments that are sparse or at most a quarter full qualify. If the first one does not, the list is
-    /// empty.
+    /// The next run of adjacent segments that can be merged into one, and the position at which the scan resumes
+    /// (`None` at the end). Only sealed segments that are sparse or at most a quarter full qualify, so the run may
+    /// be empty.
     fn next_rewrite_inputs(
         &self,
         scan: CleaningScan,
@@ -320,8 +322,8 @@ impl Store {
         dead * 100 > share
     }
 
-    /// Copies the next record of the rewrite if it is retained, and makes its slot point to the copy. After the
-    /// last input, ends the rewrite.
+    /// Copies the next record of the rewrite unless it is dead, and points its key's version at the copy. After the
+    /// last input, finishes the rewrite.
     fn rewrite_one(&mut self, work: &mut WorkBudget) {
         let rewrite = self.cleaner.rewrite.as_mut().expect("the caller looked");
         let Some((_, segment)) = rewrite.inputs.get(rewrite.input) else {
@@ -367,7 +369,7 @@ impl Store {
         }
     }
 
-    /// Replaces the inputs by their copy.
+    /// Replaces the rewritten segments with their copy, retires them, and resumes the scan.
     fn rewrite_end(&mut self) {
         let rewrite = self.cleaner.rewrite.take().expect("the caller looked");
         assert_eq!(rewrite.output.spare_capacity(), 0, "what was counted as retained was retained");

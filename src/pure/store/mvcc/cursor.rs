@@ -54,9 +54,9 @@ impl LogCursor {
         }
     }
 
-    /// Returns the first record after the cursor, with its address, if its main revision is at most
-    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record. The slice
-    /// ends only if something has to be fetched, or if a search through a file has spent it.
+    /// Returns the next record with its address and moves past it; `Done(None)` if there is none up to `revision`.
+    /// `end` is the position of the table's last record. Returns `More` only if a record must be fetched from disk,
+    /// or a search through a file has spent the work budget.
     #[inline]
     pub(super) fn next(
         &mut self,
@@ -125,15 +125,15 @@ impl LogCursor {
         SliceStep::Done(slot.as_ref().map(|record| (addr, record)))
     }
 
-    /// Returns the cursor's segment and the offset of its next record there, unless the segment is in a mapped
-    /// file.
+    /// The segment and offset of the cursor's next record. `None` if no segment is left, or it is in a mapped file.
     pub(super) fn place_in_memory(mut self, table: &SegmentTable) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
         Some((buffer, offset))
     }
 
-    /// Returns a segment that has data after the hint's offset, and points the hint at it.
+    /// The segment in which to continue reading, at `self.hint.offset`. It is looked up if the hint is stale or
+    /// used up. `None` at the end of the log.
     #[inline]
     fn buffer(&mut self, table: &SegmentTable) -> Option<Arc<AppendBuf>> {
         let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint)));
@@ -143,8 +143,9 @@ impl LogCursor {
         }
     }
 
-    /// Finds the segment that contains `after`, unless it was read to its end, or else the next one. Points the
-    /// hint at it. `hinted` is the segment of the current hint, whose offset is kept if it is the same one.
+    /// Looks up the segment to read next, and points the hint at it: the one that contains `self.after`, or the
+    /// following one if that was read to its end. `hinted` is the current hint's segment, whose offset is kept if
+    /// it is chosen again.
     fn find_segment(
         &mut self,
         table: &SegmentTable,
@@ -201,7 +202,7 @@ fn offset_after(buffer: &AppendBuf, begin: usize, after: HistoryPosition) -> usi
 pub(super) struct RequiredOffset(usize);
 
 impl RequiredOffset {
-    /// Reads the record at `offset`, unless it has to be fetched first.
+    /// Reads the record at `offset`. Returns `More` if it must first be fetched from disk.
     #[inline]
     pub(crate) fn read(
         &mut self,
@@ -215,8 +216,8 @@ impl RequiredOffset {
         SliceStep::Done(RecordRef::open(buffer, offset))
     }
 
-    /// Requires the record at `offset`, with read-ahead, unless an earlier call has. Returns false if a fetch has
-    /// to come first.
+    /// Passes the record at `offset` and some read-ahead to `WorkBudget::require`, unless an earlier call covered
+    /// it. Returns false if it must first be fetched from disk.
     fn require_record(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
         let mut require = |bytes: usize| {
             let from = self.0.max(offset);

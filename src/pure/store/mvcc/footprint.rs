@@ -84,7 +84,7 @@ impl Store {
         in_memory.map(|(_, segment)| segment.record_bytes()).sum()
     }
 
-    /// The approximate memory that a put needs, after at most `ahead` other transactions.
+    /// The approximate memory that a put will need, if at most `ahead` other transactions are applied before it.
     pub fn put_bytes(&self, key: &[u8], value_bytes: usize, ahead: usize) -> u64 {
         let of_key =
             self.keys.find(key).map_or(bytes_of_key(key.len()), |entry| entry.entry().growth(ahead + 1));

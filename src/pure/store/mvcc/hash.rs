@@ -201,8 +201,8 @@ impl KvView {
     }
 }
 
-/// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known. The search
-/// resumes after the key `visited`, which it updates then.
+/// Returns whether no key is live at `revision`, or `None` if the work budget ran out first. `visited` is then set
+/// to the last key checked, and the next call resumes after it.
 fn has_no_live_key(
     view: &KvView,
     revision: Revision,

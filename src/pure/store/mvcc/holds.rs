@@ -65,7 +65,8 @@ impl GarbageGenerations {
         self.generations.back_mut().expect("there is always a current generation")
     }
 
-    /// A hold for a view of the current state. It begins a new generation if the current one has garbage.
+    /// The reference that a new view keeps to pin the memory that it can reach. Begins a new generation if the
+    /// current one has garbage.
     pub(crate) fn hold(&mut self) -> Arc<GenerationHold> {
         // A new view must not pin memory that was unlinked before it.
         let current = self.current();
@@ -76,13 +77,13 @@ impl GarbageGenerations {
         Arc::clone(&self.current().hold)
     }
 
-    /// Retires garbage that can no longer be reached from the newest state.
+    /// Adds memory that was just unlinked to the current generation. It is released once the existing views are
+    /// gone.
     pub(crate) fn discard(&mut self, garbage: UnlinkedMemory) {
         self.current().garbage.push(garbage);
     }
 
-    /// The list for the nodes that are replaced before the next view is taken. It is empty after
-    /// [`GarbageGenerations::hold`].
+    /// The current generation's list of replaced index nodes. It is empty after [`GarbageGenerations::hold`].
     pub(crate) fn old_nodes(&mut self) -> &mut OldNodes {
         &mut self.current().nodes
     }
@@ -121,7 +122,8 @@ impl GarbageGenerations {
         }
     }
 
-    /// Transfers all remaining memory to the last view, which frees it.
+    /// Called when the store is dropped. Keeps `garbage`, `chains` and the garbage of all generations alive until
+    /// the last view is gone.
     pub(crate) fn leave_to_last_view(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));

@@ -39,9 +39,9 @@ pub(super) struct KeyMap {
 pub(super) struct KeyHash(u64);
 
 impl KeyHash {
-    /// The index of the key's table. A table that is full doubles its memory, so the tables get unequal
-    /// shares of the keys, and the last gets nearly twice as many as the first. They then grow one after the
-    /// other, and the memory of all together is proportional to the number of keys.
+    /// The index of the hash table for this key. The shares are unequal on purpose: the last table gets nearly
+    /// twice as many keys as the first. The tables then double at different times, so their total memory grows in
+    /// proportion to the number of keys.
     pub(crate) fn table(self) -> usize {
         // For x uniform in 0..1 and shares that grow linearly from 1 to 2, the table's relative index is sqrt(1 +
         // 3x) - 1.
@@ -49,7 +49,7 @@ impl KeyHash {
         (((1.0 + 3.0 * x).sqrt() - 1.0) * TABLES as f32) as usize % TABLES
     }
 
-    /// The part of the hash that the table keeps.
+    /// The low 32 bits of the hash, which the table stores with each entry.
     pub(crate) fn kept(self) -> u32 {
         self.0 as u32
     }
@@ -121,8 +121,8 @@ impl KeyMap {
         self.tables[hash.table()].insert_unique(rehash(&item), item, rehash);
     }
 
-    /// The tables in the order of their indexes, so that each can be filled on another thread, and the memory
-    /// for their entries.
+    /// All hash tables in order, so that each can be filled on its own thread, and the pool to allocate their
+    /// entries from.
     pub(crate) fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &MemoryPool) {
         (self.tables.iter_mut().map(KeyTable), &self.pool)
     }

@@ -136,8 +136,8 @@ impl StoreLoader {
         self.add(scanned)
     }
 
-    /// Adds the versions from the segments added since the last call to their keys. This rereads some of their
-    /// records in random order, so mapped segments should still be in the page cache.
+    /// Adds the records of the segments added since the last call to the key map, as versions of their keys. This
+    /// rereads some of the records in random order, so mapped segments should still be in the page cache.
     pub fn gather(&mut self, workers: Workers) {
         let images: Vec<&[u8]> = self.images.iter().map(|image| image.bytes()).collect();
         gather::gather(&mut self.store.keys, std::mem::take(&mut self.notes), &images, workers);

@@ -29,8 +29,8 @@ struct PageCount {
 }
 
 impl PageCountCache {
-    /// The number of live keys in an interval at a revision, if the interval follows a page that was read
-    /// recently.
+    /// The cached number of keys in `keys` at `revision`. It is known only if `keys` is the rest of a list after a
+    /// page that was read recently.
     pub(crate) fn count(&self, revision: Revision, keys: &KeyRange) -> Option<i64> {
         let pages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pages.iter().find(|page| page.revision == revision && page.keys == *keys).map(|page| page.count)

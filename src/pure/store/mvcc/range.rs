@@ -151,7 +151,7 @@ impl RangeWalk {
         self.query.revision
     }
 
-    /// The approximate number of bytes of the references to the records that were found.
+    /// The approximate memory that the walk holds for its results so far, excluding the records in the store.
     pub fn kept_bytes(&self) -> usize {
         let found = match &self.found {
             FoundRecords::InKeyOrder(records) => records.capacity() * size_of::<RecordRef>(),
@@ -219,8 +219,8 @@ impl RangeWalk {
         SliceStep::Done(())
     }
 
-    /// Requires the record of an entry together with those that follow it. Returns false if some have to be
-    /// fetched.
+    /// Calls `require` on the record of `entry`, in one batch with those of the following keys. Returns false if
+    /// some of them must first be fetched from disk.
     fn require_values(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) -> bool {
         let RangeQuery { keys, revision, .. } = &self.query;
         if entry.at(*revision).is_none_or(|version| !version.is_live()) {
@@ -238,8 +238,8 @@ impl RangeWalk {
         !work.must_fetch()
     }
 
-    /// The record of a version. If only keys are read and the record is in a file, a stub without the value is
-    /// built instead.
+    /// The record of a version. If the query needs no values and the record is in a file, builds a stub without the
+    /// value from the index instead, which avoids the disk read.
     #[inline]
     fn record_or_stub(
         &mut self,
@@ -258,8 +258,8 @@ impl RangeWalk {
         }
     }
 
-    /// Spends one slice on counting the interval's keys in the index. At an older revision, a count that the
-    /// previous page has cached is used instead.
+    /// Runs one slice of counting the interval's keys in the index, which precedes the walk. At an older revision,
+    /// a count that the previous page has cached is used instead.
     fn count_first(&mut self, view: &KvView, work: &mut WorkBudget) {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
@@ -281,8 +281,8 @@ impl RangeWalk {
         self.count_known && full
     }
 
-    /// Handles a key if it was live at the revision: collects its record if it passes the filters and more are
-    /// needed, and counts it unless the index has.
+    /// If the key was live at the query's revision, collects its record, unless it is filtered out or enough were
+    /// found. Also counts the key, unless the index has already counted the interval.
     fn visit(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) {
         let Some(version) = entry.at(self.query.revision).filter(KeyVersion::is_live) else {
             return;
@@ -363,8 +363,8 @@ impl RangeWalk {
     }
 }
 
-/// The entries of a walk, which are prefetched in groups together with their records. Most intervals are
-/// short, so the first groups are small unless the walk is known to be long.
+/// Wraps `entries` so that they and their records are prefetched into the CPU cache in groups. Most intervals are
+/// short, so the first groups are small, unless the walk `is_long`.
 fn prefetched<'a>(
     view: &KvView,
     mut entries: impl Iterator<Item = KeyEntry<'a>>,
@@ -429,7 +429,8 @@ impl RankedRecord {
         RankedRecord { record, rank, value: value.start as u32..value.end as u32, descend, ordinal }
     }
 
-    /// `None` if the range is empty, so that other sort targets read no record and compare no bytes.
+    /// The value that breaks ties in `rank`. `None` if it is empty or the query does not sort by value, so that no
+    /// record is read then.
     fn value(&self) -> Option<&[u8]> {
         let Range { start, end } = self.value;
         (start < end).then(|| &self.record.kv_bytes()[start as usize..end as usize])

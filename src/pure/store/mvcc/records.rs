@@ -169,7 +169,8 @@ impl RecordRef {
         record
     }
 
-    /// Refers to the record at `offset`, and reads only its length. A corrupt length yields a corrupt record.
+    /// Refers to the record at `offset`, and reads only its length from the header. An impossible length is
+    /// clamped, and the record then fails its check.
     pub(super) fn unmeasured(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
         let rest = &segment.bytes()[offset..];
         let length = (u32_at(rest, 0) as usize).clamp(HEADER_BYTES, rest.len());
@@ -249,7 +250,8 @@ impl RecordRef {
         self.segment.is_in_file() && self.start.load(Ordering::Relaxed) & CHECKED == 0
     }
 
-    /// Announces that the record is about to be read. See [`WorkBudget::require`].
+    /// Tells `work` that the record is about to be read, so that it can request a fetch from disk instead of
+    /// blocking. See [`WorkBudget::require`].
     #[inline]
     pub fn require(&self, work: &mut WorkBudget) {
         work.require(&self.segment, self.offset()..self.offset() + self.length as usize);
@@ -262,7 +264,7 @@ impl RecordRef {
         prefetch::far_lines(start, bytes_max.min(self.length as usize));
     }
 
-    /// The segment that this reference keeps alive, if the store no longer needs it.
+    /// `Some` if the store has dropped this record's segment, so that only readers keep it alive.
     #[inline]
     pub fn orphan(&self) -> Option<&Orphan> {
         self.segment.orphan()
@@ -278,8 +280,8 @@ impl RecordRef {
         }
     }
 
-    /// Moves on to the next record of a segment in memory, if its main revision is at most `last`, and returns
-    /// its position.
+    /// Moves this reference to the next record of its segment, and returns that record's position. `None`, without
+    /// moving, if there is none up to the revision `last`, or the segment is in a file.
     #[inline]
     pub(super) fn advance(&mut self, last: Revision) -> Option<HistoryPosition> {
         let successors = self.successors();
@@ -294,7 +296,8 @@ impl RecordRef {
         Some(position)
     }
 
-    /// The position, address and key of this record, which is at `addr`, and of those that `advance` reaches.
+    /// The position, address and key of this record, which is at `addr`, and of the following records of its
+    /// segment up to the revision `last`. If the segment is in a file, only this record is returned.
     pub(super) fn with_successors(
         &self,
         addr: RecordAddress,
@@ -417,7 +420,7 @@ impl RecordRef {
     }
 }
 
-/// Requires as many of the records as fit in one fetch, and returns their number.
+/// Calls `require` on the first records, as many as fit in one fetch from disk, and returns their number.
 pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut WorkBudget) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
@@ -450,7 +453,8 @@ impl RecordArena {
         RecordRef::at(Arc::clone(block.buffer()), offset, length)
     }
 
-    /// Copies a record, which must have been required. The copy's memory is charged to `orphans`.
+    /// Copies a record into the arena, and charges the memory to `orphans`. The caller must have called `require`
+    /// on it.
     pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<OrphanRegistry>) -> RecordRef {
         let block = self.block_for(record.stored_bytes());
         let offset = block.append(&[record.bytes()]);

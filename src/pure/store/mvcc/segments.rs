@@ -225,7 +225,8 @@ impl SegmentLog {
         part.next_power_of_two().clamp(self.segment_bytes, self.segment_bytes * SEGMENT_GROWTH_MAX)
     }
 
-    /// Allocates a segment for `record_bytes` bytes of records, and chooses the number of its file.
+    /// Allocates a segment for `record_bytes` bytes of records, and returns it with its new file number.
+    /// `is_short_lived` is a hint to the allocator that cleaning will probably replace it soon.
     pub(crate) fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (BufAppender, u64) {
         let file = self.next_file;
         self.next_file += 1;
@@ -277,7 +278,7 @@ impl SegmentLog {
         self.active.as_ref().is_some_and(|active| active.number == segment.number)
     }
 
-    /// Seals the active segment if it contains dead bytes.
+    /// Seals the active segment if it has any dead record, so that cleaning can rewrite it.
     pub(crate) fn seal_if_dead(&mut self) {
         self.active.take_if(|active| self.dead[active.number as usize].bytes > 0);
     }
@@ -304,8 +305,8 @@ impl SegmentLog {
         (self.end.main, self.end.sub + 1)
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`SegmentLog::register_buffer`] assigned. It must be the last segment
-    /// of the log.
+    /// Appends a segment loaded from a checkpoint, which must end at `self.end`. `first` is the position of its
+    /// first record, and `number` comes from [`SegmentLog::register_buffer`].
     pub(crate) fn add_sealed(
         &mut self,
         first: HistoryPosition,
@@ -356,7 +357,8 @@ impl SegmentLog {
         SegmentLog { end, next_file, bytes_total, ..self }
     }
 
-    /// Records in `origin` that the record at `offset` of a segment was copied to `in_copy`.
+    /// Records in `origin` that the record at `offset` of `segment` was copied to the offset `in_copy`. If
+    /// `segment` is itself a copy, its original is recorded instead.
     pub(crate) fn note_copy(
         &self,
         segment: &Segment,
@@ -374,7 +376,8 @@ impl SegmentLog {
         }
     }
 
-    /// Forgets a segment's originals if the file of any of them is unusable.
+    /// For each rewritten segment, forgets the files that it was copied from, unless `is_usable` is true for all
+    /// their numbers.
     pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost = |dead: &&mut DeadRecordSet| {
             !dead.origin.originals.iter().all(|original| is_usable(original.file))
@@ -382,7 +385,8 @@ impl SegmentLog {
         self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = SegmentOrigin::default());
     }
 
-    /// The bytes of the segments that have no file, and no originals with files.
+    /// The bytes of the segments that are not on disk, neither in their own file nor in the files that cleaning
+    /// copied them from. `has_file` returns whether the file with a number exists.
     pub(crate) fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         let is_written = |segment: &Segment| {
             let originals = &self.dead[segment.number as usize].origin.originals;
@@ -401,8 +405,8 @@ impl SegmentLog {
         copies.map(|(_, segment)| segment.buffer.len() as u64).sum()
     }
 
-    /// Assigns a new file to the segment with this file, if the segment still exists. Segments that were copied
-    /// from this file forget their originals.
+    /// Gives the segment of the corrupt file `file` a new file number, if it still exists, so that the next
+    /// checkpoint writes it again. Segments that were copied from that file forget their originals.
     pub(crate) fn replace_file(&mut self, file: u64) {
         self.keep_originals(|original| original != file);
         let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {

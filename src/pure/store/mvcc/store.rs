@@ -346,7 +346,8 @@ impl Store {
         self.cleaner.distrust_originals();
     }
 
-    /// Forgets where cleaning has copied records from, unless these files still exist.
+    /// For each rewritten segment, forgets the files that it was copied from, unless all of them still exist.
+    /// `has_file` returns that for a file number.
     pub fn keep_originals(&mut self, has_file: impl Fn(u64) -> bool) {
         self.log.keep_originals(has_file);
     }
@@ -397,14 +398,16 @@ impl Store {
         &self.log.orphans
     }
 
-    /// An empty store with the same revisions, which stands in while another one is loaded.
+    /// An empty store with the same revision and compact revision, which stands in for this one while a snapshot is
+    /// loaded.
     pub fn placeholder(&self) -> Store {
         let mut empty = Store::in_pages(0, PageSource::HEAP);
         (empty.revision, empty.compact_revision) = (self.revision, self.compact_revision);
         empty
     }
 
-    /// Takes over the orphan accounting of the store that this one replaces, including its future orphans.
+    /// Shares the registry of orphans (dropped segments that readers keep alive) of the store that this one
+    /// replaces, so that its present and future orphans still count.
     pub fn adopt_orphans(&mut self, replaced: &Store) {
         self.log.orphans = Arc::clone(&replaced.log.orphans);
     }
@@ -423,8 +426,8 @@ impl Store {
         segments.into_iter().for_each(|segment| disown_if_shared(segment, &orphans));
     }
 
-    /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Readers that borrow a view
-    /// under an epoch are not counted, so that view's owner has to keep it alive while they use it.
+    /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Only existing views count,
+    /// so whoever lends a view to readers under an epoch must keep it alive while they use it.
     pub fn take_retired(&mut self) -> Vec<RetiredMemory> {
         self.holds.take_unreachable().into_iter().map(|garbage| RetiredMemory { _garbage: garbage }).collect()
     }

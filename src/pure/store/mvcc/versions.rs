@@ -248,7 +248,7 @@ pub struct ChunkCount {
 }
 
 impl ChunkCount {
-    /// Returns the bytes that another version would allocate. `is_live` is false for a tombstone.
+    /// Counts one more version, and returns the bytes that it would allocate. `is_live` is false for a tombstone.
     pub fn append(&mut self, is_live: bool) -> u64 {
         if self.free_slots > 0 {
             self.free_slots -= 1;
@@ -378,7 +378,8 @@ impl<'a> KeyEntry<'a> {
         bytes_of_key(self.front.key_length as usize) + self.head().map_or(0, ChunkRef::bytes_with_older)
     }
 
-    /// The bytes of the next chunk if one of the next `versions` needs it, or 0. Only for the writer.
+    /// The bytes of the chunk that appending `versions` more versions would allocate next, or 0 if they fit in the
+    /// current one. Only for the writer.
     pub(crate) fn growth(self, versions: usize) -> u64 {
         let head = self.head();
         if head.is_some_and(|head| head.free_slots() >= versions) {
@@ -478,8 +479,8 @@ impl<'a> KeyEntry<'a> {
         CutResult { dead, kept: true, chunks, allocated }
     }
 
-    /// Cuts off the first version if it is a tombstone at `up_to`. `has_newer` is true if the list has chunks.
-    /// Returns false if nothing is left then.
+    /// Cuts off the version in the entry's inline slot if it is a tombstone at or below `up_to`. `has_newer` is
+    /// true if the list has chunks. Returns false if the whole list is dead.
     fn cut_first(self, up_to: Revision, has_newer: bool) -> bool {
         let first = &self.front.first;
         if first.main() > up_to || first.read().is_live() {
@@ -491,9 +492,9 @@ impl<'a> KeyEntry<'a> {
         has_newer
     }
 
-    /// Makes slot `from` of the chunk `here` the oldest of the list: in place if more than half of the chunk
-    /// stays in use, or else in a smaller copy. All older chunks were cut off before. `newer` links to `here`,
-    /// and is `None` if `here` is the head. Returns the bytes that were allocated.
+    /// Drops the slots of the chunk `here` before index `from`: in place if more than half of the chunk stays in
+    /// use, or else by copying the rest to a smaller chunk. All older chunks must be cut off already. `newer` is
+    /// the chunk that links to `here`, or `None` if `here` is the head. Returns the bytes that were allocated.
     fn drop_slots_before(
         self,
         newer: Option<ChunkRef<'_>>,
@@ -522,8 +523,8 @@ impl<'a> KeyEntry<'a> {
         VersionChunk::bytes(capacity)
     }
 
-    /// Changes the address of the version of `main` to `to` if it is `from`. Returns whether it was, and the
-    /// number of chunks scanned. Only for the writer.
+    /// Points the version at revision `main` to the copied record `to`, if its address is `from`. Returns whether
+    /// it did, and the number of chunks scanned. Only for the writer.
     pub(crate) fn swing(self, main: Revision, from: RecordAddress, to: RecordAddress) -> (bool, u32) {
         let swing = |slot: &VersionSlot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
@@ -650,8 +651,8 @@ impl EntryRef {
         self.prefetch_key();
     }
 
-    /// Prefetches a key of typical length, with `is_whole` also the first version, for a pass over very many
-    /// entries. The pass is limited by how many cache misses the CPU can have in flight.
+    /// Prefetches only the cache lines of a typical key, and with `is_whole` also the first version. It is for
+    /// passes over very many entries, which are limited by how many cache misses the CPU can have in flight.
     #[inline]
     pub(crate) fn prefetch_for_pass(self, is_whole: bool) {
         const KEY_BYTES_USUAL: usize = 40;
@@ -740,7 +741,7 @@ impl Drop for UnlinkedMemory {
     }
 }
 
-/// Drops the store's last reference to a segment. If a reader has another one, the segment is an orphan.
+/// Drops the store's last reference to a segment. If a reader still has one, registers the segment in `orphans`.
 pub(super) fn disown_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<OrphanRegistry>) {
     if Arc::strong_count(&segment) > 1 {
         segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);

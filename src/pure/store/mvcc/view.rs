@@ -86,9 +86,9 @@ impl KvView {
         self.entry(key)?.at(revision).filter(KeyVersion::is_live)
     }
 
-    /// Looks up at most [`LOOK_AHEAD`] keys together, so that their cache misses overlap, and prefetches their
-    /// records. Calls `found` with a key's tag and with what [`KvView::get`] returns for it at the newest
-    /// revision. Any key may be skipped, and all are while the index is small.
+    /// A best-effort batch lookup of at most [`LOOK_AHEAD`] tagged keys, whose cache misses overlap. For each live
+    /// key that it finds, it prefetches the record and calls `found` with the tag and the version. Any key may be
+    /// skipped, and all are while the index is small, so the caller must fall back to [`KvView::get`].
     pub fn get_ahead<'a, T: Copy>(
         &self,
         keys: impl Iterator<Item = (T, &'a [u8])>,
@@ -125,8 +125,8 @@ impl KvView {
         entries
     }
 
-    /// Fills `places` with entries, and returns their number. Prefetches the entries, and then the headers of
-    /// their records at `revision`.
+    /// Moves the next `entries` into `places` until it is full, and returns their number. Prefetches them, and then
+    /// the headers of their records at `revision`.
     pub(super) fn prefetch_entries<'a>(
         &self,
         entries: impl Iterator<Item = KeyEntry<'a>>,
@@ -198,7 +198,7 @@ impl KvView {
         }
     }
 
-    /// The records for a [`LogCursor`], and the position of the last one.
+    /// The segment table and the position of its last record, which a [`LogCursor`] needs to advance.
     #[inline]
     pub(super) fn log(&self) -> (&SegmentTable, HistoryPosition) {
         (&self.table, self.end)

@@ -25,8 +25,9 @@ pub(super) enum VisibleVersion {
 pub(super) struct VisibilityLookahead(VecDeque<(HistoryPosition, VisibleVersion)>);
 
 impl VisibilityLookahead {
-    /// What a read at `revision` finds for the key of `record`, which is at `addr`. Records must be passed in
-    /// order, with the same `revision`, and not beyond `last`.
+    /// Whether a read of the record's key at `revision` finds this record, another version or nothing. Records must
+    /// be passed in order, with the same `revision`. The lookahead stops at the revision `last`, which no record
+    /// may exceed.
     #[inline]
     pub(super) fn visibility_of(
         &mut self,
@@ -77,8 +78,8 @@ impl VisibilityLookahead {
     }
 }
 
-/// True if `version` is the one that the record at this position and address holds. Cleaning may have given
-/// the version the address of a copy. If a transaction changes a key twice, the version is the later change.
+/// True if `version` refers to the record at `position` and `addr`, or to a copy of it that cleaning has made. If a
+/// transaction changed the key twice, only the later record matches.
 pub(super) fn is_version_of_record(
     version: &KeyVersion,
     position: HistoryPosition,

@@ -23,7 +23,7 @@ pub(super) struct FenceKeys {
 }
 
 impl FenceKeys {
-    /// The fences of a subtree, where `self` are those of its node.
+    /// The fences of child `at` of `inner`, where `self` are the fences of `inner`.
     pub(crate) fn of_child(self, inner: &InnerNode, at: usize) -> FenceKeys {
         let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
         FenceKeys { low: inner.first(at).or(self.low), high }
@@ -166,8 +166,8 @@ impl KeyIndex {
         path
     }
 
-    /// Marks keys as live or dead as of a revision. They must all be in the opposite state, and be consecutive
-    /// among the keys in that state. The index is searched once per leaf, not once per key.
+    /// Marks `entries` as live or dead as of `revision`. They must be sorted and all in the opposite state, with no
+    /// other key in that state between them. The index is searched once per leaf, not once per key.
     pub(crate) fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
         while let Some(first) = entries.first() {
             let path = self.own_path(first.entry().key());
@@ -182,9 +182,8 @@ impl KeyIndex {
         }
     }
 
-    /// Removes a dead key. Calls `unused` with each entry that the index does not need any more. It may still
-    /// need the removed one, whose key can separate two subtrees. Underfull nodes on its path are merged or
-    /// rebalanced.
+    /// Removes a dead key, and merges or rebalances underfull nodes on its path. Calls `unused` with each entry
+    /// that may now be retired. A removed entry that still separates two subtrees is kept until a later merge.
     pub(crate) fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
         let key = entry.entry().key();
         let mut node = self.own_root();
@@ -245,8 +244,9 @@ impl KeyIndex {
         self.root.node
     }
 
-    /// Merges a leaf with its right sibling, if one is empty or they have at most [`JOINED_KEYS`] keys together.
-    /// Returns the key that separated them. `fences` are those of the parent.
+    /// Merges leaf `at` of `parent` with its right sibling, if one is empty or they have at most [`JOINED_KEYS`]
+    /// keys together. Returns the key that separated them, or `None` if they were not merged. `fences` are those of
+    /// the parent.
     fn join_leaves(&mut self, parent: NodeId, at: usize, fences: FenceKeys) -> Option<EntryRef> {
         let inner = self.inner(parent);
         if at + 1 >= inner.len() {

@@ -33,7 +33,7 @@ impl SubtreeTotals {
         SubtreeTotals { live: self.live + other.live, changed: self.changed.max(other.changed) }
     }
 
-    /// Counts keys that were created (positive) or deleted (negative) at a revision.
+    /// Returns these totals after `keys` keys were created (positive) or deleted (negative) at `revision`.
     pub(crate) fn count(self, keys: i32, revision: Revision) -> SubtreeTotals {
         let live = self.live.checked_add_signed(keys).expect("fewer than 2^32 keys, and no fewer than none");
         SubtreeTotals { live, changed: self.changed.max(revision) }
@@ -147,7 +147,7 @@ impl InnerNode {
         self.nodes[at].set(node);
     }
 
-    /// The key that separates a subtree from the one before it.
+    /// The key that separates child `at` from the one before it; `None` for the first child.
     pub(crate) fn first(&self, at: usize) -> Option<EntryRef> {
         self.firsts[at].get()
     }
@@ -224,7 +224,7 @@ impl InnerNode {
         }
     }
 
-    /// Recomputes the skipped prefix from the separating keys, if the node is open.
+    /// If the node lacks a fence (is open), recomputes the prefix that searches skip from its separating keys.
     fn recompute_skip_if_open(&self) {
         let len = self.len();
         if self.is_open.get() == 0 || len < 2 {

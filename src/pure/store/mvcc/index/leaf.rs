@@ -47,7 +47,7 @@ pub(super) fn low_bits(count: usize) -> u32 {
     (1 << count) - 1
 }
 
-/// The four bytes of a key after those that are skipped.
+/// The four bytes of `key` after the first `skipped`, as a big-endian integer, padded with zeros.
 #[inline]
 pub(super) fn half_start(key: &[u8], skipped: usize) -> u32 {
     (start_at(key, skipped) >> 32) as u32
@@ -86,6 +86,7 @@ impl LeafNode {
         self.len() == KEYS_MAX
     }
 
+    /// The length of the prefix that all keys of the leaf share, and that comparisons skip.
     pub(crate) fn skipped(&self) -> usize {
         self.skipped.get() as usize
     }
@@ -148,7 +149,8 @@ impl LeafNode {
         self.len.set(middle as u32);
     }
 
-    /// Skips a longer prefix, if the fences allow it and it is worth rereading all keys.
+    /// Lengthens the prefix that comparisons skip to what the new `fences` share, if that is worth rereading all
+    /// keys.
     pub(crate) fn narrow(&self, fences: FenceKeys) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
         // It is worth it only if at least half of the stored bytes are the same for all keys.
@@ -188,8 +190,8 @@ impl LeafNode {
         self.len.set(len as u32 - 1);
     }
 
-    /// Marks as many of these keys as live or dead as this leaf contains, beginning with the first. Returns their
-    /// number. `entries` must be in key order, and the first must be in this leaf.
+    /// Marks the leading `entries` that are in this leaf as live or dead, and returns their number. `entries` must
+    /// be in key order, and the first must be in this leaf.
     pub(crate) fn mark(&self, entries: &[EntryRef], is_live: bool) -> usize {
         let first = self.search(entries[0].entry().key()).expect("the index has the key");
         let mut done = 0;

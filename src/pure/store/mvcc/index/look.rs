@@ -77,9 +77,9 @@ impl<'a> IndexRef<'a> {
         leaf.search(key).ok().map(|at| leaf.entry(at))
     }
 
-    /// Prefetches the nodes on the search paths of up to [`LOOK_AHEAD`] keys. The searches descend level by level
-    /// together, so that their cache misses overlap. Returns each key's probable entry. A change copies the nodes,
-    /// so `is_for_change` prefetches more of them.
+    /// Prefetches the nodes on the search paths of up to [`LOOK_AHEAD`] keys, and returns each key's probable
+    /// entry, which the caller must verify. The searches descend level by level together, so that their cache
+    /// misses overlap. `is_for_change` prefetches more of each node, because a change copies it.
     pub(crate) fn prefetch(
         self,
         keys: &[&[u8]],
@@ -103,8 +103,8 @@ impl<'a> IndexRef<'a> {
         keys.iter().zip(nodes).map(move |(key, node)| self.leaf(node).guess(key))
     }
 
-    /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and
-    /// the last key up to which they were counted if the slice ended before the interval.
+    /// Counts the keys from `from` up to the exclusive `end` that were live at `revision`. Returns the count and,
+    /// if the work budget ran out first, the last key counted, after which the caller resumes.
     ///
     /// Only leaves with keys that were created or deleted after the revision are scanned. All others are counted
     /// in O(log n).
@@ -122,8 +122,8 @@ impl<'a> IndexRef<'a> {
         (count.keys, is_over.err())
     }
 
-    /// Counts the keys of a subtree. `from` and `end` are set only if they fall inside it. When the slice is
-    /// spent, returns the last counted key as an error.
+    /// Adds the live keys of a subtree to `count`. `from` and `end` are set only if they fall inside it. If the
+    /// work budget runs out, returns the last counted key as the error.
     fn count_below(
         self,
         node: NodeId,

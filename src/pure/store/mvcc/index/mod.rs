@@ -105,7 +105,7 @@ impl KeyIndex {
         IndexView { leaves, inners, root: self.root }
     }
 
-    /// Moves the nodes that were replaced since the last call to an empty list.
+    /// Moves the nodes that were replaced since the last call to `into`, which must be empty.
     pub(crate) fn take_old(&mut self, into: &mut OldNodes) {
         std::mem::swap(&mut self.leaves.replaced, &mut into.leaves);
         std::mem::swap(&mut self.inners.replaced, &mut into.inners);

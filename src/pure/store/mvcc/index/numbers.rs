@@ -99,7 +99,7 @@ fn start_of(rest: &[u8]) -> u64 {
     }
 }
 
-/// The eight bytes of a key after those that are skipped, as [`start_of`] returns them.
+/// The eight bytes of `key` after the first `skipped`, as a big-endian integer, padded with zeros.
 #[inline]
 pub(in super::super) fn start_at(key: &[u8], skipped: usize) -> u64 {
     let rest = key.get(skipped..).unwrap_or_default();
@@ -132,8 +132,9 @@ impl KeyPrefixInt for Field64 {
     }
 }
 
-/// Binary-searches sorted keys, returning the key's index or its insertion point. `compare` compares the key at an
-/// index with the wanted one, and is called only if their starts are equal.
+/// Binary-searches keys by `starts`, which holds some bytes of each as an integer; `start` is that of the wanted
+/// key. Returns its index or its insertion point. On a tie, `compare` orders the key at an index against the wanted
+/// one.
 #[inline]
 pub(super) fn search<S: KeyPrefixInt>(
     starts: &[S],

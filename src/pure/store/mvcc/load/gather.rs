@@ -18,8 +18,8 @@ const TOGETHER: usize = 32;
 /// Bytes at the front of a record that hold its header and a key of the usual length.
 const FRONT_BYTES: usize = 128;
 
-/// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of
-/// all segments, indexed by the number in their addresses.
+/// Adds the scanned records of `segments`, which are in revision order, to the key map, with the hash tables filled
+/// in parallel. `images` are the bytes of all segments, indexed by the segment number in a record's address.
 pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
     // The tables take ownership of the entries, so the notes must not free them, even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
@@ -54,8 +54,8 @@ fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
     records.for_each(|bytes| prefetch::lines(&bytes[records::peek(bytes).1 - 1], 1));
 }
 
-/// Appends a record's version to its key's entry, or inserts an entry if the key has none. An entry that the scan
-/// allocated for a known key is freed.
+/// Adds a scanned record to `table`: as a further version if its key is there, or else as a new key. If the scan
+/// had already allocated an entry for a key that is there, that entry is freed.
 fn add_note(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
     let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {

@@ -37,9 +37,9 @@ pub struct LostRecords {
     pub change: Option<(Vec<u8>, Revision)>,
 }
 
-/// Reads the records that are left in the file number `file`, which should have the length `expected`. `dead`
-/// marks those that are not needed. `before` is the segment before this one, and `newest` the revision of the
-/// whole state. A record with a single flipped bit is repaired.
+/// Recovers the readable records from `content`, the corrupt segment file number `file`, which should have
+/// `expected` bytes. A record with a single flipped bit is repaired. `dead` marks the records that are not needed.
+/// Only records after the previous segment `before` and up to the store's revision `newest` are accepted.
 pub fn salvage_segment(
     file: u64,
     content: &[u8],
@@ -128,8 +128,9 @@ impl SegmentSalvage<'_> {
         (records::HEADER_BYTES < length && length <= bytes.len()).then_some(length)
     }
 
-    /// Finds the next intact record after a corrupt one, which claims to have `length`. A record that only a
-    /// byte-wise search finds may really be part of a lost record's value, and that cannot be detected.
+    /// The offset of the next intact record, or of the file's end, after the corrupt record at `offset` whose
+    /// header claims `length`. If that is wrong, it searches byte by byte, and may mistake part of a lost record's
+    /// value for a record.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
         let claimed =
@@ -143,6 +144,7 @@ impl SegmentSalvage<'_> {
         self.end < position && position.main <= self.newest
     }
 
+    /// Appends a record to the salvaged segment.
     fn keep(&mut self, record: &[u8], is_dead: bool) {
         self.end = records::peek(record).0;
         let offset = self.image.append(&[record]);
@@ -160,7 +162,7 @@ impl SegmentSalvage<'_> {
     }
 }
 
-/// Returns the record that these bytes were before a single bit was flipped.
+/// Repairs a record with a single flipped bit or a wrong length field. `None` if it is corrupt in another way.
 fn repair(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut record = bytes.to_vec();
     // The checksum does not cover the length, which is known here.

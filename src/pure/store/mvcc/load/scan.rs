@@ -79,7 +79,7 @@ impl NotesByTable {
         &self.notes.0[begin as usize..self.ends[table] as usize]
     }
 
-    /// The number of entries among the notes of a table.
+    /// The number of key entries that the scan has allocated for this hash table.
     pub(crate) fn made(&self, table: usize) -> usize {
         self.made[table] as usize
     }

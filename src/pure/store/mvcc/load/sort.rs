@@ -68,7 +68,8 @@ impl<'a> SortPivot<'a> {
         SortPivot { bytes: &rest[..rest.len().min(MIDDLE)], round }
     }
 
-    /// A key with a smaller code is smaller.
+    /// The sort code of `key` relative to this pivot. A smaller code means a smaller key; equal codes need another
+    /// round.
     fn code_of(self, key: &[u8]) -> u64 {
         let rest = key.get(self.round.skipped..).unwrap_or_default();
         let shared = shared_length(rest, self.bytes);
@@ -90,7 +91,7 @@ impl<'a> SortPivot<'a> {
         }
     }
 
-    /// The round for the keys with this code.
+    /// The round that sorts the keys that are tied at `code`. It skips the bytes that they are now known to share.
     fn next_round(self, code: u64) -> SortRound {
         let rank = (code >> (8 * CODE_BYTES)) as usize;
         let shared = match rank.cmp(&MIDDLE) {
