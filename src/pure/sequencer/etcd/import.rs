@@ -246,7 +246,7 @@ impl<'a> EtcdImport<'a> {
             applied,
             entries,
             identity,
-            replicated: replicated(tables),
+            replicated: replicated_state_from(tables),
             pages: options.pages,
             keeps_others,
             is_restore,
@@ -326,7 +326,7 @@ impl<'a> EtcdImport<'a> {
             Some(last) if last.end == page.start => last.end = page.end,
             _ => self.consumed.push(page),
         };
-        if let Some((key, message)) = self.records.next_leaving(leave).map_err(schema::SchemaError::Bolt)? {
+        if let Some((key, message)) = self.records.next_releasing_pages(leave).map_err(schema::SchemaError::Bolt)? {
             return Ok(Some(DecodedPair { record: KeyRecord::decode(key, message)?, key, message }));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };
@@ -405,7 +405,7 @@ fn foreign_record<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecor
 }
 
 /// Converts etcd's tables to etchd's replicated state, which is everything except the keys.
-fn replicated(tables: EtcdTables) -> ReplicatedState {
+fn replicated_state_from(tables: EtcdTables) -> ReplicatedState {
     let EtcdTables { membership, auth, alarms, downgrade, leases: granted, .. } = tables;
     let mut leases = LeaseTable::default();
     for lease in granted {

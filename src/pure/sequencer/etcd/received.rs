@@ -259,7 +259,7 @@ impl InstallMark {
         pages: PageSource,
     ) -> Result<EtcdImport<'_>, import::ImportError> {
         if let Some(message) = &self.message {
-            source.tables.membership = message.members_or(source.tables.membership);
+            source.tables.membership = message.merged_membership(source.tables.membership);
             // Raft has accepted this position. The database of an etcd before 3.5.3 can name an earlier one.
             if source.applied.1 <= message.metadata.index {
                 source.applied = (message.metadata.term, message.metadata.index);

@@ -54,7 +54,7 @@ impl RaftSnapshot {
     /// The membership at the time of the snapshot: its own list, or the database's list `stored` if it has none. A
     /// missing cluster version also comes from `stored`. Raft's configuration decides who is a member and who
     /// votes.
-    pub fn members_or(&self, stored: EtcdMembership) -> EtcdMembership {
+    pub fn merged_membership(&self, stored: EtcdMembership) -> EtcdMembership {
         let mut membership = match self.membership.clone() {
             Some(own) => {
                 EtcdMembership { cluster_version: own.cluster_version.or(stored.cluster_version), ..own }

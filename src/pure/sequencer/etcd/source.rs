@@ -237,7 +237,7 @@ impl<'a> EtcdSource<'a> {
             (membership, log.entries_after(self.applied.1)?)
         } else {
             let cut = snapshot.as_ref().map_or(LogIndex(0), |old| old.metadata.index);
-            let membership = snapshot.map(|old| old.members_or(EtcdMembership::default()));
+            let membership = snapshot.map(|old| old.merged_membership(EtcdMembership::default()));
             (membership.unwrap_or_default(), log.entries_after(cut)?)
         };
         self.has_v2_keys |= entries.iter().any(entries::sets_v2_key);

@@ -14,7 +14,7 @@ use super::schema::{AuthTables, KeyRecord, RevisionKey, StoredLease};
 use super::snap::RaftSnapshot;
 use super::source::{EtcdSource, SourceError, SourceFiles, check_snapshot};
 use super::wal::{self, EtcdWal, EtcdWalSegment, RecordError, SegmentName};
-use super::wal_writer::{EtcdWalWriter, message_of};
+use super::wal_writer::{EtcdWalWriter, encode_varint_fields};
 use etchd_consensus::cluster::{Member, cluster_id};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, ConfState, Entry, EntryKind, HardState, MemberId};
 use etchd_consensus::wal::WalIdentity;
@@ -614,14 +614,14 @@ fn log_file(sum: u32, records: &[(u64, Vec<u8>)]) -> (Vec<u8>, u32) {
 
 /// An entry with this term and index, and with a payload that contains both.
 fn entry(term: u64, index: u64) -> (u64, Vec<u8>) {
-    let mut message = message_of(&[0, term, index]);
+    let mut message = encode_varint_fields(&[0, term, index]);
     pb::put_bytes_field(&mut message, 4, format!("{term}.{index}").as_bytes());
     (2, message)
 }
 
 #[test]
 fn what_a_leader_has_replaced_is_gone() {
-    let (identity, head) = ((1, message_of(&[7, 8])), (4, vec![]));
+    let (identity, head) = ((1, encode_varint_fields(&[7, 8])), (4, vec![]));
     let (first, sum) = log_file(
         0,
         &[
@@ -631,7 +631,7 @@ fn what_a_leader_has_replaced_is_gone() {
             entry(1, 2),
             entry(1, 3),
             entry(2, 2),
-            (3, message_of(&[2, 7, 2])),
+            (3, encode_varint_fields(&[2, 7, 2])),
         ],
     );
     let (second, _) = log_file(sum, &[head.clone(), identity.clone(), entry(2, 3), entry(3, 3), entry(3, 4)]);
@@ -649,7 +649,7 @@ fn what_a_leader_has_replaced_is_gone() {
     assert_eq!(log.entries_after(LogIndex(0)).unwrap_err(), wal::EtcdWalError::Gap(LogIndex(0)));
     assert_eq!(log.entries_after(LogIndex(2)).unwrap().len(), 2);
 
-    let strange = log_file(0, &[head.clone(), (1, message_of(&[7, 9]))]).0;
+    let strange = log_file(0, &[head.clone(), (1, encode_varint_fields(&[7, 9]))]).0;
     for (second, expected) in
         [(strange, RecordError::Checksum), (log_file(sum, &[head, (9, vec![])]).0, RecordError::Kind(9))]
     {

@@ -23,8 +23,8 @@ impl EtcdWalWriter {
     pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> EtcdWalWriter {
         let mut writer = EtcdWalWriter { sum: 0 };
         writer.append_record(CRC, &[], out);
-        writer.append_record(METADATA, &message_of(&[member.0, cluster]), out);
-        writer.append_record(SNAPSHOT, &message_of(&[0, 0]), out);
+        writer.append_record(METADATA, &encode_varint_fields(&[member.0, cluster]), out);
+        writer.append_record(SNAPSHOT, &encode_varint_fields(&[0, 0]), out);
         writer
     }
 
@@ -35,7 +35,7 @@ impl EtcdWalWriter {
 
     /// Appends a snapshot record. etcd ignores it until a hard state has committed its index.
     pub(super) fn snapshot(&mut self, meta: &SnapshotMeta, out: &mut Vec<u8>) {
-        let mut message = message_of(&[meta.index.0, meta.term.0]);
+        let mut message = encode_varint_fields(&[meta.index.0, meta.term.0]);
         pb::put_message_head(&mut message, 3, conf_state_len(&meta.conf_state));
         encode_conf_state(&meta.conf_state, &mut message);
         self.append_record(SNAPSHOT, &message, out);
@@ -44,19 +44,19 @@ impl EtcdWalWriter {
     /// Appends entries, followed by the hard state.
     pub fn save(&mut self, entries: &[Entry], hard_state: Option<HardState>, out: &mut Vec<u8>) {
         for entry in entries {
-            let mut message = message_of(&[entry.kind as u64, entry.term.0, entry.index.0]);
+            let mut message = encode_varint_fields(&[entry.kind as u64, entry.term.0, entry.index.0]);
             pb::put_bytes_field(&mut message, 4, &entry.payload);
             self.append_record(ENTRY, &message, out);
         }
         if let Some(HardState { term, vote, commit }) = hard_state {
-            self.append_record(STATE, &message_of(&[term.0, vote.0, commit.0]), out);
+            self.append_record(STATE, &encode_varint_fields(&[term.0, vote.0, commit.0]), out);
         }
     }
 
     pub(super) fn append_record(&mut self, kind: u64, data: &[u8], out: &mut Vec<u8>) {
         // A record without data leaves the checksum as it is.
         self.sum = crc32c::crc32c_append(self.sum, data);
-        let mut record = message_of(&[kind, u64::from(self.sum)]);
+        let mut record = encode_varint_fields(&[kind, u64::from(self.sum)]);
         pb::put_bytes_field(&mut record, 3, data);
         let padding = record.len().next_multiple_of(ALIGN) - record.len();
         let mark = if padding > 0 { 0x80 | padding as u64 } else { 0 };
@@ -67,7 +67,7 @@ impl EtcdWalWriter {
 }
 
 /// Encodes the numbers as the protobuf varint fields 1, 2, ..., including zeros.
-pub(super) fn message_of(numbers: &[u64]) -> Vec<u8> {
+pub(super) fn encode_varint_fields(numbers: &[u64]) -> Vec<u8> {
     let mut message = Vec::new();
     for (field, number) in (1..).zip(numbers) {
         pb::put_key(&mut message, field, pb::VARINT);

@@ -89,11 +89,11 @@ impl ApplyProgress {
 
     /// True if a slice would find work.
     pub(super) fn has_work(&self, core: &SharedNodeState) -> bool {
-        (self.is_running() || !core.committed.is_empty()) && self.may_go_on()
+        (self.is_running() || !core.committed.is_empty()) && self.may_continue()
     }
 
     /// False while records are being fetched from disk for the next entry, or a test has suspended applying.
-    pub(super) fn may_go_on(&self) -> bool {
+    pub(super) fn may_continue(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_held {
             return false;
@@ -250,7 +250,7 @@ impl ApplyProgress {
         let Some(request) = request else {
             return ApplyStep::Applied { index, id: None, outcome: apply_legacy(core, &entry, work) };
         };
-        let request = with_bugs(core, request);
+        let request = inject_lost_reads_bug(core, request);
         if let LogOperation::DeleteRange(_) = &request.operation {
             core.counters.deletes += 1;
         }
@@ -331,7 +331,7 @@ fn apply_at_once(
 }
 
 /// Applies the injected bug M14: a transaction from a client of another member loses its reads.
-fn with_bugs(core: &SharedNodeState, mut request: InternalRequest) -> InternalRequest {
+fn inject_lost_reads_bug(core: &SharedNodeState, mut request: InternalRequest) -> InternalRequest {
     if core.bugs().reads_for_own_only
         && core.requests.waiter(request.id).is_none()
         && let LogOperation::Txn(txn) = &mut request.operation

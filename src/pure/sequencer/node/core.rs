@@ -256,7 +256,7 @@ impl SharedNodeState {
     }
 
     /// True if this member and the voters that have a stream open to it form a quorum.
-    pub(super) fn hears_majority(&self) -> bool {
+    pub(super) fn is_connected_to_majority(&self) -> bool {
         let conf = self.raft.conf_state();
         let is_heard = |id: &&MemberId| **id == self.own_id() || self.connected_since(**id).is_some();
         conf.voters.iter().filter(is_heard).count() >= conf.quorum()
@@ -273,7 +273,7 @@ impl SharedNodeState {
     }
 
     /// Converts a `lease_time` back to monotonic time. They differ only if a test has injected a bug.
-    pub(super) fn monotonic_of(&self, at: Monotonic) -> Monotonic {
+    pub(super) fn lease_time_to_monotonic(&self, at: Monotonic) -> Monotonic {
         Monotonic(at.0.saturating_add_signed(-self.bugs().wall_ahead))
     }
 
@@ -327,12 +327,12 @@ impl SharedNodeState {
 
     /// Registers `waiter` for the request with this id. It is notified when the request is applied or abandoned.
     pub(super) fn wait_for(&mut self, id: u64, waiter: RequestWaiter) {
-        self.wait_with_reserve(id, waiter, 0);
+        self.wait_with_reservation(id, waiter, 0);
     }
 
     /// Like [`SharedNodeState::wait_for`], and reserves `bytes` of memory until the request is applied or
     /// abandoned. The request gets a deadline unless this is the only member.
-    pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
+    pub(super) fn wait_with_reservation(&mut self, id: u64, waiter: RequestWaiter, bytes: u64) {
         let deadline = (!self.is_alone).then(|| self.now + self.request_timeout());
         self.requests.wait(id, waiter, bytes, deadline);
     }
@@ -399,7 +399,7 @@ impl SharedNodeState {
     /// Once per leader change, returns a cutoff: pending requests with a deadline up to it were sent to a previous
     /// leader, and are lost. `None` until all entries of earlier terms are applied, and an election timeout has
     /// passed.
-    pub(super) fn take_lost_until(&mut self) -> Option<Monotonic> {
+    pub(super) fn take_lost_request_cutoff(&mut self) -> Option<Monotonic> {
         let is_settled = self.applied_term == self.raft.term() && self.committed.is_empty();
         let transit = self.config.election_timeout;
         let since = self.requests.timeouts.take_settled(is_settled, transit, self.now)?;

@@ -90,7 +90,7 @@ impl KeySpaceHasher {
     }
 
     /// True if cleaning must wait: a hash is being computed, or one is queued and it is not the cleaner's turn.
-    pub(super) fn holds_cleaner_up(&self) -> bool {
+    pub(super) fn blocks_cleaner(&self) -> bool {
         self.taking.is_some()
             || self.walk.is_some()
             || !self.requested.is_empty() && !self.lets_cleaner_go_first
@@ -150,7 +150,7 @@ impl KeySpaceHasher {
 }
 
 /// Converts a hash result to the response to a peer's HashKV query. `present` is this member's current revision.
-pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse {
+pub(super) fn hash_kv_response(found: HashResult, present: Revision) -> PeerResponse {
     let rejected = |text: &str| PeerResponse::Failed { status: 400, text: text.to_owned() };
     match found {
         Ok(hash) => PeerResponse::HashKv { present, hash },
@@ -162,5 +162,5 @@ pub(super) fn response_of(found: HashResult, present: Revision) -> PeerResponse 
 /// The response to a peer's HashKV query during a snapshot install: the "compacted" error. The old state is no
 /// longer the cluster's: if a compaction has left no key, its hash could differ from the peer's, as with etcd.
 pub(super) fn response_during_install() -> PeerResponse {
-    response_of(Err(OutOfReach::Compacted), 0)
+    hash_kv_response(Err(OutOfReach::Compacted), 0)
 }

@@ -196,7 +196,7 @@ impl LeaderQueries {
         let ReplyRecipient::Client(ticket) = requested.recipient else {
             unreachable!("other members are sent away")
         };
-        let Some(reply) = response.ok().and_then(|response| reply_of(&requested.query, &response)) else {
+        let Some(reply) = response.ok().and_then(|response| client_reply_of(&requested.query, &response)) else {
             if requested.is_abandoned {
                 return give_up(core, &requested);
             }
@@ -356,7 +356,7 @@ pub(super) fn immediate_response(core: &SharedNodeState, query: &PeerQuery) -> P
 }
 
 /// Converts the leader's response to the reply for the client; `None` if the query must be retried.
-fn reply_of(query: &PeerQuery, response: &peers::PeerReply) -> Option<SequencerReply> {
+fn client_reply_of(query: &PeerQuery, response: &peers::PeerReply) -> Option<SequencerReply> {
     let is_about = |text: &[u8]| response.body.windows(text.len()).any(|part| part == text);
     Some(match (query, response.status) {
         (PeerQuery::Promote { .. }, 200) => SequencerReply::Done,

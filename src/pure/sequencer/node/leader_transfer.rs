@@ -104,7 +104,7 @@ impl LeaderTransfer {
                 voter.id,
             )
         };
-        let voters = core.raft.followers().filter(|voter| is_reached(core, voter));
+        let voters = core.raft.followers().filter(|voter| is_reachable(core, voter));
         voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
     }
 
@@ -134,7 +134,7 @@ impl LeaderTransfer {
     ///
     /// # Errors
     /// Raft has not accepted the message, or not yet.
-    pub(super) fn take_over(
+    pub(super) fn handle_timeout_now(
         &mut self,
         core: &mut SharedNodeState,
         message: Message,
@@ -145,9 +145,9 @@ impl LeaderTransfer {
         taken
     }
 
-    /// Passes the TimeoutNow message that [`LeaderTransfer::take_over`] has kept to Raft again, or drops it once it
-    /// has expired.
-    pub(super) fn retry_take_over(&mut self, core: &mut SharedNodeState) {
+    /// Passes the TimeoutNow message that [`LeaderTransfer::handle_timeout_now`] has kept to Raft again, or drops
+    /// it once it has expired.
+    pub(super) fn retry_timeout_now(&mut self, core: &mut SharedNodeState) {
         self.take_over.take_if(|(message, until)| {
             *until <= core.now
                 || core.raft.handle_message(message.from, message.clone()) != Err(MessageRejected::NotReady)
@@ -234,15 +234,15 @@ fn transfer(
 /// True if the leader is replicating to the voter, or has a stream open from it. A voter that has just stopped is
 /// being probed instead of replicated to. One behind a firewall may only have the connections that it opened
 /// itself.
-fn is_reached(core: &SharedNodeState, voter: &FollowerContact) -> bool {
+fn is_reachable(core: &SharedNodeState, voter: &FollowerContact) -> bool {
     voter.is_replicating || core.connected_since(voter.id).is_some()
 }
 
 /// True if requests can still be committed: this member follows a leader, or reaches a quorum of the voters.
 pub(super) fn may_commit(core: &SharedNodeState) -> bool {
     if !core.leads() {
-        return core.has_leader() || core.hears_majority();
+        return core.has_leader() || core.is_connected_to_majority();
     }
-    let reached = core.raft.followers().filter(|voter| is_reached(core, voter)).count();
+    let reached = core.raft.followers().filter(|voter| is_reachable(core, voter)).count();
     1 + reached >= core.raft.conf_state().quorum()
 }

@@ -38,7 +38,7 @@ pub(super) struct LeaseExpiry {
 impl LeaseExpiry {
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let next = self.deadlines.as_ref().and_then(LeaseDeadlines::next_timeout);
-        next.map(|at| core.monotonic_of(at))
+        next.map(|at| core.lease_time_to_monotonic(at))
     }
 
     /// Finds expired leases, and proposes checkpoints of the others' remaining TTLs.
@@ -149,7 +149,7 @@ impl LeaseExpiry {
     /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow and may be
     /// delaying keepalives. That is assumed if backpressure holds a local connection with keepalives, or if the log
     /// has a long backlog, which is the only sign of it for the clients of other members.
-    pub(super) fn note_write(&mut self, core: &SharedNodeState, began: Monotonic) {
+    pub(super) fn extend_for_slow_write(&mut self, core: &SharedNodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
             core.raft.last_index().0.saturating_sub(core.applied.0) >= BACKLOG_ENTRIES_MIN
@@ -165,7 +165,7 @@ impl LeaseExpiry {
     /// Renews a lease as soon as its keepalive arrives, because the response may have to wait for other members
     /// and their disks. That is safe even if this member no longer leads: a lease may always last longer than was
     /// promised to its client.
-    pub(super) fn keepalive_came(&mut self, core: &SharedNodeState, id: LeaseId) {
+    pub(super) fn renew_on_arrival(&mut self, core: &SharedNodeState, id: LeaseId) {
         if let Some(deadlines) = self.deadlines.as_mut()
             && !core.is_alone
         {

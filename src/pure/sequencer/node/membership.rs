@@ -66,7 +66,7 @@ impl PendingChange {
 impl MembershipChanges {
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let again =
-            self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
+            self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| resend_time(core, since));
         [again, self.leaves_at, self.promote_at].into_iter().flatten().min()
     }
 
@@ -175,7 +175,7 @@ impl MembershipChanges {
         let majority = |members: usize| members / 2 + 1;
         let context = context::decode(change.member.0, &change.context);
         let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
-        if !is_promotion && context.is_some_and(|context| respells_url(&context.member, core.members())) {
+        if !is_promotion && context.is_some_and(|context| has_equivalent_peer_url(&context.member, core.members())) {
             return Err(RequestRejection::UrlTaken);
         }
         if is_promotion && known.is_none() {
@@ -247,7 +247,7 @@ impl MembershipChanges {
     }
 
     /// Stops resending changes that a leader already has, because the snapshot may contain them. Also stops
-    /// removing the other members after `leave_others`: the snapshot's sender must not be removed.
+    /// removing the other members after `prepare_forced_cluster`: the snapshot's sender must not be removed.
     pub(super) fn begin_install(&mut self) {
         self.wanted.retain(|wanted| wanted.given.is_none());
         self.former = None;
@@ -255,14 +255,14 @@ impl MembershipChanges {
 
     /// Prepares `--force-new-cluster`: membership changes that are already in the log will not affect Raft, whose
     /// configuration must already have no other voter.
-    pub(super) fn leave_others(&mut self, core: &SharedNodeState) {
+    pub(super) fn prepare_forced_cluster(&mut self, core: &SharedNodeState) {
         self.former = Some(core.raft.last_index());
     }
 
     /// For `--force-new-cluster`, queues the removal of one other member, or first this member's promotion if it is
     /// a learner. Returns false if there is nothing to do. Startup repeats this before it publishes the member's
     /// attributes.
-    pub(super) fn remove_next_former(&mut self, core: &mut SharedNodeState) -> bool {
+    pub(super) fn remove_next_previous_member(&mut self, core: &mut SharedNodeState) -> bool {
         let (own, members) = (core.config.member_id, core.members());
         let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
         let (kind, member, context) = match members.iter().find(|member| member.id != own) {
@@ -367,7 +367,7 @@ fn is_ready_to_vote(core: &SharedNodeState, learner: MemberId) -> bool {
 
 /// When to resend a change that was last sent at `given`. The leader may have lost it, or had to finish another one
 /// first.
-fn send_again_at(core: &SharedNodeState, given: Monotonic) -> Monotonic {
+fn resend_time(core: &SharedNodeState, given: Monotonic) -> Monotonic {
     given + core.config.election_timeout / 2
 }
 
@@ -376,7 +376,7 @@ fn send_again_at(core: &SharedNodeState, given: Monotonic) -> Monotonic {
 fn send_to_leader(core: &mut SharedNodeState, transfer: &mut LeaderTransfer, wanted: &mut PendingChange) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
-        let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);
+        let is_lost = given != term || !core.leads() && core.now >= resend_time(core, since);
         is_lost && wanted.change.kind != ConfChangeKind::UpdateNode
     });
     if !is_due {
@@ -409,7 +409,7 @@ pub(super) fn respond_to_promotion(core: &mut SharedNodeState, request: PeerRequ
 
 /// True if another member has one of this member's peer URLs in a different spelling. The check at apply time only
 /// finds identical strings, because etcd members must reach the same result.
-fn respells_url(member: &Member, members: &[Member]) -> bool {
+fn has_equivalent_peer_url(member: &Member, members: &[Member]) -> bool {
     let mut taken = members.iter().filter(|other| other.id != member.id).flat_map(|other| &other.peer_urls);
     taken.any(|taken| member.peer_urls.iter().any(|url| url != taken && urls::are_same(url, taken)))
 }

@@ -275,7 +275,7 @@ impl SequencerNode {
     pub fn set_policy(&mut self, policy: ClusterPolicy) {
         self.core.policy = policy;
         if policy.leaves_others {
-            self.membership.leave_others(&self.core);
+            self.membership.prepare_forced_cluster(&self.core);
         }
     }
 
@@ -376,7 +376,7 @@ impl SequencerNode {
         let Message { from, kind, commit: acknowledged, .. } = message;
         self.membership.adjust_departure(core, &message);
         let taken = match kind {
-            MessageKind::TimeoutNow => self.transfer.take_over(core, message),
+            MessageKind::TimeoutNow => self.transfer.handle_timeout_now(core, message),
             _ => core.raft.handle_message(from, message),
         };
         if taken == Err(MessageRejected::SoleVoter) {
@@ -479,7 +479,7 @@ impl SequencerNode {
             }
             NodeEvent::Responded { requester: QueryOrigin::Comparison, member, response } => {
                 self.corruption.handle_hash(core, &mut self.read_index, member, response.ok().as_ref());
-                self.publish_if(StartupSequence::DataCompared);
+                self.publish_attributes_if_at(StartupSequence::DataCompared);
             }
             NodeEvent::Responded { requester: QueryOrigin::Shadow, member, response } => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
@@ -501,7 +501,7 @@ impl SequencerNode {
             }
             NodeEvent::Connected(connected) => {
                 core.connected = connected;
-                if !core.hears_majority() {
+                if !core.is_connected_to_majority() {
                     core.raft.cancel_fast_election();
                 }
             }
@@ -522,7 +522,7 @@ impl SequencerNode {
             NodeEvent::Unreachable(member) => core.raft.handle_unreachable(member),
             // If most members seem to be gone at once, their proxies may be restarting. No leader could be elected
             // meanwhile anyway.
-            NodeEvent::Gone(_) if !core.hears_majority() => {}
+            NodeEvent::Gone(_) if !core.is_connected_to_majority() => {}
             NodeEvent::Gone(member) => core.raft.handle_peer_dead(member),
             NodeEvent::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
@@ -550,7 +550,7 @@ impl SequencerNode {
     pub fn handle_log_written(&mut self, token: u64, bytes: usize, now: Monotonic) {
         self.core.now = now;
         let began = self.storage.log.writing_since().unwrap_or(now);
-        self.leases.note_write(&self.core, began);
+        self.leases.extend_for_slow_write(&self.core, began);
         let persisted = self.storage.log.written(token, bytes, now);
         if self.core.config.settings.access_log.is_on() {
             self.timeline.written(persisted.index, began, now);
@@ -631,7 +631,7 @@ impl SequencerNode {
         self.reported_alarms.turn(&mut self.core);
         // Whatever applying has triggered, such as an election or this member's own proposals, should not wait for
         // another event.
-        self.transfer.retry_take_over(&mut self.core);
+        self.transfer.retry_timeout_now(&mut self.core);
         self.feed_raft();
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.respond_to_read(reader));
@@ -646,12 +646,12 @@ impl SequencerNode {
             self.flush();
         }
         self.may_apply()
-            || self.storage.has_updates_for_held(&self.core)
+            || self.storage.should_recheck_queued(&self.core)
             || self.core.raft.is_busy()
             || self.read_index.is_round_due(&self.core)
             || self.core.requests.may_propose()
                 && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
-            || self.reported_alarms.is_measuring()
+            || self.reported_alarms.can_continue_search()
             || lists_wait
             || queries_wait
     }
@@ -816,7 +816,7 @@ impl SequencerNode {
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_awaited() || !core.is_ready();
         let work = &mut WorkBudget::fetching(core.config.clean_units);
-        let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, oldest_pinned);
+        let is_due = !self.hashes.blocks_cleaner() && self.storage.wants_cleaning(core, oldest_pinned);
         if is_due || !self.hashes.is_hashing() {
             self.storage.clean(core, oldest_pinned, self.hashes.compaction_hashes(), work);
             self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
@@ -829,17 +829,17 @@ impl SequencerNode {
         core.fetch(work, &mut self.cleaning_wait);
         match found {
             Some((HashRequester::Member(request), found)) => {
-                let response = hashes::response_of(found, core.applier.store().revision());
+                let response = hashes::hash_kv_response(found, core.applier.store().revision());
                 core.effects.push_back(NodeEffect::Response(request, response));
             }
             Some((HashRequester::Comparison, Err(_))) => self.corruption.give_up(),
             Some((HashRequester::Comparison, Ok(hash))) => {
                 self.corruption.compare(core, hash);
-                self.publish_if(StartupSequence::DataCompared);
+                self.publish_attributes_if_at(StartupSequence::DataCompared);
             }
             Some((HashRequester::Shadow, found)) => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
-                shadow.present_hashed(core, found.expect("the present is there"), self.hashes.had_keys);
+                shadow.handle_current_data_hash(core, found.expect("the present is there"), self.hashes.had_keys);
             }
             None => {
                 let new =
@@ -898,13 +898,13 @@ impl SequencerNode {
         let core = &mut self.core;
         core.update_is_alone();
         if let Some(began) = self.storage.log.writing_since() {
-            self.leases.note_write(core, began);
+            self.leases.extend_for_slow_write(core, began);
         }
         self.leases.turn(core);
         self.tokens.turn(core);
         self.foreign_leader.turn(core);
         self.storage.log.turn(core);
-        self.storage.release_held(core, &mut self.transfer);
+        self.storage.retry_queued_requests(core, &mut self.transfer);
         if self.raft_clock.turn(core) {
             self.transfer.tick(core, self.storage.memory.is_exhausted());
         }
@@ -939,11 +939,11 @@ impl SequencerNode {
         // leader, where they were lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();
         if core.startup == StartupSequence::Replaying && may_publish && core.has_caught_up() {
-            self.publish_if(StartupSequence::Replaying);
+            self.publish_attributes_if_at(StartupSequence::Replaying);
         }
         // A membership change is resent to the new leader, so it was not lost with the old one.
         if !self.membership.has_pending_change()
-            && let Some(until) = self.core.take_lost_until()
+            && let Some(until) = self.core.take_lost_request_cutoff()
         {
             self.give_up_requests(until, SharedNodeState::reject);
         }
@@ -987,7 +987,7 @@ impl SequencerNode {
                         self.timeline.committed(last.index, core.now);
                     }
                     #[cfg(any(test, feature = "testing"))]
-                    let entries = core.change_values_by_bug(entries);
+                    let entries = core.inject_changed_values_bug(entries);
                     core.committed.extend(entries);
                 }
                 RaftEffect::ReadReady { context, index } => self.read_index.round_confirmed(context, index),
@@ -1032,7 +1032,7 @@ impl SequencerNode {
         self.shadow.iter_mut().for_each(|shadow| shadow.begin_install(core));
         self.installer.begin(core, hard_state);
         while core.bugs().denies_skipped_proposals
-            && let Some((waiter, _)) = core.requests.take_late(core.now + core.request_timeout())
+            && let Some((waiter, _)) = core.requests.take_expired(core.now + core.request_timeout())
         {
             if let RequestWaiter::Client(ticket) | RequestWaiter::ClientAfterCleaning(ticket) = waiter {
                 core.reject(ticket, RequestRejection::NoSpace);
@@ -1077,7 +1077,7 @@ impl SequencerNode {
         core.report(NodeReport::SnapshotApplied { index, revision: core.applier.store().revision() });
         // The snapshot may contain this member's entries about itself, whose waiters would only time out.
         if core.is_publishing() {
-            core.requests.forget_published();
+            core.requests.drop_publish_waiters();
             core.startup = StartupSequence::Replaying;
         }
         storage.state_replaced(core, checkpointer);
@@ -1109,7 +1109,7 @@ impl SequencerNode {
     fn query_leader(&mut self, recipient: ReplyRecipient, query: PeerQuery) {
         let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
         if let PeerQuery::RenewLease(id) = query {
-            leases.keepalive_came(core, id);
+            leases.renew_on_arrival(core, id);
         }
         leader_queries.serve_or_queue(core, leases, read_index, membership, recipient, query);
     }
@@ -1121,7 +1121,7 @@ impl SequencerNode {
 
     /// Applies committed entries for one slice, which is limited by work units and by the growth of the store.
     fn apply_entries(&mut self) {
-        if !self.apply.may_go_on() || self.storage.memory.is_blocking() {
+        if !self.apply.may_continue() || self.storage.memory.is_blocking() {
             return;
         }
         let mut work = WorkBudget::fetching(limits::slice::APPLY_UNITS);
@@ -1139,9 +1139,9 @@ impl SequencerNode {
                     // From now on this member may serve reads and expire leases.
                     if term == self.core.raft.term() && self.core.leads() {
                         #[cfg(any(test, feature = "testing"))]
-                        self.core.forget_revision_by_bug();
+                        self.core.inject_revision_bug();
                         self.leases.begin_term(&self.core);
-                        self.publish_if(StartupSequence::Replaying);
+                        self.publish_attributes_if_at(StartupSequence::Replaying);
                     }
                     self.finish_entry(index, None, ApplyOutcome::Nothing);
                 }
@@ -1220,7 +1220,7 @@ impl SequencerNode {
             RequestWaiter::AutoCompaction(revision, since) => {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
-            RequestWaiter::FormerMemberRemoved => self.publish_if(StartupSequence::RemovingFormerMembers),
+            RequestWaiter::FormerMemberRemoved => self.publish_attributes_if_at(StartupSequence::RemovingFormerMembers),
             // A later leader appended the entry, after it had set the deadline from the old lease checkpoint.
             RequestWaiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));
@@ -1248,7 +1248,7 @@ impl SequencerNode {
         until: Monotonic,
         mut reject: impl FnMut(&mut SharedNodeState, Ticket, RequestRejection),
     ) {
-        while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
+        while let Some((waiter, is_withdrawn)) = self.core.requests.take_expired(until) {
             let core = &mut self.core;
             match waiter {
                 RequestWaiter::Client(ticket) if is_withdrawn => {
@@ -1266,7 +1266,7 @@ impl SequencerNode {
                 // All entries of this member about itself are proposed again, as in etcd.
                 RequestWaiter::Published => {
                     core.counters.proposals_failed += 1;
-                    core.requests.forget_published();
+                    core.requests.drop_publish_waiters();
                     core.startup = StartupSequence::Replaying;
                 }
                 RequestWaiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
@@ -1326,12 +1326,12 @@ impl SequencerNode {
     /// If startup is at the step `reached`, proposes this member's name and client URLs, and starts
     /// auto-compaction. A sole member also proposes the cluster version. If the data must first be compared with
     /// the peers', or `--force-new-cluster` must first remove members, it starts that instead.
-    fn publish_if(&mut self, reached: StartupSequence) {
+    fn publish_attributes_if_at(&mut self, reached: StartupSequence) {
         let core = &mut self.core;
         if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {
             return;
         }
-        if self.membership.remove_next_former(core) {
+        if self.membership.remove_next_previous_member(core) {
             core.startup = StartupSequence::RemovingFormerMembers;
             return;
         }

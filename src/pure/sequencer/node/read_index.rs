@@ -122,7 +122,7 @@ impl ReadIndex {
         while core.bugs().forgets_rounds
             && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
         {
-            self.wait_again(0);
+            self.requeue_round(0);
         }
         self.paused_until.take_if(|until| *until <= core.now);
         let mut given_up = Vec::new();
@@ -193,12 +193,12 @@ impl ReadIndex {
     /// Handles a round that will get no response. Its readers wait for another one.
     pub(super) fn round_dropped(&mut self, context: u64) {
         if let Some(place) = self.rounds.iter().position(|round| round.context == context) {
-            self.wait_again(place);
+            self.requeue_round(place);
         }
     }
 
     /// Ends the open round at position `place`, and requeues its readers.
-    fn wait_again(&mut self, place: usize) {
+    fn requeue_round(&mut self, place: usize) {
         self.waiting.extend(self.rounds.remove(place).into_iter().flat_map(|round| round.readers));
         self.waiting.make_contiguous().sort_by_key(|(until, _)| *until);
     }

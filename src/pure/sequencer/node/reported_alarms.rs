@@ -52,7 +52,7 @@ impl ReportedAlarms {
             return self.old.extend(raised);
         }
         raised.iter().for_each(|alarm| core.report(NodeReport::AlarmRaised(*alarm)));
-        self.measure_for(&raised, core);
+        self.report_prefixes_if_nospace(&raised, core);
         ended.into_iter().for_each(|alarm| core.report(NodeReport::AlarmDisarmed(alarm)));
     }
 
@@ -67,12 +67,12 @@ impl ReportedAlarms {
     pub(super) fn report_old(&mut self, core: &mut SharedNodeState) {
         let old = std::mem::take(&mut self.old);
         old.iter().for_each(|alarm| core.report(NodeReport::AlarmActive(*alarm)));
-        self.measure_for(&old, core);
+        self.report_prefixes_if_nospace(&old, core);
     }
 
     /// If one of `alarms` is NOSPACE, starts a search for the key prefixes with the most bytes. If the store is
     /// unchanged since the last search, reports that result instead.
-    pub(super) fn measure_for(&mut self, alarms: &[AlarmMember], core: &mut SharedNodeState) {
+    pub(super) fn report_prefixes_if_nospace(&mut self, alarms: &[AlarmMember], core: &mut SharedNodeState) {
         if self.largest.is_some() || alarms.iter().all(|alarm| alarm.alarm != kind::NO_SPACE) {
             return;
         }
@@ -88,7 +88,7 @@ impl ReportedAlarms {
     }
 
     /// True while the search for the largest prefixes can make progress.
-    pub(super) fn is_measuring(&self) -> bool {
+    pub(super) fn can_continue_search(&self) -> bool {
         self.largest.is_some() && self.wait.is_over()
     }
 

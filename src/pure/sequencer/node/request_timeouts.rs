@@ -28,7 +28,7 @@ impl RequestTimeouts {
 
     /// Removes and returns the id of the next request with a deadline up to `until`. It may have been applied
     /// meanwhile.
-    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<u64> {
+    pub(super) fn take_expired(&mut self, until: Monotonic) -> Option<u64> {
         self.queue.front().filter(|(at, _)| *at <= until)?;
         self.queue.pop_front().map(|(_, id)| id)
     }

@@ -146,14 +146,14 @@ impl PendingRequests {
 
     /// Removes the waiters of the startup entries (this member's attributes and the cluster version), because those
     /// will be proposed again.
-    pub(super) fn forget_published(&mut self) {
+    pub(super) fn drop_publish_waiters(&mut self) {
         self.waiters.retain(|_, (waiter, _)| !matches!(waiter, RequestWaiter::Published));
     }
 
     /// Removes and returns the next waiter with a deadline up to `until`. The flag is true if Raft had not taken
     /// its request yet, which is then withdrawn, so that its client can safely retry.
-    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(RequestWaiter, bool)> {
-        while let Some(id) = self.timeouts.take_late(until) {
+    pub(super) fn take_expired(&mut self, until: Monotonic) -> Option<(RequestWaiter, bool)> {
+        while let Some(id) = self.timeouts.take_expired(until) {
             if let Some(waiter) = self.take_waiter(id) {
                 let place = self.queue.iter().position(|(of, _)| *of == id);
                 return Some((waiter, place.and_then(|place| self.queue.remove(place)).is_some()));

@@ -219,7 +219,7 @@ impl ShadowVerifier {
     /// Stores the local hash of the current data, and schedules its comparison two heartbeats from now, because a
     /// follower may learn the commit index only with the next one. `has_keys` is true if a key is live at that
     /// revision.
-    pub(super) fn present_hashed(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
+    pub(super) fn handle_current_data_hash(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
         self.present =
             LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }
@@ -342,7 +342,7 @@ impl ShadowVerifier {
             finding,
             ShadowFinding::Equal { .. } | ShadowFinding::Different { .. } | ShadowFinding::Disputed { .. }
         );
-        self.plan_present(core.now, is_of_present, is_decided);
+        self.schedule_live_comparison(core.now, is_of_present, is_decided);
         core.report(NodeReport::ShadowCompared { own: own.hash, finding });
         core.is_view_outdated = true;
         self.write_at = Some(core.now);
@@ -389,7 +389,7 @@ impl ShadowVerifier {
     /// if that one was of the current data, too; unless it `is_decided`, the next comes sooner. These comparisons
     /// stand in for those of compactions, whose hashes older releases of etcd do not store, and newer ones lose at
     /// a restart.
-    fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
+    fn schedule_live_comparison(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {
             (_, true, true) => {

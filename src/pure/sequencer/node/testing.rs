@@ -132,7 +132,7 @@ impl<'a> TestNode<'a> {
 
 impl SharedNodeState {
     /// Applies the injected bug M37 to committed entries: a put at every 16th index gets a different value.
-    pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
+    pub(super) fn inject_changed_values_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         if !self.bugs.shadow_changes_values {
             return entries;
         }
@@ -149,7 +149,7 @@ impl SharedNodeState {
 
     /// Applies the injected bug M25: during replay, a compacted store takes its revision from its newest live
     /// key.
-    pub(super) fn forget_revision_by_bug(&mut self) {
+    pub(super) fn inject_revision_bug(&mut self) {
         if self.bugs.revision_of_newest_key && self.startup == StartupSequence::Replaying {
             self.applier.store_mut().forget_revision();
         }

@@ -96,14 +96,14 @@ pub(super) fn next_version_operation(
             (decided == Some(above) && (have_all || least == above)).then_some(target)
         }
         None => decided
-            .is_none_or(|decided| decided < least && may_rise(core, !others.is_empty()))
+            .is_none_or(|decided| decided < least && may_raise_version(core, !others.is_empty()))
             .then_some(least),
     };
     next.map(|version| LogOperation::ClusterVersionSet(version_text(version)))
 }
 
 /// True if the version policy allows raising the cluster's version. `has_others` is false for a single member.
-fn may_rise(core: &SharedNodeState, has_others: bool) -> bool {
+fn may_raise_version(core: &SharedNodeState, has_others: bool) -> bool {
     match core.policy.version_policy {
         VersionPolicy::Keep => false,
         VersionPolicy::Raise => true,

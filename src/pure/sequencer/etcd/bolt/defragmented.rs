@@ -24,20 +24,20 @@ impl DefragEstimate {
     pub fn add_pair(&mut self, key_bytes: usize, value_bytes: usize) {
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
         if self.leaf.0 >= PAIRS_MIN && PAGE_HEADER_BYTES + self.leaf.1 + bytes > FILLED_BYTES {
-            self.leaf_pages += self.open_leaf_pages();
+            self.leaf_pages += self.current_leaf_pages();
             self.branch_bytes += (ELEMENT_BYTES + key_bytes) as u64;
             self.leaf = (0, 0);
         }
         self.leaf = (self.leaf.0 + 1, self.leaf.1 + bytes);
     }
 
-    fn open_leaf_pages(&self) -> u64 {
+    fn current_leaf_pages(&self) -> u64 {
         (PAGE_HEADER_BYTES + self.leaf.1).div_ceil(PAGE_BYTES) as u64
     }
 
     /// The size of the file. It errs by about 1 % on the high side, because etcd's commits leave free pages.
     pub fn file_bytes(&self) -> u64 {
-        let pages = self.leaf_pages + self.open_leaf_pages() + self.branch_bytes / FILLED_BYTES as u64;
+        let pages = self.leaf_pages + self.current_leaf_pages() + self.branch_bytes / FILLED_BYTES as u64;
         (pages + pages / 100 + EXTRA_PAGES) * PAGE_BYTES as u64
     }
 }

@@ -133,13 +133,13 @@ impl<K: BoltKey> PagePacker<K> {
                 Vec::new(),
             );
         }
-        let (root, complete) = self.end_in_pages();
+        let (root, complete) = self.end_without_inlining();
         (BucketRoot::Page(root), complete)
     }
 
     /// Ends the current bucket, which gets its own pages however small it is. Returns the number of its root page,
     /// and its remaining pages.
-    pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<PackedPage<K>>) {
+    pub(crate) fn end_without_inlining(&mut self) -> (u64, Vec<PackedPage<K>>) {
         let mut complete = Vec::new();
         let first = self.first.take();
         let mut root = self.end_leaf(&mut complete);
@@ -258,7 +258,7 @@ impl LayoutPlan {
         for (name_bytes, value_bytes) in std::mem::take(&mut self.buckets) {
             self.pair(name_bytes, value_bytes);
         }
-        let (root, _) = self.packer.end_in_pages();
+        let (root, _) = self.packer.end_without_inlining();
         FileLayout { root, pages: self.packer.pages() }
     }
 }

@@ -438,14 +438,14 @@ impl<'a> BucketPairs<'a> {
     /// A page on the path to the pair is corrupt. After an error, the position is undefined.
     #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
     pub fn next(&mut self) -> Result<Option<BoltPair<'a>>, BoltError> {
-        self.next_leaving(drop)
+        self.next_releasing_pages(drop)
     }
 
     /// Like [`BucketPairs::next`], and calls `leave` with the file range of each page that no later pair needs.
     ///
     /// # Errors
     /// As for [`BucketPairs::next`].
-    pub fn next_leaving(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<BoltPair<'a>>, BoltError> {
+    pub fn next_releasing_pages(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<BoltPair<'a>>, BoltError> {
         match self.0.next(leave)? {
             Some(element) if element.is_bucket => Err(element.error(PageError::Bucket)),
             Some(element) => Ok(Some((element.key, element.value))),

@@ -132,7 +132,7 @@ fn no_branch_has_an_only_child() {
         for _ in 0..count {
             look(packer.add(|| 500, 500, 1_500));
         }
-        look(packer.end_in_pages().1);
+        look(packer.end_without_inlining().1);
         assert_eq!(children + 2, pages, "each page but the root is a child, {count} pairs");
     }
 }

@@ -105,7 +105,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
             self.queue_pages(pages);
             self.leaf.add_bucket(&name, &value);
         }
-        let (root, pages) = self.packer.end_in_pages();
+        let (root, pages) = self.packer.end_without_inlining();
         self.queue_pages(pages);
         assert_eq!((root, self.packer.pages()), (self.layout.root, self.layout.pages), "it was measured so");
         self.finished = true;

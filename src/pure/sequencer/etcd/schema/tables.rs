@@ -98,7 +98,7 @@ impl EtcdTables {
             ("auth", b"authRevision") => self.auth.revision = decode_u64(value)?,
             ("authUsers", _) => self.auth.users.push(User::decode(key, value)?),
             ("authRoles", _) => self.auth.roles.push(Role::decode(key, value)?),
-            ("members", _) => self.membership.members.push(member(key, value)?),
+            ("members", _) => self.membership.members.push(decode_member_pair(key, value)?),
             ("members_removed", _) => self.membership.removed.push(member_id(key)?),
             ("cluster", b"clusterVersion") => self.membership.cluster_version = Some(text(value)?),
             ("cluster", b"downgrade") => self.downgrade = Some(StoredDowngrade::decode(value)?),
@@ -242,7 +242,7 @@ fn hex(id: u64) -> Vec<u8> {
 }
 
 /// Decodes a pair of the `members` bucket: a hexadecimal id, and the member as JSON.
-fn member(key: &[u8], text: &[u8]) -> Option<Member> {
+fn decode_member_pair(key: &[u8], text: &[u8]) -> Option<Member> {
     decode_member(member_id(key)?, &[&serde_json::from_slice(text).ok()?])
 }
 

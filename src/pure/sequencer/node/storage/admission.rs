@@ -44,7 +44,7 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
 
 /// True while memory is tight and a new leader has not yet applied the entries of previous terms. Nothing is
 /// reserved for those, so it cannot admit requests.
-fn awaits_former_entries(core: &SharedNodeState, space: &RemainingBudget) -> bool {
+fn awaits_previous_terms(core: &SharedNodeState, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
 
@@ -169,7 +169,7 @@ impl WriteAdmission {
         if now.response > space.budget.response_max {
             return AdmissionVerdict::TooLarge { needed: now.response, left: space.budget.response_max };
         }
-        if awaits_former_entries(core, space) {
+        if awaits_previous_terms(core, space) {
             return AdmissionVerdict::Waits;
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
@@ -214,7 +214,7 @@ impl WriteAdmission {
         core: &mut SharedNodeState,
         memory: &MemoryPolicy,
     ) {
-        if memory.budget().is_some_and(|space| awaits_former_entries(core, space)) {
+        if memory.budget().is_some_and(|space| awaits_previous_terms(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
                 self.put_back(core.now, AdmissionRequest::Own(ticket, proposal));
             }

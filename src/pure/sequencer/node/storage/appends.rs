@@ -83,7 +83,7 @@ impl AppendReservations {
             } else {
                 (entry.index.0.saturating_sub(core.applied.next().0) as usize, self.reserved_bytes + bytes)
             };
-            let need = need_of(core, entry, EstimateContext { ahead, space });
+            let need = memory_estimate_of(core, entry, EstimateContext { ahead, space });
             if need.adds && reserved + need.data > space {
                 message.entries.truncate(position);
                 return (bytes, Some(need.data));
@@ -106,7 +106,7 @@ impl AppendReservations {
     }
 }
 
-fn need_of(core: &SharedNodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
+fn memory_estimate_of(core: &SharedNodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
     request.flatten().map_or_else(MemoryEstimate::default, |request| {
         core.applier.need(&request.operation, estimate_context)

@@ -139,7 +139,7 @@ impl CheckpointScheduler {
     /// The disk space that a new WAL segment must leave free for the next checkpoint, without which the WAL could
     /// never shrink. It is 0 if a checkpoint would release no WAL, or does not fit anyway: deletes then need the
     /// WAL more.
-    pub(super) fn owed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> u64 {
+    pub(super) fn disk_bytes_to_leave_free(&self, core: &SharedNodeState, log: &WalDriver) -> u64 {
         if self.lacks_space || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
         }
@@ -202,7 +202,7 @@ impl CheckpointScheduler {
     ) {
         let bytes = core.applier.store().bytes().total;
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
-        let pause_at = if has_many { log.resting_since().map(|since| since + PAUSE) } else { None };
+        let pause_at = if has_many { log.last_write_ended_at().map(|since| since + PAUSE) } else { None };
         self.pause_at = pause_at.filter(|at| *at > core.now);
         let is_needed = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
             || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries

@@ -88,7 +88,7 @@ impl CleanerDriver {
     }
 
     /// True if a pass is running or has been demanded, so memory is about to be freed.
-    pub(super) fn is_at_work(&self) -> bool {
+    pub(super) fn is_running_or_forced(&self) -> bool {
         self.is_in_pass() || self.is_forced()
     }
 

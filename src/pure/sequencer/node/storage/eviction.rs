@@ -21,7 +21,7 @@ pub(super) struct Eviction {
 impl Eviction {
     /// Starts evicting the oldest in-memory segment that has a durable file, by mapping the file over its memory.
     /// Does nothing while another eviction is in flight.
-    pub(super) fn move_oldest(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler) {
+    pub(super) fn evict_oldest(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler) {
         let store = core.applier.store();
         let is_early = |file| core.bugs().maps_early && file + 1 < store.next_file();
         let is_durable = |file| checkpoints.files().contains(&FileName::Records(file)) || is_early(file);

@@ -171,7 +171,7 @@ impl WalDriver {
     }
 
     /// When the last write completed, unless another one is in flight.
-    pub(super) fn resting_since(&self) -> Option<Monotonic> {
+    pub(super) fn last_write_ended_at(&self) -> Option<Monotonic> {
         if self.writing_since.is_none() { self.written_at } else { None }
     }
 

@@ -241,7 +241,7 @@ impl StorageManager {
 
     #[inline]
     fn reclaim_status(&self) -> ReclaimStatus {
-        ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
+        ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_running_or_forced() }
     }
 
     /// True if this follower has no disk space or memory for the leader's entries. The other members continue
@@ -384,11 +384,11 @@ impl StorageManager {
             written: self.memory_write_counter(core),
             log: &self.log,
             checkpoints: &mut self.checkpoints,
-            is_cleaning: self.cleaner.is_at_work(),
+            is_cleaning: self.cleaner.is_running_or_forced(),
             waiting_bytes: self.admission.waiting_bytes,
         };
         if self.memory.measured(core, memory, around) && !core.is_installing() {
-            self.eviction.move_oldest(core, &self.checkpoints);
+            self.eviction.evict_oldest(core, &self.checkpoints);
         }
         self.eviction.report(core, memory.budget.unwrap_or(memory.limit));
     }
@@ -398,7 +398,7 @@ impl StorageManager {
     pub(super) fn request_segments(&mut self, core: &mut SharedNodeState) {
         self.log.request_segments(core, |core, log| match core.is_installing() {
             true => self.memory.snapshot_bytes(),
-            false => self.checkpoints.owed_bytes(core, log),
+            false => self.checkpoints.disk_bytes_to_leave_free(core, log),
         });
     }
 
@@ -451,7 +451,7 @@ impl StorageManager {
                 } else {
                     RequestWaiter::Client(ticket)
                 };
-                core.wait_with_reserve(id, waiter, reserved);
+                core.wait_with_reservation(id, waiter, reserved);
             }
             MayWrite::AfterCleaning => {
                 self.quota.waiting.push((ticket, proposal));
@@ -477,7 +477,7 @@ impl StorageManager {
     /// Retries admission for the requests that wait for memory, and drops those that have timed out. It stops at
     /// the first request that still has to wait.
     #[inline]
-    pub(super) fn release_held(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
+    pub(super) fn retry_queued_requests(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
         self.admission.release_applied(core);
         self.admission.recheck_unproposed_if_memory_is_tight(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
@@ -513,7 +513,7 @@ impl StorageManager {
 
     /// True if the requests that wait for memory must be checked again at once.
     #[inline]
-    pub(super) fn has_updates_for_held(&self, core: &SharedNodeState) -> bool {
+    pub(super) fn should_recheck_queued(&self, core: &SharedNodeState) -> bool {
         self.admission.has_updates(core)
     }
 

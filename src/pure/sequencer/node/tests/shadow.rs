@@ -21,7 +21,7 @@ fn shadow() -> NodeFixture {
     fixture.changes(ConfChangeKind::AddLearnerNode, context::encode(&member));
     fixture.hear(MessageKind::Heartbeat);
     assert!(fixture.sent.contains(&MessageKind::Propose), "it publishes its name");
-    fixture.node.core.requests.forget_published();
+    fixture.node.core.requests.drop_publish_waiters();
     fixture.node.core.startup = StartupSequence::Ready;
     fixture.sent.clear();
     assert!(fixture.follows(put("a")));
