@@ -113,7 +113,7 @@ impl Cleaner {
 
     /// Forgets which files the rewrite in progress copies from, so that no checkpoint lists them in place of its
     /// output. Called when a file is corrupt.
-    pub(crate) fn distrust_originals(&mut self) {
+    pub(crate) fn forget_rewrite_origin(&mut self) {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
 
@@ -135,7 +135,7 @@ impl Store {
     }
 
     /// Subtracts freed bytes from the footprint, and credits them to the current pass. It frees nothing itself.
-    pub(super) fn free_key_bytes(&mut self, bytes: u64) {
+    pub(super) fn count_freed_key_bytes(&mut self, bytes: u64) {
         self.footprint.key_bytes -= bytes;
         self.cleaner.pass.iter_mut().for_each(|pass| pass.freed_bytes += bytes);
     }
@@ -158,17 +158,17 @@ impl Store {
                 work.charge(1);
                 match chain.split_off_piece() {
                     Some(piece) => {
-                        self.free_key_bytes(piece.bytes());
+                        self.count_freed_key_bytes(piece.bytes());
                         self.holds.discard(UnlinkedMemory::Chunks { _chain: piece });
                     }
                     None => drop(self.cleaner.detached.pop()),
                 }
             } else if self.cleaner.pass.is_some() {
-                self.pass_one(work);
+                self.step_pass(work);
             } else if self.cleaner.rewrite.is_some() {
-                self.rewrite_one(work);
+                self.step_rewrite(work);
             } else if let Some(scan) = self.cleaner.scan {
-                self.scan_one(scan, work);
+                self.step_scan(scan, work);
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
                 self.cleaner.pass = Some(CleaningPass {
@@ -193,7 +193,7 @@ impl Store {
 
     /// Marks the next record of the pass as dead if it is. After the last record, ends the pass and starts the
     /// scan for sparse segments.
-    fn pass_one(&mut self, work: &mut WorkBudget) {
+    fn step_pass(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");
         let ahead =
@@ -252,7 +252,7 @@ impl Store {
     }
 
     /// Checks the next segments, and begins to rewrite them if that saves enough memory.
-    fn scan_one(&mut self, scan: CleaningScan, work: &mut WorkBudget) {
+    fn step_scan(&mut self, scan: CleaningScan, work: &mut WorkBudget) {
         work.charge(1);
         let (inputs, next) = self.next_rewrite_inputs(scan, work);
         self.cleaner.scan = next.map(|from| CleaningScan { from, ..scan });
@@ -324,10 +324,10 @@ impl Store {
 
     /// Copies the next record of the rewrite unless it is dead, and points its key's version at the copy. After the
     /// last input, finishes the rewrite.
-    fn rewrite_one(&mut self, work: &mut WorkBudget) {
+    fn step_rewrite(&mut self, work: &mut WorkBudget) {
         let rewrite = self.cleaner.rewrite.as_mut().expect("the caller looked");
         let Some((_, segment)) = rewrite.inputs.get(rewrite.input) else {
-            self.rewrite_end();
+            self.finish_rewrite();
             return;
         };
         if rewrite.offset == segment.buffer.len() || self.log.dead_bytes_of(segment) == segment.record_bytes()
@@ -364,13 +364,13 @@ impl Store {
         }
         // A retained record has no slot if a later change of the same transaction took the slot.
         if let Some(entry) = entry {
-            let (_, chunks) = entry.entry().swing(record.main(), from, to);
+            let (_, chunks) = entry.entry().repoint_version(record.main(), from, to);
             work.charge(chunks / 8);
         }
     }
 
     /// Replaces the rewritten segments with their copy, retires them, and resumes the scan.
-    fn rewrite_end(&mut self) {
+    fn finish_rewrite(&mut self) {
         let rewrite = self.cleaner.rewrite.take().expect("the caller looked");
         assert_eq!(rewrite.output.spare_capacity(), 0, "what was counted as retained was retained");
         let buffer = Arc::clone(rewrite.output.buffer());

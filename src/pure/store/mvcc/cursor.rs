@@ -101,7 +101,7 @@ impl LogCursor {
     /// Like [`LogCursor::next`], but leaves the record in `slot`. The slot must be empty or hold this cursor's
     /// last record. Reusing it avoids the segment's reference count, which costs more than most steps of a walk.
     #[inline]
-    pub(super) fn next_in<'a>(
+    pub(super) fn next_into<'a>(
         &mut self,
         slot: &'a mut Option<RecordRef>,
         (table, end): (&SegmentTable, HistoryPosition),
@@ -126,7 +126,7 @@ impl LogCursor {
     }
 
     /// The segment and offset of the cursor's next record. `None` if no segment is left, or it is in a mapped file.
-    pub(super) fn place_in_memory(mut self, table: &SegmentTable) -> Option<(Arc<AppendBuf>, usize)> {
+    pub(super) fn position_in_memory(mut self, table: &SegmentTable) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
         Some((buffer, offset))

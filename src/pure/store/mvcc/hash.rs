@@ -122,7 +122,7 @@ impl HashWalk {
         let (compacted, mut slot) = (self.compact_revision, None);
         let kept_at = if *keep_is_empty { compacted } else { self.revision };
         while !work.is_spent() {
-            let SliceStep::Done(next) = cursor.next_in(&mut slot, view.log(), self.revision, work) else {
+            let SliceStep::Done(next) = cursor.next_into(&mut slot, view.log(), self.revision, work) else {
                 break;
             };
             let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
@@ -173,7 +173,7 @@ impl CompactionHashWalk {
                 self.ahead = store.prefetch_record_keys(&self.cursor, compact_revision);
             }
             self.ahead = self.ahead.saturating_sub(1);
-            let SliceStep::Done(next) = self.cursor.next_in(&mut slot, log, revision, work) else { break };
+            let SliceStep::Done(next) = self.cursor.next_into(&mut slot, log, revision, work) else { break };
             let Some((addr, record)) = next else { return SliceStep::Done(self.hash) };
             work.charge(units_of(record));
             let is_newest = || {
@@ -214,7 +214,7 @@ fn has_no_live_key(
     }
     let mut last = None;
     let from = LowerBound { key: visited.as_deref().unwrap_or_default(), is_after: visited.is_some() };
-    for entry in view.index.look().live_from(from, revision) {
+    for entry in view.index.as_index_ref().live_from(from, revision) {
         if work.is_spent()
             && let Some(last) = last
         {

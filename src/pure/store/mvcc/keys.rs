@@ -50,7 +50,7 @@ impl KeyHash {
     }
 
     /// The low 32 bits of the hash, which the table stores with each entry.
-    pub(crate) fn kept(self) -> u32 {
+    pub(crate) fn stored_bits(self) -> u32 {
         self.0 as u32
     }
 }
@@ -94,7 +94,7 @@ impl KeyMap {
     }
 
     pub(crate) fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
-        let kept = hash.kept();
+        let kept = hash.stored_bits();
         let same = |item: &KeyTableItem| item.hash == kept && { item.entry }.entry().key() == key;
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
     }
@@ -104,20 +104,20 @@ impl KeyMap {
     #[inline]
     pub(crate) fn prefetch(&self, hash: KeyHash) {
         let table = &self.tables[hash.table()];
-        let item = table.get_bucket(hash.kept() as usize & (table.num_buckets() - 1));
+        let item = table.get_bucket(hash.stored_bits() as usize & (table.num_buckets() - 1));
         prefetch::lines(item.map_or(std::ptr::null(), std::ptr::from_ref), 1);
     }
 
     /// The entry that a hash probably belongs to. The key is not compared.
     #[inline]
     pub(crate) fn guess(&self, hash: KeyHash) -> Option<EntryRef> {
-        let kept = hash.kept();
+        let kept = hash.stored_bits();
         self.tables[hash.table()].find(spread(kept), |item| item.hash == kept).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the map yet.
     pub(crate) fn insert(&mut self, hash: KeyHash, entry: EntryRef) {
-        let item = KeyTableItem { hash: hash.kept(), entry };
+        let item = KeyTableItem { hash: hash.stored_bits(), entry };
         self.tables[hash.table()].insert_unique(rehash(&item), item, rehash);
     }
 
@@ -135,9 +135,9 @@ impl KeyMap {
     /// Removes a key, which must be in the map, without freeing its entry. A mostly empty table shrinks.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         let hash = self.hash(key);
-        let same = |item: &KeyTableItem| item.hash == hash.kept() && { item.entry }.entry().key() == key;
+        let same = |item: &KeyTableItem| item.hash == hash.stored_bits() && { item.entry }.entry().key() == key;
         let table = &mut self.tables[hash.table()];
-        let found = table.find_entry(spread(hash.kept()), same);
+        let found = table.find_entry(spread(hash.stored_bits()), same);
         found.unwrap_or_else(|_| unreachable!("an entry is in the hash until it is removed")).remove();
         if table.len() < table.capacity() / 8 {
             table.shrink_to(2 * table.len(), rehash);
@@ -155,7 +155,7 @@ impl KeyMap {
     }
 }
 
-/// One of the tables. It holds the keys whose [`KeyHash::table`] selects it, hashed by [`KeyHash::kept`].
+/// One of the tables. It holds the keys whose [`KeyHash::table`] selects it, hashed by [`KeyHash::stored_bits`].
 pub(super) struct KeyTable<'a>(&'a mut HashTable<KeyTableItem>);
 
 impl KeyTable<'_> {

@@ -62,7 +62,7 @@ impl SegmentOrigin {
     }
 
     /// Marks the original of the record at this offset of the copy as dead.
-    pub(crate) fn kill(&mut self, in_copy: usize) {
+    pub(crate) fn mark_dead(&mut self, in_copy: usize) {
         if let Some((place, offset)) = self.locate(in_copy) {
             Arc::make_mut(self.originals[place].dead.get_or_insert_default()).mark(offset);
         }

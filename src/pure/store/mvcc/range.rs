@@ -194,16 +194,16 @@ impl RangeWalk {
                 return SliceStep::More;
             }
         }
-        if self.is_enough() {
+        if self.has_enough() {
             return SliceStep::Done(());
         }
         let from = self.visited.clone();
         let keys = self.query.keys.clone();
         let end = end(&keys);
         let mut last = None;
-        let entries = view.index.look().live_from(bound(&keys, from.as_ref()), self.query.revision);
+        let entries = view.index.as_index_ref().live_from(bound(&keys, from.as_ref()), self.query.revision);
         for entry in prefetched(view, entries, self.query.revision, from.is_some()) {
-            if end.is_some_and(|end| entry.key() >= end) || self.is_enough() {
+            if end.is_some_and(|end| entry.key() >= end) || self.has_enough() {
                 return SliceStep::Done(());
             }
             let is_spent = work.is_spent() && last.is_some();
@@ -228,7 +228,7 @@ impl RangeWalk {
         }
         if self.required == 0 {
             let entries =
-                view.index.look().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
+                view.index.as_index_ref().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
             let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));
@@ -269,14 +269,14 @@ impl RangeWalk {
             return;
         }
         let from = bound(keys, self.counted.as_ref());
-        let (count, last) = view.index.look().count(from, end(keys), *revision, work);
+        let (count, last) = view.index.as_index_ref().count(from, end(keys), *revision, work);
         self.count += i64::try_from(count).expect("fewer keys than 2^63");
         self.counted = last.map(Bytes::copy_from_slice);
         self.count_known = last.is_none();
     }
 
     /// True if no more records are needed, and no more keys have to be counted.
-    fn is_enough(&self) -> bool {
+    fn has_enough(&self) -> bool {
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         self.count_known && full
     }

@@ -171,7 +171,7 @@ impl RecordRef {
 
     /// Refers to the record at `offset`, and reads only its length from the header. An impossible length is
     /// clamped, and the record then fails its check.
-    pub(super) fn unmeasured(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
+    pub(super) fn with_unknown_length(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
         let rest = &segment.bytes()[offset..];
         let length = (u32_at(rest, 0) as usize).clamp(HEADER_BYTES, rest.len());
         RecordRef::at(segment, offset, length)

@@ -95,7 +95,7 @@ pub(super) fn record_at(directory: &SlotDirectory<AppendBuf>, addr: RecordAddres
     let segment = directory.get(addr.number()).expect("addresses lead to segments that are still there");
     match addr.length() {
         Some(length) => RecordRef::at(segment, addr.offset(), length),
-        None => RecordRef::unmeasured(segment, addr.offset()),
+        None => RecordRef::with_unknown_length(segment, addr.offset()),
     }
 }
 
@@ -257,7 +257,7 @@ impl SegmentLog {
         let dead = &mut self.dead[addr.number() as usize];
         dead.bytes += length as u64;
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
-        dead.origin.kill(addr.offset());
+        dead.origin.mark_dead(addr.offset());
         self.bytes_dead += length as u64;
         assert!(self.bytes_dead <= self.bytes_total, "records die once");
     }

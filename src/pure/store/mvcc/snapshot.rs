@@ -79,7 +79,7 @@ impl SnapshotWalk {
         let compacted = self.compact_revision;
         while !work.is_spent() {
             work.charge(1);
-            let SliceStep::Done(next) = self.cursor.next_in(slot, view.log(), self.revision, work) else {
+            let SliceStep::Done(next) = self.cursor.next_into(slot, view.log(), self.revision, work) else {
                 break;
             };
             let Some((addr, record)) = next else { return SliceStep::Done(false) };

@@ -24,7 +24,7 @@ use super::load::{StoreMetadata, StoreSnapshot};
 use super::page_counts::PageCountCache;
 use super::records::{RecordParts, RecordRef, records_up_to};
 use super::segments::SegmentLog;
-use super::versions::{EntryRef, UnlinkedMemory, disown_if_shared};
+use super::versions::{EntryRef, UnlinkedMemory, orphan_if_shared};
 use super::view::KvView;
 use super::{KeyRange, KeyVersion, RecordAddress, RecordSizes, range};
 
@@ -145,7 +145,7 @@ impl Store {
             }
             if new_count > 0 {
                 self.index
-                    .look()
+                    .as_index_ref()
                     .prefetch(&new[..new_count], true)
                     .flatten()
                     .for_each(|entry| entry.reference().prefetch_key());
@@ -162,7 +162,7 @@ impl Store {
     /// Prefetches the keys of a walk's next records, up to a revision, and returns the number of these records. It
     /// stays within one segment, and skips segments that are in files.
     pub(super) fn prefetch_record_keys(&self, cursor: &LogCursor, revision: Revision) -> usize {
-        let Some((buffer, offset)) = cursor.clone().place_in_memory(&self.log.table) else { return 0 };
+        let Some((buffer, offset)) = cursor.clone().position_in_memory(&self.log.table) else { return 0 };
         let keys: Vec<&[u8]> = records_up_to(&buffer.bytes()[offset..], revision)
             .map(|(.., key)| key)
             .take(LOOK_AHEAD)
@@ -237,7 +237,7 @@ impl Store {
         );
         let from = LowerBound { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
         let end = range::end(keys);
-        let live = self.index.look().live_from(from, Revision::MAX);
+        let live = self.index.as_index_ref().live_from(from, Revision::MAX);
         let live = live.take_while(|entry| end.is_none_or(|end| entry.key() < end));
         let found: Vec<(EntryRef, KeyVersion)> =
             live.take(LOOK_AHEAD).map(|entry| (entry.reference(), entry.newest())).collect();
@@ -282,7 +282,7 @@ impl Store {
     /// inside a transaction serves only that transaction's own reads, because later changes of the same keys
     /// may become visible in it.
     pub fn view(&mut self) -> KvView {
-        self.index.take_old(self.holds.old_nodes());
+        self.index.take_replaced_nodes(self.holds.old_nodes());
         let hold = self.holds.hold();
         self.index.free_nodes(self.holds.unreachable_nodes());
         KvView {
@@ -343,7 +343,7 @@ impl Store {
     /// Assigns a new file to the segment whose file is corrupt. The next checkpoint writes it.
     pub fn replace_file(&mut self, file: u64) {
         self.log.replace_file(file);
-        self.cleaner.distrust_originals();
+        self.cleaner.forget_rewrite_origin();
     }
 
     /// For each rewritten segment, forgets the files that it was copied from, unless all of them still exist.
@@ -379,7 +379,7 @@ impl Store {
 
     /// The number of live keys.
     pub fn live_keys(&self) -> u64 {
-        self.index.look().live()
+        self.index.as_index_ref().live()
     }
 
     /// The revision up to which cleaning is complete, -1 if there was no compaction.
@@ -423,7 +423,7 @@ impl Store {
         let segments: Vec<_> = self.segments().map(|(_, image)| Arc::clone(image)).collect();
         let orphans = Arc::clone(&self.log.orphans);
         drop(self);
-        segments.into_iter().for_each(|segment| disown_if_shared(segment, &orphans));
+        segments.into_iter().for_each(|segment| orphan_if_shared(segment, &orphans));
     }
 
     /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Only existing views count,
@@ -435,7 +435,7 @@ impl Store {
     /// Removes an entry from the index and the hash map.
     pub(super) fn remove_entry(&mut self, entry: EntryRef) {
         assert!(!entry.entry().newest().is_live(), "only dead entries are removed");
-        self.free_key_bytes(entry.entry().bytes());
+        self.count_freed_key_bytes(entry.entry().bytes());
         self.index.remove(entry, |entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         self.keys.remove(entry.entry().key());
     }
@@ -459,7 +459,7 @@ pub(super) fn add_version(
 
 impl Drop for Store {
     fn drop(&mut self) {
-        let entries = self.keys.drain().chain(self.index.take_separating());
+        let entries = self.keys.drain().chain(self.index.take_removed_separators());
         let garbage = entries.map(|entry| UnlinkedMemory::Entry { entry }).collect();
         self.holds.leave_to_last_view(garbage, self.cleaner.take_detached());
     }

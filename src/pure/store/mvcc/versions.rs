@@ -8,9 +8,9 @@
 //! Not here: which keys exist, where records are stored, and when the last reader of garbage is gone (`holds`).
 //!
 //! Besides generated code, only this file of `pure` has `unsafe` code. All of its blocks rely on three facts:
-//! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that allocate and free
-//!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers. While a
-//!    store is being loaded it has no readers, and each entry belongs to one thread at a time.
+//! 1. There is one writer. `append`, `replace_newest`, `cut`, `repoint_version` and the functions that allocate and
+//!    free entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers. While
+//!    a store is being loaded it has no readers, and each entry belongs to one thread at a time.
 //! 2. All reads go through a `KvView`. Whatever is unlinked becomes [`UnlinkedMemory`]. The store frees garbage only
 //!    after all views that existed at the unlink are gone (`holds.rs`), or leaves it to the last view.
 //! 3. Slots consist of atomics, and are published by `len` or by the head pointer (Release, Acquire).
@@ -380,7 +380,7 @@ impl<'a> KeyEntry<'a> {
 
     /// The bytes of the chunk that appending `versions` more versions would allocate next, or 0 if they fit in the
     /// current one. Only for the writer.
-    pub(crate) fn growth(self, versions: usize) -> u64 {
+    pub(crate) fn bytes_to_append(self, versions: usize) -> u64 {
         let head = self.head();
         if head.is_some_and(|head| head.free_slots() >= versions) {
             0
@@ -525,7 +525,7 @@ impl<'a> KeyEntry<'a> {
 
     /// Points the version at revision `main` to the copied record `to`, if its address is `from`. Returns whether
     /// it did, and the number of chunks scanned. Only for the writer.
-    pub(crate) fn swing(self, main: Revision, from: RecordAddress, to: RecordAddress) -> (bool, u32) {
+    pub(crate) fn repoint_version(self, main: Revision, from: RecordAddress, to: RecordAddress) -> (bool, u32) {
         let swing = |slot: &VersionSlot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
             if found {
@@ -735,14 +735,14 @@ impl Drop for UnlinkedMemory {
                 // is left (fact 2). So no address in this segment is looked up any more. The store reuses the
                 // number only after it finds the directory slot free.
                 let segment = unsafe { directory.take(*number) };
-                segment.into_iter().for_each(|segment| disown_if_shared(segment, orphans));
+                segment.into_iter().for_each(|segment| orphan_if_shared(segment, orphans));
             }
         }
     }
 }
 
 /// Drops the store's last reference to a segment. If a reader still has one, registers the segment in `orphans`.
-pub(super) fn disown_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<OrphanRegistry>) {
+pub(super) fn orphan_if_shared(segment: Arc<AppendBuf>, orphans: &Arc<OrphanRegistry>) {
     if Arc::strong_count(&segment) > 1 {
         segment.disown(orphans, segment.len() - crate::revfile::HEADER_BYTES);
     }

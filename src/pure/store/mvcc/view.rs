@@ -76,7 +76,7 @@ impl KvView {
     }
 
     fn entry(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
-        self.index.look().find(key)
+        self.index.as_index_ref().find(key)
     }
 
     /// The version of `key` that a read at `revision` sees, or `None` if the key does not exist then.
@@ -119,7 +119,7 @@ impl KvView {
     #[inline]
     pub(super) fn guess_entries(&self, keys: &[&[u8]]) -> [Option<KeyEntry<'_>>; LOOK_AHEAD] {
         let mut entries = [None; LOOK_AHEAD];
-        for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(keys, false)) {
+        for (place, guess) in entries.iter_mut().zip(self.index.as_index_ref().prefetch(keys, false)) {
             *place = guess.inspect(|entry| entry.reference().prefetch_whole());
         }
         entries
@@ -179,7 +179,7 @@ impl KvView {
     ) -> SliceStep<()> {
         let (last, mut slot) = (last.min(self.revision), None);
         while !work.is_spent() {
-            match cursor.next_in(&mut slot, self.log(), last, work) {
+            match cursor.next_into(&mut slot, self.log(), last, work) {
                 SliceStep::More => break,
                 SliceStep::Done(Some((_, record))) => visit(record, work),
                 SliceStep::Done(None) => return SliceStep::Done(()),
@@ -223,6 +223,6 @@ impl KvView {
 
     /// The number of live keys.
     pub fn live_keys(&self) -> u64 {
-        self.index.look().live()
+        self.index.as_index_ref().live()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::change::FenceKeys;
 use super::inner::{CHILDREN_MAX, ChildSubtree, SubtreeTotals};
-use super::leaf::{KEYS_MAX, LeafItem, LeafNode, half_start};
+use super::leaf::{KEYS_MAX, LeafItem, LeafNode, key_slice_u32};
 use super::{IndexRoot, KeyIndex};
 use crate::mvcc::KeyVersion;
 use crate::mvcc::versions::EntryRef;
@@ -36,7 +36,7 @@ fn fill(
         let is_live = newest.is_live();
         let changed = if is_live { newest.create } else { newest.main };
         totals = totals.combined_with(SubtreeTotals { live: u32::from(is_live), changed });
-        LeafItem { start: half_start(entry.entry().key(), skipped), entry: *entry, is_live }
+        LeafItem { start: key_slice_u32(entry.entry().key(), skipped), entry: *entry, is_live }
     });
     leaf.fill(skipped, items);
     totals
@@ -54,7 +54,7 @@ impl KeyIndex {
         let mut index = KeyIndex { keys: sorted.len(), ..KeyIndex::default() };
         let leaves = sorted.iter().step_by(KEYS).enumerate().map(|(nth, first)| {
             // The first leaf is there already.
-            let node = if nth == 0 { index.root.node } else { index.leaves.make() };
+            let node = if nth == 0 { index.root.node } else { index.leaves.alloc_empty() };
             ChildSubtree { first: (nth > 0).then_some(*first), node, totals: SubtreeTotals::default() }
         });
         let mut level: Vec<ChildSubtree> = leaves.collect();
@@ -83,7 +83,7 @@ impl KeyIndex {
         let above = (0..nodes).map(|nth| {
             let children = &level[place(nth)..place(nth + 1)];
             let (low, high) = (children[0].first, level.get(place(nth + 1)).and_then(|next| next.first));
-            let node = self.inners.make();
+            let node = self.inners.alloc_empty();
             let inner = self.inners.get(node);
             inner.fill(FenceKeys { low, high }, children);
             ChildSubtree { first: low, node, totals: inner.sum() }

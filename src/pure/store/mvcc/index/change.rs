@@ -25,8 +25,8 @@ pub(super) struct FenceKeys {
 impl FenceKeys {
     /// The fences of child `at` of `inner`, where `self` are the fences of `inner`.
     pub(crate) fn of_child(self, inner: &InnerNode, at: usize) -> FenceKeys {
-        let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
-        FenceKeys { low: inner.first(at).or(self.low), high }
+        let high = if at + 1 < inner.len() { inner.separator(at + 1) } else { self.high };
+        FenceKeys { low: inner.separator(at).or(self.low), high }
     }
 
     /// The length of the prefix that all keys between the fences share. `None` if a fence is missing, because any
@@ -55,23 +55,23 @@ impl KeyIndex {
 
     /// Makes a node writable, copying it if a view can reach it. Returns its id.
     #[inline]
-    fn own(&mut self, node: NodeId, height: usize) -> NodeId {
-        if height == 0 { self.leaves.own(node) } else { self.inners.own(node) }
+    fn make_writable(&mut self, node: NodeId, height: usize) -> NodeId {
+        if height == 0 { self.leaves.make_writable(node) } else { self.inners.make_writable(node) }
     }
 
     /// Makes a child writable, and points its parent at any copy. Returns its id.
     #[inline]
-    fn own_child(&mut self, parent: NodeId, at: usize, height: usize) -> NodeId {
+    fn make_child_writable(&mut self, parent: NodeId, at: usize, height: usize) -> NodeId {
         let node = self.inner(parent).node(at);
-        let own = self.own(node, height);
+        let own = self.make_writable(node, height);
         if own != node {
             self.inner(parent).set_node(at, own);
         }
         own
     }
 
-    fn own_root(&mut self) -> NodeId {
-        self.root.node = self.own(self.root.node, self.root.height);
+    fn make_root_writable(&mut self) -> NodeId {
+        self.root.node = self.make_writable(self.root.node, self.root.height);
         self.root.node
     }
 
@@ -83,27 +83,27 @@ impl KeyIndex {
     /// Adds a live key that is not in the index yet, and was created at a revision.
     pub(crate) fn insert(&mut self, entry: EntryRef, revision: Revision) {
         let key = entry.entry().key();
-        let mut node = self.own_root();
+        let mut node = self.make_root_writable();
         if self.is_full(node, self.root.height) {
             let IndexRoot { height, totals, .. } = self.root;
-            let top = self.inners.make();
+            let top = self.inners.alloc_empty();
             self.inner(top).fill(FenceKeys::default(), &[ChildSubtree { first: None, node, totals }]);
             self.split(top, 0, height, FenceKeys::default(), key);
             self.root = IndexRoot { node: top, height: height + 1, totals };
             assert!(self.root.height <= HEIGHT_MAX, "each level has three times as many nodes");
             node = top;
         }
-        self.root.totals = self.root.totals.count(1, revision);
+        self.root.totals = self.root.totals.with_key_delta(1, revision);
         for height in (0..self.root.height).rev() {
             let mut at = self.inner(node).search(key);
-            let mut child = self.own_child(node, at, height);
+            let mut child = self.make_child_writable(node, at, height);
             if self.is_full(child, height) {
                 self.split(node, at, height, self.fences(key, height), key);
                 at = self.inner(node).search(key);
                 child = self.inner(node).node(at);
             }
             let inner = self.inner(node);
-            inner.set_totals(at, inner.totals(at).count(1, revision));
+            inner.set_totals(at, inner.totals(at).with_key_delta(1, revision));
             node = child;
         }
         let leaf = self.leaf(node);
@@ -130,7 +130,7 @@ impl KeyIndex {
     fn split(&mut self, parent: NodeId, at: usize, height: usize, fences: FenceKeys, key: &[u8]) {
         let left = self.inner(parent).node(at);
         let changed = self.inner(parent).totals(at).changed;
-        let right = if height == 0 { self.leaves.make() } else { self.inners.make() };
+        let right = if height == 0 { self.leaves.alloc_empty() } else { self.inners.alloc_empty() };
         let (first, totals) = if height == 0 {
             let (left, right) = (self.leaf(left), self.leaf(right));
             // A key beyond the last one suggests ascending inserts, so the left node stays almost full.
@@ -138,8 +138,8 @@ impl KeyIndex {
             let middle = if is_last { KEYS_MAX - KEYS_MAX / SLACK_DIVISOR } else { KEYS_MAX / 2 };
             left.split(middle, right);
             let first = right.item(0).entry;
-            left.narrow(FenceKeys { high: Some(first), ..fences });
-            right.narrow(FenceKeys { low: Some(first), ..fences });
+            left.extend_skipped_prefix(FenceKeys { high: Some(first), ..fences });
+            right.extend_skipped_prefix(FenceKeys { low: Some(first), ..fences });
             (first, [left, right].map(|leaf| SubtreeTotals { live: leaf.live().count_ones(), changed }))
         } else {
             let (left, right) = (self.inner(left), self.inner(right));
@@ -156,12 +156,12 @@ impl KeyIndex {
     }
 
     /// Makes all nodes on the path to a key writable.
-    fn own_path(&mut self, key: &[u8]) -> LeafPath {
-        let mut path = LeafPath { leaf: self.own_root(), inners: [(0, 0); HEIGHT_MAX] };
+    fn make_path_writable(&mut self, key: &[u8]) -> LeafPath {
+        let mut path = LeafPath { leaf: self.make_root_writable(), inners: [(0, 0); HEIGHT_MAX] };
         for height in (0..self.root.height).rev() {
             let at = self.inner(path.leaf).search(key);
             path.inners[height] = (path.leaf, at as u32);
-            path.leaf = self.own_child(path.leaf, at, height);
+            path.leaf = self.make_child_writable(path.leaf, at, height);
         }
         path
     }
@@ -170,15 +170,15 @@ impl KeyIndex {
     /// other key in that state between them. The index is searched once per leaf, not once per key.
     pub(crate) fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
         while let Some(first) = entries.first() {
-            let path = self.own_path(first.entry().key());
+            let path = self.make_path_writable(first.entry().key());
             let done = self.leaf(path.leaf).mark(entries, is_live);
             entries = &entries[done..];
             let keys = if is_live { done as i32 } else { -(done as i32) };
             for (node, at) in &path.inners[..self.root.height] {
                 let (inner, at) = (self.inner(*node), *at as usize);
-                inner.set_totals(at, inner.totals(at).count(keys, revision));
+                inner.set_totals(at, inner.totals(at).with_key_delta(keys, revision));
             }
-            self.root.totals = self.root.totals.count(keys, revision);
+            self.root.totals = self.root.totals.with_key_delta(keys, revision);
         }
     }
 
@@ -186,7 +186,7 @@ impl KeyIndex {
     /// that may now be retired. A removed entry that still separates two subtrees is kept until a later merge.
     pub(crate) fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
         let key = entry.entry().key();
-        let mut node = self.own_root();
+        let mut node = self.make_root_writable();
         let (mut fences, mut height, mut is_separating) = (FenceKeys::default(), self.root.height, false);
         // The parent of the leaf, and the leaf's index there.
         let mut parent = None;
@@ -194,7 +194,7 @@ impl KeyIndex {
             height -= 1;
             let mut at = self.inner(node).search(key);
             if height > 0 && self.inner(self.inner(node).node(at)).len() < CHILDREN_MIN {
-                self.refill(node, at, fences);
+                self.merge_or_rebalance(node, at, fences);
                 // Only the root can be left with a single child.
                 if self.inner(node).len() == 1 {
                     node = self.drop_root();
@@ -202,9 +202,9 @@ impl KeyIndex {
                 }
                 at = self.inner(node).search(key);
             }
-            let child = self.own_child(node, at, height);
+            let child = self.make_child_writable(node, at, height);
             let inner = self.inner(node);
-            is_separating |= inner.first(at) == Some(entry);
+            is_separating |= inner.separator(at) == Some(entry);
             parent = Some((node, at, fences));
             fences = fences.of_child(inner, at);
             node = child;
@@ -256,27 +256,27 @@ impl KeyIndex {
         if left + right > JOINED_KEYS && left > 0 && right > 0 {
             return None;
         }
-        let left = self.own_child(parent, at, 0);
+        let left = self.make_child_writable(parent, at, 0);
         let (inner, next) = (self.inner(parent), self.inner(parent).node(at + 1));
         let fences = FenceKeys { high: fences.of_child(inner, at + 1).high, ..fences.of_child(inner, at) };
         let joined = self.leaf(left);
         joined.fill(fences.shared_prefix_len().unwrap_or(0), joined.items().chain(self.leaf(next).items()));
         joined.recompute_starts();
         inner.set_totals(at, inner.totals(at).combined_with(inner.totals(at + 1)));
-        let first = inner.first(at + 1);
+        let first = inner.separator(at + 1);
         inner.remove(at + 1);
         self.leaves.remove(next);
         first
     }
 
     /// Merges an underfull inner node with a sibling, or rebalances the two. `fences` are those of the parent.
-    fn refill(&mut self, parent: NodeId, at: usize, fences: FenceKeys) {
+    fn merge_or_rebalance(&mut self, parent: NodeId, at: usize, fences: FenceKeys) {
         let at = at.min(self.inner(parent).len() - 2);
-        let [left, right] = [at, at + 1].map(|at| self.own_child(parent, at, 1));
+        let [left, right] = [at, at + 1].map(|at| self.make_child_writable(parent, at, 1));
         let inner = self.inner(parent);
         let [a, b] = [left, right].map(|id| self.inner(id));
         let mut children: Vec<ChildSubtree> = a.children().chain(b.children()).collect();
-        children[a.len()].first = inner.first(at + 1);
+        children[a.len()].first = inner.separator(at + 1);
         let fences = FenceKeys { high: fences.of_child(inner, at + 1).high, ..fences.of_child(inner, at) };
         if children.len() > CHILDREN_MAX {
             let first = distribute_children(a, b, &children, children.len() / 2, fences);

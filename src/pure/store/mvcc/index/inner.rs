@@ -10,7 +10,7 @@
 use std::mem::offset_of;
 
 use super::change::FenceKeys;
-use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, shared_length, start_at};
+use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, shared_length, key_slice_u64};
 use super::slab::{NodeId, SlabNode};
 use crate::mvcc::versions::{EntryCell, EntryRef};
 use etchd_stdx::prefetch;
@@ -34,7 +34,7 @@ impl SubtreeTotals {
     }
 
     /// Returns these totals after `keys` keys were created (positive) or deleted (negative) at `revision`.
-    pub(crate) fn count(self, keys: i32, revision: Revision) -> SubtreeTotals {
+    pub(crate) fn with_key_delta(self, keys: i32, revision: Revision) -> SubtreeTotals {
         let live = self.live.checked_add_signed(keys).expect("fewer than 2^32 keys, and no fewer than none");
         SubtreeTotals { live, changed: self.changed.max(revision) }
     }
@@ -115,14 +115,14 @@ impl InnerNode {
     pub(crate) fn search(&self, key: &[u8]) -> usize {
         let skipped = self.skipped.get() as usize;
         if self.is_open.get() == 1 && skipped > 0 {
-            let front = &self.first_key(1)[..skipped];
+            let front = &self.separator_key(1)[..skipped];
             if shared_length(key, front) < skipped {
                 return if key < front { 0 } else { self.len() - 1 };
             }
         }
-        let found = search(&self.starts[1..self.len()], start_at(key, skipped), |at| {
-            let order = self.rests[at + 1].get().cmp(&start_at(key, skipped + 8));
-            order.then_with(|| self.first_key(at + 1).cmp(key))
+        let found = search(&self.starts[1..self.len()], key_slice_u64(key, skipped), |at| {
+            let order = self.rests[at + 1].get().cmp(&key_slice_u64(key, skipped + 8));
+            order.then_with(|| self.separator_key(at + 1).cmp(key))
         });
         found.map_or_else(|at| at, |at| at + 1)
     }
@@ -134,7 +134,7 @@ impl InnerNode {
         prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
     }
 
-    fn first_key(&self, at: usize) -> &[u8] {
+    fn separator_key(&self, at: usize) -> &[u8] {
         self.firsts[at].entry().expect("a key separates two subtrees").key()
     }
 
@@ -148,23 +148,23 @@ impl InnerNode {
     }
 
     /// The key that separates child `at` from the one before it; `None` for the first child.
-    pub(crate) fn first(&self, at: usize) -> Option<EntryRef> {
+    pub(crate) fn separator(&self, at: usize) -> Option<EntryRef> {
         self.firsts[at].get()
     }
 
     /// Replaces the key that separates a subtree from the one before it.
     pub(crate) fn replace_separator(&self, at: usize, first: EntryRef) {
-        self.set_first(at, Some(first));
+        self.set_separator(at, Some(first));
         self.recompute_skip_if_open();
     }
 
     /// Stores a subtree's separating key, and the sixteen bytes of it that searches compare.
-    fn set_first(&self, at: usize, first: Option<EntryRef>) {
+    fn set_separator(&self, at: usize, first: Option<EntryRef>) {
         self.firsts[at].set(first);
         let key = first.as_ref().map_or(&[][..], |first| first.entry().key());
         let skipped = self.skipped.get() as usize;
-        self.starts[at].set(start_at(key, skipped));
-        self.rests[at].set(start_at(key, skipped + 8));
+        self.starts[at].set(key_slice_u64(key, skipped));
+        self.rests[at].set(key_slice_u64(key, skipped + 8));
     }
 
     #[inline]
@@ -183,14 +183,14 @@ impl InnerNode {
     }
 
     fn set(&self, at: usize, child: ChildSubtree) {
-        self.set_first(at, child.first);
+        self.set_separator(at, child.first);
         self.set_node(at, child.node);
         self.set_totals(at, child.totals);
     }
 
     pub(crate) fn children(&self) -> impl Iterator<Item = ChildSubtree> {
         (0..self.len()).map(|at| ChildSubtree {
-            first: self.first(at),
+            first: self.separator(at),
             node: self.node(at),
             totals: self.totals(at),
         })
@@ -230,10 +230,10 @@ impl InnerNode {
         if self.is_open.get() == 0 || len < 2 {
             return;
         }
-        let shared = shared_length(self.first_key(1), self.first_key(len - 1)) as u32;
+        let shared = shared_length(self.separator_key(1), self.separator_key(len - 1)) as u32;
         if shared != self.skipped.get() {
             self.skipped.set(shared);
-            (1..len).for_each(|at| self.set_first(at, self.first(at)));
+            (1..len).for_each(|at| self.set_separator(at, self.separator(at)));
         }
     }
 

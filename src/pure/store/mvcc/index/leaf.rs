@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::iter;
 
 use super::change::FenceKeys;
-use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, start_at};
+use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, key_slice_u64};
 use super::slab::SlabNode;
 use crate::mvcc::versions::{EntryCell, EntryRef, KeyEntry};
 use etchd_stdx::types::Revision;
@@ -49,8 +49,8 @@ pub(super) fn low_bits(count: usize) -> u32 {
 
 /// The four bytes of `key` after the first `skipped`, as a big-endian integer, padded with zeros.
 #[inline]
-pub(super) fn half_start(key: &[u8], skipped: usize) -> u32 {
-    (start_at(key, skipped) >> 32) as u32
+pub(super) fn key_slice_u32(key: &[u8], skipped: usize) -> u32 {
+    (key_slice_u64(key, skipped) >> 32) as u32
 }
 
 impl SlabNode for LeafNode {
@@ -105,13 +105,13 @@ impl LeafNode {
     /// The index of the key, or the index where it would be inserted.
     #[inline]
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let start = half_start(key, self.skipped());
+        let start = key_slice_u32(key, self.skipped());
         search(&self.starts[..self.len()], u64::from(start), |at| self.entry(at).key().cmp(key))
     }
 
     /// The entry that probably has this key, without reading any entry.
     pub(crate) fn guess(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
-        let start = u64::from(half_start(key, self.skipped()));
+        let start = u64::from(key_slice_u32(key, self.skipped()));
         search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
     }
 
@@ -151,7 +151,7 @@ impl LeafNode {
 
     /// Lengthens the prefix that comparisons skip to what the new `fences` share, if that is worth rereading all
     /// keys.
-    pub(crate) fn narrow(&self, fences: FenceKeys) {
+    pub(crate) fn extend_skipped_prefix(&self, fences: FenceKeys) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
         // It is worth it only if at least half of the stored bytes are the same for all keys.
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
@@ -167,7 +167,7 @@ impl LeafNode {
     /// Recomputes `starts` for the current skipped prefix.
     pub(crate) fn recompute_starts(&self) {
         let skipped = self.skipped();
-        (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
+        (0..self.len()).for_each(|at| self.starts[at].set(key_slice_u32(self.entry(at).key(), skipped)));
     }
 
     /// Adds a live key at the index that [`LeafNode::search`] returned. The leaf must not be full.
@@ -175,7 +175,7 @@ impl LeafNode {
         let len = self.len();
         move_up(&self.starts[at..=len]);
         move_up(&self.entries[at..=len]);
-        self.set(at, LeafItem { start: half_start(key, self.skipped()), entry, is_live: true });
+        self.set(at, LeafItem { start: key_slice_u32(key, self.skipped()), entry, is_live: true });
         let (live, below) = (self.live(), low_bits(at));
         self.live.set(live & below | (live & !below) << 1 | 1 << at);
         self.len.set(len as u32 + 1);

@@ -118,13 +118,13 @@ impl<'a> IndexRef<'a> {
         work.charge(1);
         let mut count = KeyCount { revision, keys: 0, work };
         let IndexRoot { node, height, totals } = self.root;
-        let is_over = self.count_below(node, height, totals, Some(from), end, &mut count);
+        let is_over = self.count_in_subtree(node, height, totals, Some(from), end, &mut count);
         (count.keys, is_over.err())
     }
 
     /// Adds the live keys of a subtree to `count`. `from` and `end` are set only if they fall inside it. If the
     /// work budget runs out, returns the last counted key as the error.
-    fn count_below(
+    fn count_in_subtree(
         self,
         node: NodeId,
         height: usize,
@@ -145,7 +145,7 @@ impl<'a> IndexRef<'a> {
             for at in first..=last {
                 let from = if at == first { from } else { None };
                 let end = if at == last { end } else { None };
-                self.count_below(inner.node(at), height - 1, inner.totals(at), from, end, count)?;
+                self.count_in_subtree(inner.node(at), height - 1, inner.totals(at), from, end, count)?;
             }
             return Ok(());
         }

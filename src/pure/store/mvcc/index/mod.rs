@@ -26,7 +26,7 @@ mod slab;
 mod tests;
 
 pub(super) use look::{IndexRef, LowerBound};
-pub(super) use numbers::{shared_length, start_at};
+pub(super) use numbers::{shared_length, key_slice_u64};
 
 use inner::{InnerNode, SubtreeTotals};
 use leaf::LeafNode;
@@ -85,7 +85,7 @@ impl OldNodes {
 impl Default for KeyIndex {
     fn default() -> KeyIndex {
         let (mut leaves, inners) = (NodeSlab::default(), NodeSlab::default());
-        let root = IndexRoot { node: leaves.make(), height: 0, totals: SubtreeTotals::default() };
+        let root = IndexRoot { node: leaves.alloc_empty(), height: 0, totals: SubtreeTotals::default() };
         KeyIndex { leaves, inners, root, keys: 0, separating: HashSet::default() }
     }
 }
@@ -96,8 +96,8 @@ impl KeyIndex {
         self.keys
     }
 
-    /// A view of the current state. The caller must first collect the replaced nodes ([`KeyIndex::take_old`]). It
-    /// begins a new generation, so later changes copy the nodes.
+    /// A view of the current state. The caller must first collect the replaced nodes
+    /// ([`KeyIndex::take_replaced_nodes`]). It begins a new generation, so later changes copy the nodes.
     pub(crate) fn view(&mut self) -> IndexView {
         self.leaves.begin_generation();
         self.inners.begin_generation();
@@ -106,7 +106,7 @@ impl KeyIndex {
     }
 
     /// Moves the nodes that were replaced since the last call to `into`, which must be empty.
-    pub(crate) fn take_old(&mut self, into: &mut OldNodes) {
+    pub(crate) fn take_replaced_nodes(&mut self, into: &mut OldNodes) {
         std::mem::swap(&mut self.leaves.replaced, &mut into.leaves);
         std::mem::swap(&mut self.inners.replaced, &mut into.inners);
         assert!(self.leaves.replaced.is_empty() && self.inners.replaced.is_empty(), "the list was empty");
@@ -119,18 +119,18 @@ impl KeyIndex {
     }
 
     /// The current state, for reading between two changes.
-    pub(crate) fn look(&self) -> IndexRef<'_> {
+    pub(crate) fn as_index_ref(&self) -> IndexRef<'_> {
         IndexRef::new(self.leaves.blocks(), self.inners.blocks(), self.root)
     }
 
     /// Takes the removed entries that still serve as separating keys. The index must not be used afterwards.
-    pub(crate) fn take_separating(&mut self) -> impl Iterator<Item = EntryRef> {
+    pub(crate) fn take_removed_separators(&mut self) -> impl Iterator<Item = EntryRef> {
         self.separating.drain()
     }
 }
 
 impl IndexView {
-    pub(crate) fn look(&self) -> IndexRef<'_> {
+    pub(crate) fn as_index_ref(&self) -> IndexRef<'_> {
         IndexRef::new(&self.leaves, &self.inners, self.root)
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn move_down<P: CopyableSlot>(places: &[P]) {
 
 /// The first eight bytes as a big-endian integer. Shorter input is padded with zeros.
 #[inline]
-fn start_of(rest: &[u8]) -> u64 {
+fn zero_padded_u64(rest: &[u8]) -> u64 {
     match rest.first_chunk() {
         Some(bytes) => u64::from_be_bytes(*bytes),
         None => rest.iter().enumerate().fold(0, |sum, (at, byte)| sum | u64::from(*byte) << (56 - 8 * at)),
@@ -101,7 +101,7 @@ fn start_of(rest: &[u8]) -> u64 {
 
 /// The eight bytes of `key` after the first `skipped`, as a big-endian integer, padded with zeros.
 #[inline]
-pub(in super::super) fn start_at(key: &[u8], skipped: usize) -> u64 {
+pub(in super::super) fn key_slice_u64(key: &[u8], skipped: usize) -> u64 {
     let rest = key.get(skipped..).unwrap_or_default();
     match (rest.first_chunk(), key.last_chunk()) {
         (Some(bytes), _) => u64::from_be_bytes(*bytes),
@@ -109,7 +109,7 @@ pub(in super::super) fn start_at(key: &[u8], skipped: usize) -> u64 {
         (None, Some(last)) => {
             u64::from_be_bytes(*last).checked_shl(u64::BITS - 8 * rest.len() as u32).unwrap_or(0)
         }
-        (None, None) => start_of(rest),
+        (None, None) => zero_padded_u64(rest),
     }
 }
 

@@ -90,7 +90,7 @@ impl<N: SlabNode> NodeSlab<N> {
     }
 
     /// Allocates an empty node.
-    pub(crate) fn make(&mut self) -> NodeId {
+    pub(crate) fn alloc_empty(&mut self) -> NodeId {
         let id = self.alloc_id();
         self.get(id).clear(self.generation);
         id
@@ -98,7 +98,7 @@ impl<N: SlabNode> NodeSlab<N> {
 
     /// Returns a writable node: the node itself, or a copy if a view may reach it.
     #[inline]
-    pub(crate) fn own(&mut self, id: NodeId) -> NodeId {
+    pub(crate) fn make_writable(&mut self, id: NodeId) -> NodeId {
         if self.get(id).born() == self.generation { id } else { self.copy(id) }
     }
 

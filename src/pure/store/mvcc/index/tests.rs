@@ -73,7 +73,7 @@ struct World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_separating());
+        let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_removed_separators());
         self.holds
             .leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
@@ -113,7 +113,7 @@ impl World {
     /// Deletes some successive live keys together.
     fn delete_some(&mut self, from: &[u8]) {
         let revision = self.revision;
-        let found = self.index.look().live_from(LowerBound { key: from, is_after: false }, Revision::MAX);
+        let found = self.index.as_index_ref().live_from(LowerBound { key: from, is_after: false }, Revision::MAX);
         let found: Vec<EntryRef> =
             found.take(self.prng.below(50) as usize).map(|entry| entry.reference()).collect();
         // A key that was created at this revision would have two versions of it.
@@ -141,7 +141,7 @@ impl World {
     }
 
     fn view(&mut self) -> (IndexView, Arc<GenerationHold>) {
-        self.index.take_old(self.holds.old_nodes());
+        self.index.take_replaced_nodes(self.holds.old_nodes());
         let hold = self.holds.hold();
         drop(self.holds.take_unreachable());
         self.index.free_nodes(self.holds.unreachable_nodes());
@@ -164,14 +164,14 @@ impl World {
         assert_eq!(picked, sorted);
         let mut former = std::mem::replace(&mut self.index, index);
         // Nodes of the old index are not known to the new one.
-        former.take_separating().for_each(|entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
+        former.take_removed_separators().for_each(|entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         self.holds = GarbageGenerations::new();
     }
 }
 
 impl Held {
     fn check(&self, prng: &mut Prng) {
-        let (look, model) = (self.view.look(), &self.model);
+        let (look, model) = (self.view.as_index_ref(), &self.model);
         assert_eq!(
             look.live(),
             model.values().filter(|(_, changes)| is_live(changes, self.high)).count() as u64
@@ -228,7 +228,7 @@ impl KeyIndex {
         assert_eq!(inner.sum(), totals);
         assert!(inner.len() >= if height == self.root.height { 2 } else { 3 });
         let below = (0..inner.len()).map(|at| {
-            assert!((at == 0) == inner.first(at).is_none());
+            assert!((at == 0) == inner.separator(at).is_none());
             self.check(inner.node(at), height - 1, inner.totals(at), fences.of_child(inner, at))
         });
         below.sum()
@@ -270,7 +270,7 @@ fn equals_an_ordinary_map_and_views_never_change() {
                 world.reload();
             }
             world.index.check_all();
-            let look = world.index.look();
+            let look = world.index.as_index_ref();
             assert!(world.model.keys().all(|key| look.find(key).is_some_and(|entry| entry.key() == key)));
         }
         held.clear();

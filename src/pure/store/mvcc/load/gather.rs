@@ -32,7 +32,7 @@ pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images:
     let (tables, pool) = keys.tables();
     workers.map(tables.enumerate(), |(number, mut table)| {
         let batch = pool.batch();
-        table.reserve(segments.0.iter().map(|notes| notes.made(number)).sum());
+        table.reserve(segments.0.iter().map(|notes| notes.allocated_entries(number)).sum());
         for notes in segments.0.iter().flat_map(|notes| notes.notes_of_table(number).chunks(TOGETHER)) {
             prefetch_records(notes, images);
             notes.iter().for_each(|note| add_note(&mut table, *note, images, &batch));

@@ -88,7 +88,7 @@ pub fn salvage_segment(
                 bytes: end - offset,
                 after: salvage.end.main,
                 before: salvage.intact_length_at(end).map(|_| records::peek(&content[end..]).0.main),
-                change: content.get(offset..end).and_then(|record| salvage.change_in(record)),
+                change: content.get(offset..end).and_then(|record| salvage.key_and_revision_of(record)),
             }),
         }
         offset = end;
@@ -154,7 +154,7 @@ impl SegmentSalvage<'_> {
     }
 
     /// The key and the revision of a corrupt record, if they look intact.
-    fn change_in(&self, record: &[u8]) -> Option<(Vec<u8>, Revision)> {
+    fn key_and_revision_of(&self, record: &[u8]) -> Option<(Vec<u8>, Revision)> {
         let (position, length) = record.get(..records::HEADER_BYTES).map(records::peek)?;
         let is_possible = length == record.len() && self.end < position && position.main <= self.newest;
         let key = records::unchecked_key_at(record).filter(|key| is_possible && !key.is_empty())?;

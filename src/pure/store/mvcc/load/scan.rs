@@ -80,7 +80,7 @@ impl NotesByTable {
     }
 
     /// The number of key entries that the scan has allocated for this hash table.
-    pub(crate) fn made(&self, table: usize) -> usize {
+    pub(crate) fn allocated_entries(&self, table: usize) -> usize {
         self.made[table] as usize
     }
 
@@ -128,7 +128,7 @@ impl NoteCollector<'_> {
         let (key, addr) = (record.fields.key, RecordAddress::new(self.number, offset, record.length));
         let version = record.fields.version(record.position.main, addr);
         let hash = self.keys.hash(key);
-        let (table, hash) = (hash.table() as u8, hash.kept());
+        let (table, hash) = (hash.table() as u8, hash.stored_bits());
         // Cleaning leaves one version of a key. A wrong guess only costs time.
         let is_oldest = version.version == 1 || version.is_live() && version.main <= self.cleaned_revision;
         self.notes.0.push(match is_oldest {

@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use crate::mvcc::index::{shared_length, start_at};
+use crate::mvcc::index::{shared_length, key_slice_u64};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::workers::Workers;
 
@@ -78,7 +78,7 @@ impl<'a> SortPivot<'a> {
             own if rest.get(shared) < own => shared,
             _ => 2 * MIDDLE - shared,
         };
-        (rank as u64) << (8 * CODE_BYTES) | start_at(key, self.round.skipped + shared) >> 8
+        (rank as u64) << (8 * CODE_BYTES) | key_slice_u64(key, self.round.skipped + shared) >> 8
     }
 
     fn assign_codes(self, all: &mut [CodedEntry]) {

@@ -79,7 +79,7 @@ fn load(
 /// The live keys at a revision in the order of the index, each with its version and its record.
 fn listed(store: &mut Store, revision: Revision) -> Vec<(Vec<u8>, KeyVersion, String)> {
     let view = store.view();
-    let live = view.index.look().live_from(LowerBound { key: b"", is_after: false }, revision);
+    let live = view.index.as_index_ref().live_from(LowerBound { key: b"", is_after: false }, revision);
     let describe = |key: &[u8]| {
         let version = view.get(key, revision).expect("the index finds its keys");
         (

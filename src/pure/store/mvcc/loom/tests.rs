@@ -164,7 +164,7 @@ fn an_address_swings_as_a_whole() {
         let mut second = BufAppender::new(1, PageSource::HEAP);
         directory.set(2, Arc::clone(second.buffer()));
         second.append(&[b"r"]);
-        assert_eq!(stage.entry.entry().swing(1, RecordAddress(1), RecordAddress(2)), (true, 1));
+        assert_eq!(stage.entry.entry().repoint_version(1, RecordAddress(1), RecordAddress(2)), (true, 1));
         let reader = thread.join().expect("the reader ends");
         stage.end(reader);
     });
