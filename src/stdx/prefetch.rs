@@ -19,7 +19,7 @@ pub fn lines<T>(start: *const T, bytes: usize) {
 
 /// Like [`lines`], but only into the L2 cache, which can have more misses in flight.
 #[inline]
-pub fn far_lines<T>(start: *const T, bytes: usize) {
+pub fn lines_into_l2<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<true>(start.wrapping_byte_add(offset).cast()));
 }
 

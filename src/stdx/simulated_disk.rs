@@ -364,7 +364,7 @@ impl SimDisk {
     }
 
     /// The number of directory changes that are not durable.
-    pub fn volatile_names(&self) -> usize {
+    pub fn volatile_name_changes(&self) -> usize {
         self.names_volatile.len()
     }
 
@@ -484,7 +484,7 @@ mod tests {
             let mut disk = disk_with_file();
             disk.create("b", 512).unwrap();
             disk.rename("b", "c").unwrap();
-            assert_eq!(disk.volatile_names(), 2);
+            assert_eq!(disk.volatile_name_changes(), 2);
             disk.power_cut(kept, |_| SectorSurvival::New);
             let names: Vec<&str> = disk.names().collect();
             assert_eq!(names, [&["a"][..], &["a", "b"], &["a", "c"]][kept]);

@@ -605,7 +605,7 @@ pub(crate) fn carry_out(peers: &mut PeerTransport) -> (Vec<ConnectionId>, Vec<u8
             }
             PeerEffect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &Bytes::new()),
             PeerEffect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
-                peers.handle_snapshot_kept(NOW, connection, bytes.len());
+                peers.handle_snapshot_part_written(NOW, connection, bytes.len());
             }
             _ => {}
         }

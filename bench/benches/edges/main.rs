@@ -250,7 +250,7 @@ fn wal_write_cost<I: HostIo + FaultInjection>(
     let options = DiskOptions { data_dir: disk.directory.join(name), wal_dir: None, syncs: SyncPolicy::On };
     let mut data = DataDirectory::open(&options).expect("opens");
     if !disk.direct {
-        data.write_through_cache();
+        data.simulate_no_direct_io();
     }
     if data.log().segments().expect("lists").is_empty() {
         data.log().create_segment(1, SEGMENT_BYTES).expect("creates");

@@ -14,7 +14,7 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
 use etchd_backup_core::names::BackupObject;
-use etchd_platform::tls::plain_text;
+use etchd_platform::tls::normalize_pem;
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, looks_like_private_key};
 
@@ -174,7 +174,7 @@ impl AgeIdentities {
         }
         let contents =
             fs::read(path).map_err(|error| format!("--identity: {path:?} can't be read: {error}"))?;
-        let keys = IdentityFile::from_buffer(&plain_text(contents)[..])
+        let keys = IdentityFile::from_buffer(&normalize_pem(contents)[..])
             .ok()
             .and_then(|file| file.into_identities().ok());
         let keys = keys.filter(|keys| !keys.is_empty());

@@ -100,7 +100,7 @@ fn inspect(
         }
     }
     let segments = if data.log().path().exists() { data.segments().map_err(reported)? } else { Vec::new() };
-    if let Some(former) = data.former_log().map_err(reported)?
+    if let Some(former) = data.recorded_wal_path().map_err(reported)?
         && segments.is_empty()
     {
         push_line(report, "what to do", &recovery::missing_log_advice());

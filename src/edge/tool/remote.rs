@@ -386,7 +386,7 @@ fn tls_mismatch_advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, securi
         }
         (TlsMismatch::UnknownCa, Some(file)) => {
             let cause =
-                tls::read_again(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
+                tls::read_pem_file(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             format!("no CA in --cacert {} signed the server's certificate{cause}", file.display())
         }

@@ -210,7 +210,7 @@ impl World {
     pub(super) fn power_cut(&mut self, member: usize) {
         let mut dice = Prng::new(self.prng.next_u64());
         let disk = &mut self.machines[member].disk;
-        let names = usize::try_from(dice.below(disk.volatile_names() as u64 + 1)).expect("few names");
+        let names = usize::try_from(dice.below(disk.volatile_name_changes() as u64 + 1)).expect("few names");
         // One probability for the whole power cut makes it likely that all sectors survive, or none.
         let (old, new) = [(1, 1), (9, 1), (1, 9), (1, 0), (0, 1)][dice.below(5) as usize];
         disk.power_cut(names, |_| match dice.below(old + new) {

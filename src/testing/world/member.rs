@@ -180,12 +180,12 @@ impl SimMember {
             world.borrow_mut().record_integrity(self.number, cores.node().status(), !alarms.is_empty());
         }
         let diverges = world.borrow().machines[self.number].integrity.diverges;
-        if cores.node().status().has_other_data()
+        if cores.node().status().data_differs_from_peers()
             && matches!(world.borrow().plan.corrupts, Some(CorruptionTarget::Values(_)))
         {
             // The server exits.
             return self.end(world);
-        } else if cores.node().status().has_other_data() {
+        } else if cores.node().status().data_differs_from_peers() {
             let text = format!("member {} started with other data than the rest", self.number);
             world.borrow_mut().violation("C6", text);
         }

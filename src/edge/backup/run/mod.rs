@@ -100,7 +100,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         ))
     );
     if std::io::stderr().is_terminal() {
-        log::write_for_people();
+        log::use_human_readable_format();
         tracing::info!(target: SUMMARY, "{understood} Press Ctrl-C to stop.");
     } else {
         tracing::info!("{understood}");

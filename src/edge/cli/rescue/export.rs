@@ -64,7 +64,7 @@ pub fn export(
     let plan = plan.map_err(|error| format!("{error}\n{}", describe(&contents, &notes).trim_end()))?;
     plan.apply(&mut contents.state);
     notes.extend(plan.notes);
-    let view = View::at_rest(&mut contents.state, contents.last);
+    let view = View::of_stopped_member(&mut contents.state, contents.last);
     let bytes = write(&view, file).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => already_exists_error(file),
         _ => format!("{} can't be written: {error}", file.display()),
@@ -154,7 +154,7 @@ mod tests {
     fn the_progress_ends_with_the_last_byte_before_the_checksum() {
         let scratch = ScratchDir::new("export-progress");
         let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
-        let (view, mut notes) = (View::at_rest(&mut empty_applier(), Default::default()), Vec::new());
+        let (view, mut notes) = (View::of_stopped_member(&mut empty_applier(), Default::default()), Vec::new());
         let bytes =
             write_with_checksum(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
         let total = bytes - SHA256.output_len() as u64;

@@ -71,7 +71,7 @@ impl OfflineDataDir {
         let is_empty = data.log().segments().is_ok_and(|segments| segments.is_empty());
         if log.is_none()
             && (is_empty || !data.log().path().exists())
-            && let Ok(Some(former)) = data.former_log()
+            && let Ok(Some(former)) = data.recorded_wal_path()
             // A recorded default path only means that this directory was copied from another one.
             && !former.ends_with("etchd/log")
         {

@@ -150,7 +150,7 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
             .to_owned());
     }
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
-    if let Some(other) = offline.data.other_log().map_err(disk_problem)? {
+    if let Some(other) = offline.data.conflicting_wal_path().map_err(disk_problem)? {
         return Err(format!(
             "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. If this data \
              directory is a copy, that would convert the original's WAL: convert copies on another machine."

@@ -144,7 +144,7 @@ impl ConfigNotice {
                 tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
             }
             ConfigNotice::UnknownVariable(variable) => {
-                let what_to_do = log::is_for_people().then(|| hints::for_variable(variable)).flatten();
+                let what_to_do = log::is_human_readable().then(|| hints::for_variable(variable)).flatten();
                 tracing::warn!(environment_variable = %variable, what_to_do, "unrecognized environment variable");
             }
             ConfigNotice::UsedVariable { variable, value } => {

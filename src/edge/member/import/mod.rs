@@ -41,7 +41,7 @@ use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{
     DataDirLayout, DiskError, PlaceholderKind, Relocation, RelocationOutcome, advice_on, is_inside,
-    outlives_member, write_placeholder,
+    has_data_without_member_dir, write_placeholder,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
@@ -59,7 +59,7 @@ use etchd_tool::output::quoted;
 pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(), StartError> {
     received::finish_snapshot_install(&config.storage.disk(), config.sequencer.self_repair)?;
     let data_dir = &config.storage.layout.data_dir;
-    if outlives_member(data_dir) {
+    if has_data_without_member_dir(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
             what_to_do = "if you deleted the member directory to start without data, stop this server and delete that directory again",

@@ -37,12 +37,12 @@ impl CheckpointFiles for ImportWriter<'_> {
     type Error = DiskError;
 
     fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
-        let failed = self.data.file_failed("write", files[0].0);
+        let failed = self.data.wrap_file_error("write", files[0].0);
         self.data.files().write(files, &self.throttle).map(drop).map_err(failed)
     }
 
     fn rename(&self, source: FileName, target: FileName) -> Result<(), DiskError> {
-        self.data.files().rename(source, target).map_err(self.data.file_failed("rename", source))
+        self.data.files().rename(source, target).map_err(self.data.wrap_file_error("rename", source))
     }
 
     fn sync_names(&self) -> Result<(), DiskError> {
@@ -54,7 +54,7 @@ impl CheckpointFiles for ImportWriter<'_> {
 
 impl ImportStore for DataDirectory {
     fn remove(&self, name: FileName) -> Result<(), DiskError> {
-        self.files().remove(name).map_err(self.file_failed("remove", name))
+        self.files().remove(name).map_err(self.wrap_file_error("remove", name))
     }
 
     fn remove_segment(&self, number: u64) -> Result<(), DiskError> {

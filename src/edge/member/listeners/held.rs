@@ -14,7 +14,7 @@ static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
 /// True if systemd should hold the listeners. With `--socket-reuse-port`, a held one would take connections away
 /// from other processes.
 pub(crate) fn are_wanted(config: &ServerConfig) -> bool {
-    systemd::holds_sockets() && !config.addresses.shares_ports
+    systemd::has_fd_store() && !config.addresses.shares_ports
 }
 
 /// Keeps the sockets whose addresses are still configured, and closes the others.

@@ -151,7 +151,7 @@ fn bind_with_retries(address: &ListenAddress, shares_ports: bool) -> Result<List
     const UNNOTICED: Duration = Duration::from_millis(100);
     match Listener::bind_within(address, shares_ports, UNNOTICED) {
         Err(failed) if failed.error.kind() == std::io::ErrorKind::AddrInUse => {
-            if log::is_for_people() {
+            if log::is_human_readable() {
                 let seconds = BIND_TIMEOUT.as_secs();
                 tracing::info!("{address} is in use; waiting up to {seconds} seconds for it to become free");
             }

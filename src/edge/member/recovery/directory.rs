@@ -414,7 +414,7 @@ pub fn missing_wal_error(data_dir: &Path, log: &LogFiles, former: &Path) -> Star
 /// # Errors
 /// The member is not new.
 pub fn reject_emptied_log(data: &DataDirectory, no_fsync: bool) -> Result<(), StartError> {
-    if no_fsync || data.former_log().map_err(data_error)?.is_none() {
+    if no_fsync || data.recorded_wal_path().map_err(data_error)?.is_none() {
         return Ok(());
     }
     let wal = data.log().path().display();

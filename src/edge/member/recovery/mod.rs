@@ -487,7 +487,7 @@ fn load<S: RecoveryDirectory>(
 ) -> Result<RestoredState, RecoverError<S::Error>> {
     let (total, mut done) = (restore.bytes(), 0);
     on_progress("reading the checkpoint", 0, total);
-    let step = store.memory().and_then(|memory| memory.start_step(total, restore.keys()));
+    let step = store.memory().and_then(|memory| memory.startup_read_batch_bytes(total, restore.keys()));
     step.into_iter().for_each(|bytes| restore.leave_in_files(bytes));
     while let next @ [_, ..] = &restore.next_segments()[..] {
         let segments = store

@@ -187,7 +187,7 @@ pub(crate) struct BoundAddresses<'a> {
 /// On a terminal, shows where the server listens, where its data is, and what to try next. A write is suggested
 /// only for a new cluster.
 pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new: bool) {
-    if !log::is_for_people() {
+    if !log::is_human_readable() {
         return;
     }
     let program = quoted(super::program::name());

@@ -190,7 +190,7 @@ fn serve_with_backend<I: HostIo>(
     data.set_installer(Arc::new(import::SnapshotInstaller::new(&data, outputs.clone())));
     let has_none = data.log().segments().map_err(data_error)?.is_empty();
     if has_none {
-        match data.former_log().map_err(data_error)? {
+        match data.recorded_wal_path().map_err(data_error)? {
             Some(former) if !recovery::may_replace_log(&config.storage.layout, &data, &former) => {
                 return Err(missing_wal_error(&config.storage.layout.data_dir, data.log(), &former));
             }
@@ -215,7 +215,7 @@ fn serve_with_backend<I: HostIo>(
         // An earlier startup stopped right after creating the WAL, and its discovery result was lost.
         discover_members(&mut config, opened)?;
     }
-    match data.note_log() {
+    match data.record_wal_path() {
         // The note only helps later startups to detect a missing WAL. On a full disk the server must still start,
         // so that data can be deleted.
         Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
@@ -276,7 +276,7 @@ fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
         && let Err(error) = write_placeholder(data_dir, config.storage.placeholder)
     {
         // A member with data has to start on a full disk, so that data can be deleted.
-        if data.former_log().map_err(data_error)?.is_none() {
+        if data.recorded_wal_path().map_err(data_error)?.is_none() {
             let (doing, path) = ("write the placeholder member/snap/db in", data_dir.clone());
             return Err(StartError::Data { doing, path, error });
         }
@@ -528,7 +528,7 @@ fn run_member<I: HostIo>(
     }
     if matches!(stopped, LoopExit::Requested)
         && core.sequencer().keeps_listeners
-        && core.sequencer().node.status().stops_alone()
+        && core.sequencer().node.status().is_last_member()
     {
         // Skip the peer listeners, which come first.
         listeners::held::pass_to_systemd(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
@@ -554,7 +554,7 @@ fn become_ready<I: HostIo>(
             let own = status.members().iter().find(|member| member.id == identity.member_id);
             own.into_iter().for_each(|own| announce::warn_if_other_member(config, own));
         }
-        if status.has_other_data() {
+        if status.data_differs_from_peers() {
             return Err(StartError::Other {
                 what: format!("{:x} found data inconsistency with peers", identity.member_id),
                 advice: "remove this member from the cluster and add it again without data, unless the corruption is \

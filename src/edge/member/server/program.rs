@@ -95,7 +95,7 @@ pub fn run_with(
         && std::io::stderr().is_terminal()
         && !config::log::has_setting(&given, &arguments, &environment)
     {
-        log::write_for_people();
+        log::use_human_readable_format();
     }
     match command {
         Ok(RequestedCommand::Version) => print(&version()),
@@ -163,7 +163,7 @@ fn start(
     mut notices: Vec<ConfigNotice>,
     serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
 ) -> ProcessExit {
-    signals::exit_as_server();
+    signals::mark_as_server();
     let config = match configure(options, &mut notices) {
         Ok(config) => config,
         Err(exit) => return exit,
@@ -210,7 +210,7 @@ fn reject_flags(
     what_to_do: Option<&str>,
 ) -> ProcessExit {
     for error in texts {
-        if log::is_for_people() {
+        if log::is_human_readable() {
             tracing::error!(what_to_do, "{error}");
         } else {
             tracing::warn!(%error, what_to_do, "failed to verify flags");
@@ -222,7 +222,7 @@ fn reject_flags(
 /// Reports a usage error. The flags are not listed, because they would push the error off the screen.
 fn usage_error(text: &str) -> ProcessExit {
     let text = format!("{text}\nUsage: etchd [flags]; etchd --help lists the flags and the commands.\n");
-    print_error(&if log::is_for_people() { wrapped(&format!("error: {text}"), 2) } else { text });
+    print_error(&if log::is_human_readable() { wrapped(&format!("error: {text}"), 2) } else { text });
     ProcessExit::Code(2)
 }
 

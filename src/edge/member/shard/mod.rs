@@ -433,7 +433,7 @@ impl<I: Io> EventLoop<I> {
                 if let (CoreRole::First(first), None) = (&mut self.role, self.stop_by)
                     && first.has_to_stop.as_mut().is_some_and(|has_to_stop| has_to_stop())
                 {
-                    let is_alone = first.sequencer.node.status().stops_alone();
+                    let is_alone = first.sequencer.node.status().is_last_member();
                     // With peers, close the listeners, so that clients fail over.
                     if is_alone && first.sequencer.keeps_listeners {
                         self.io.keep_listeners();
@@ -582,12 +582,12 @@ impl<I: Io> EventLoop<I> {
     /// work to do.
     fn turn_shard(&mut self, now: Monotonic) -> bool {
         let Some(shard) = &mut self.shard else { return false };
-        let is_interested = shard.front.follows_revisions();
+        let is_interested = shard.front.needs_every_revision();
         shard.slot.announce_interest(is_interested);
         let busy = shard.run_turn(now);
         // If the first watcher arrived in this turn, it arrived after the interest was announced. Another
         // turn is needed then.
-        busy || (!is_interested && shard.front.follows_revisions())
+        busy || (!is_interested && shard.front.needs_every_revision())
     }
 
     /// Announces a commit to the peers after the first client responses have been sent, because each send takes

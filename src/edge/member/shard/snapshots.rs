@@ -114,7 +114,7 @@ impl SnapshotTransfers {
         now: Monotonic,
     ) -> bool {
         self.wanted.retain(|message| {
-            let Some((message, view)) = node.state_for(message) else { return true };
+            let Some((message, view)) = node.snapshot_for(message) else { return true };
             // Skip a silent peer: a newly added member is not running yet, and measuring a snapshot reads all
             // records. Raft retries when the member responds.
             let is_sending = self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none());
@@ -150,7 +150,7 @@ impl SnapshotTransfers {
         let (connection, taken) = match (events, self.incoming.take()) {
             (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
                 self.incoming = Some((connection, message));
-                peers.handle_snapshot_kept(now, connection, bytes);
+                peers.handle_snapshot_part_written(now, connection, bytes);
                 return Ok(());
             }
             (Ok(_), Some((connection, message))) => {

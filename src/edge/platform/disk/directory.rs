@@ -48,7 +48,7 @@ pub enum SyncPolicy {
     Off,
 }
 
-/// The file that [`DataDirectory::former_log`] reads.
+/// The file that [`DataDirectory::recorded_wal_path`] reads.
 const LOG_NOTE: &str = "log-path";
 /// The file that records where an import wrote the WAL, if that is a separate directory.
 const IMPORTED_LOG_NOTE: &str = "imported-log-path";
@@ -194,7 +194,7 @@ pub fn may_have_data(data_dir: &Path) -> bool {
     has_data_of_etcd(data_dir)
         || has_placeholder(data_dir) && !own_directory(data_dir).exists()
         || data.has_checked_members()
-        || !matches!(data.former_log(), Ok(None))
+        || !matches!(data.recorded_wal_path(), Ok(None))
         || imported_log::has_segments(&data.log)
         || data.evidence().has_marker()
 }
@@ -375,21 +375,21 @@ impl DataDirectory {
 
     /// The WAL directory that the last server recorded, or `None` if none has run here. The data is incomplete
     /// without that WAL, and before the first checkpoint nothing else would reveal that it is missing.
-    pub fn former_log(&self) -> Result<Option<PathBuf>, DiskError> {
+    pub fn recorded_wal_path(&self) -> Result<Option<PathBuf>, DiskError> {
         read_path(&self.log_note)
     }
 
     /// Returns the previous WAL directory, if it differs from the current one and still holds a WAL.
-    pub fn other_log(&self) -> Result<Option<PathBuf>, DiskError> {
+    pub fn conflicting_wal_path(&self) -> Result<Option<PathBuf>, DiskError> {
         let inner = self.log_note.with_file_name("log");
         // The default location moves with the data directory.
-        let path = self.former_log()?.filter(|path| !path.ends_with("etchd/log")).unwrap_or(inner);
+        let path = self.recorded_wal_path()?.filter(|path| !path.ends_with("etchd/log")).unwrap_or(inner);
         let former = LogFiles { path, ..self.log.clone() };
         Ok(imported_log::are_distinct_wals(&former, &self.log).then_some(former.path))
     }
 
     /// Durably records the WAL's path, so that later starts can detect that the WAL is missing.
-    pub fn note_log(&self) -> Result<(), DiskError> {
+    pub fn record_wal_path(&self) -> Result<(), DiskError> {
         self.write_log_path(&self.log_note)
     }
 
@@ -470,7 +470,7 @@ impl DataDirectory {
     }
 
     /// Returns a `map_err` closure that reports a failure to do `action` on the checkpoint file `name`.
-    pub fn file_failed<E: Into<io::Error>>(
+    pub fn wrap_file_error<E: Into<io::Error>>(
         &self,
         action: &'static str,
         name: FileName,
@@ -491,7 +491,7 @@ impl DataDirectory {
 
     /// Simulates a file system that rejects O_DIRECT, for tests and benchmarks.
     #[cfg(any(test, feature = "internals"))]
-    pub fn write_through_cache(&mut self) {
+    pub fn simulate_no_direct_io(&mut self) {
         self.log.rejects_direct = true;
     }
 
@@ -793,7 +793,7 @@ mod tests {
         let mut data = DataDirectory::open(&scratch.options()).expect("opens");
         assert_eq!(data.log().opens_direct(), None);
         data.log().create_segment(1, 8192).expect("creates");
-        data.write_through_cache();
+        data.simulate_no_direct_io();
         assert!(!data.log().open_segment(1).expect("opens").direct);
         assert_eq!(data.log().opens_direct(), Some(false));
     }

@@ -75,7 +75,7 @@ impl ReceivedFiles {
     /// Recovers from a snapshot install by a release up to 0.6 that was killed while it swapped the `etchd`
     /// directory. If the new directory is in place, this removes the snapshot's marker. Otherwise it moves the old
     /// directory back.
-    pub fn resolve_exchange(&self) -> io::Result<()> {
+    pub fn recover_interrupted_swap(&self) -> io::Result<()> {
         let own = self.directory.with_file_name(OWN);
         let former = self.directory.with_file_name(UNFINISHED_IMPORT).join(REPLACED);
         match (is_there(&former), own.exists()) {

@@ -233,7 +233,7 @@ pub fn has_two_states(data_dir: &Path) -> bool {
 
 /// True if `member` was deleted but the data remains, because the layout of releases up to 0.3 keeps it outside
 /// `member`.
-pub fn outlives_member(data_dir: &Path) -> bool {
+pub fn has_data_without_member_dir(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_placeholder(data_dir) && !is_there(&data_dir.join(MEMBER))
 }
 

@@ -472,7 +472,7 @@ mod tests {
     fn writes(scratch: &ScratchDir, depth: usize, direct: bool) -> LogWrites {
         let mut data = DataDirectory::open(&scratch.options()).expect("opens");
         if !direct {
-            data.write_through_cache();
+            data.simulate_no_direct_io();
         }
         data.log().create_segment(1, 1 << 20).expect("creates");
         LogWrites::new(data, Waker::new(Arc::new(Nobody)), depth).expect("has a thread")

@@ -48,19 +48,19 @@ pub const REJECTION: &str = "refusal";
 /// The target of routine startup steps, which a person at a terminal need not read and no program waits for.
 pub const ROUTINE: &str = "routine";
 
-/// The target of the startup summary in a terminal. Its lines are written verbatim, and only if [`is_for_people`].
+/// The target of the startup summary in a terminal. Its lines are written verbatim, and only if [`is_human_readable`].
 pub const SUMMARY: &str = "summary";
 
 /// Set if the log uses the human-readable format.
 static TERMINAL: OnceLock<TerminalState> = OnceLock::new();
 
 /// Switches to the human-readable format, regardless of the log settings.
-pub fn write_for_people() {
+pub fn use_human_readable_format() {
     TERMINAL.get_or_init(TerminalState::default);
 }
 
-/// True if the log uses the human-readable format, which [`write_for_people`] turns on.
-pub fn is_for_people() -> bool {
+/// True if the log uses the human-readable format, which [`use_human_readable_format`] turns on.
+pub fn is_human_readable() -> bool {
     TERMINAL.get().is_some()
 }
 

@@ -230,7 +230,7 @@ pub fn set_up() {
 
 /// Marks this process as a server: if it is PID 1 and its first stop signal ends it at once, it exits with 0, as
 /// etcd does.
-pub fn exit_as_server() {
+pub fn mark_as_server() {
     IS_SERVER.store(true, Ordering::SeqCst);
 }
 

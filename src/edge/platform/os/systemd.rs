@@ -47,7 +47,7 @@ const HELD: &str = "etchd-held";
 
 /// True if systemd can keep sockets open across a restart, as the `FDSTORE` variable shows. systemd sets it from
 /// version 254 on, and etchd's unit sets it, too.
-pub fn holds_sockets() -> bool {
+pub fn has_fd_store() -> bool {
     expects_notifications()
         && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }

@@ -920,7 +920,7 @@ fn direct<K: Kind>(world: &World<K>) -> bool {
 fn where_direct_is_rejected_writes_go_through_the_cache<K: Kind>() {
     let scratch = ScratchDir::new("cached");
     let (mut world, log) =
-        World::<K>::with_disk(&scratch, SyncPolicy::On, DataDirectory::write_through_cache);
+        World::<K>::with_disk(&scratch, SyncPolicy::On, DataDirectory::simulate_no_direct_io);
     write_ten(&mut world, &log);
     assert!(!direct(&world));
     drop(world);

@@ -97,14 +97,14 @@ impl TlsClient {
         let read = move || {
             let files = named.clone().map_or_else(ca_files_from_env, |file| vec![file]);
             let mut all = CaBundle::default();
-            for bundle in files.iter().filter_map(|file| read_again(file)).map(|pem| CaBundle::parse(&pem)) {
+            for bundle in files.iter().filter_map(|file| read_pem_file(file)).map(|pem| CaBundle::parse(&pem)) {
                 all.is_partial |= bundle.is_partial;
                 all.certificates.extend(bundle.certificates);
             }
             all
         };
         let initial =
-            [CaBundle::parse(&plain_text(self.first.clone())).certificates, read().certificates].concat();
+            [CaBundle::parse(&normalize_pem(self.first.clone())).certificates, read().certificates].concat();
         TrustStore::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
     }
 
@@ -128,15 +128,15 @@ fn ca_files_from_env() -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).chain(non_empty_env_var(CERT_FILE).map(PathBuf::from)).collect()
 }
 
-/// Reads a PEM file and normalizes it with [`plain_text`]. `None` if it is unreadable or not a regular file,
+/// Reads a PEM file and normalizes it with [`normalize_pem`]. `None` if it is unreadable or not a regular file,
 /// because a pipe could block.
-pub fn read_again(file: &Path) -> Option<Vec<u8>> {
-    if file.is_file() { fs::read(file).ok().map(plain_text) } else { None }
+pub fn read_pem_file(file: &Path) -> Option<Vec<u8>> {
+    if file.is_file() { fs::read(file).ok().map(normalize_pem) } else { None }
 }
 
 /// Normalizes a PEM file that an editor or shell has altered: decodes UTF-16, and strips byte order marks and
 /// whitespace around lines. Binary content is returned unchanged.
-pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
+pub fn normalize_pem(contents: Vec<u8>) -> Vec<u8> {
     let of_utf16 = |unit: fn([u8; 2]) -> u16| {
         char::decode_utf16(contents.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
     };

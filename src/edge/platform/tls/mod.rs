@@ -37,7 +37,7 @@ mod verifier;
 mod x509;
 
 pub use certificate::is_own_ca_for;
-pub use client::{ClientSettings, ClientStream, TlsClient, TlsMismatch, plain_text, read_again};
+pub use client::{ClientSettings, ClientStream, TlsClient, TlsMismatch, normalize_pem, read_pem_file};
 pub use error_text::{TlsFailure, of_certificate as certificate_error_text, quoted};
 pub use expiry::{CertificateEnds, CertificatesInUse, warnings};
 pub use generated::generate;

@@ -669,7 +669,7 @@ impl ClientFrontend {
 
     /// True if the shard needs a turn for each new revision: it has synced watchers, watchers that pin compacted
     /// revisions, or snapshot downloads.
-    pub fn follows_revisions(&self) -> bool {
+    pub fn needs_every_revision(&self) -> bool {
         self.has_watchers() || self.context.watches.has_pins() || !self.context.calls.snapshot_pins.is_empty()
     }
 

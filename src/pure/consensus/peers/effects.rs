@@ -128,7 +128,7 @@ pub enum SnapshotEvent {
         /// The members as JSON in the form of etcd's v2 store. Empty from version 3.8 on.
         data: Bytes,
     },
-    /// Write the next part of the database to disk, then call [`super::PeerTransport::handle_snapshot_kept`].
+    /// Write the next part of the database to disk, then call [`super::PeerTransport::handle_snapshot_part_written`].
     Part {
         /// The connection on which the snapshot arrives.
         connection: ConnectionId,

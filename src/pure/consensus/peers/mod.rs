@@ -281,7 +281,7 @@ impl PeerTransport {
 
     /// Reports that `bytes` more of an incoming snapshot were written to disk. A paused transfer resumes once all of
     /// its parts so far are written.
-    pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
+    pub fn handle_snapshot_part_written(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
         if let Some(ServedConnection { phase: ServingPhase::Snapshot(incoming), .. }) =
             self.served.get_mut(&connection)
         {

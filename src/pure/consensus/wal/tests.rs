@@ -269,7 +269,7 @@ impl World {
         if !self.try_cuts {
             return Ok(());
         }
-        for names_kept in 0..=disk.volatile_names() {
+        for names_kept in 0..=disk.volatile_name_changes() {
             let cuts = Cuts::new(disk, names_kept);
             let sectors = cuts.volatile.len();
             for choices in subsets(sectors, &mut self.prng, self.samples) {
@@ -303,7 +303,7 @@ impl World {
         });
         let (config, mut prng, mut tried) = (self.config, self.prng.clone(), 0);
         let mut check = |disk: &SimDisk| {
-            for names_kept in 0..=disk.volatile_names() {
+            for names_kept in 0..=disk.volatile_name_changes() {
                 let cuts = Cuts::new(disk, names_kept);
                 for choices in subsets(cuts.volatile.len(), &mut prng, 16) {
                     tried += 1;

@@ -576,7 +576,7 @@ impl WalWriter {
 
     /// Returns true if the pending entries cost at most `bytes_max`, counted by [`WalWriter::cost_of`], and fit in
     /// an existing segment. They then reach the disk however full it is.
-    pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
+    pub fn pending_entries_fit(&self, bytes_max: u64) -> bool {
         let next = if let NextSegment::Ready(next) = self.next { next.bytes } else { 0 };
         let space = next.max(self.segment.bytes - self.segment.offset).saturating_sub(SPACE_RESERVE_BYTES);
         self.entries.cost_bytes <= space.min(bytes_max)

@@ -102,7 +102,7 @@ impl RollbackData {
         hard_state.commit = hard_state.commit.max(applied.1);
         Ok(RollbackData {
             identity,
-            view: View::at_rest(state, applied),
+            view: View::of_stopped_member(state, applied),
             tail,
             hard_state,
             has_second_learner,

@@ -137,7 +137,7 @@ impl SharedNodeState {
     }
 
     /// True if the data with which this member started differs from its peers'. It must not serve.
-    pub fn has_other_data(&self) -> bool {
+    pub fn data_differs_from_peers(&self) -> bool {
         self.startup == StartupSequence::DataDiffers
     }
 
@@ -378,7 +378,7 @@ impl SharedNodeState {
     }
 
     /// True if the cluster has only this member, so its clients cannot fail over when it stops.
-    pub fn stops_alone(&self) -> bool {
+    pub fn is_last_member(&self) -> bool {
         self.members().len() == 1 && !self.bugs().stops_slowly
     }
 

@@ -90,7 +90,7 @@ pub enum NodeEffect {
     RetireLease(Arc<Lease>),
     /// Send a message to another member.
     Send(Message),
-    /// Send the state that `SequencerNode::state_for` returns to a member that is too far behind.
+    /// Send the state that `SequencerNode::snapshot_for` returns to a member that is too far behind.
     SendSnapshot(Message),
     /// Make the next start use the received snapshot with this term and vote, replace the WAL, and reply with
     /// [`NodeEvent::WalReplaced`].

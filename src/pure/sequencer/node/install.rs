@@ -155,7 +155,7 @@ impl InstallProgress {
             InstallStage::Releasing(until) if !is_freeing => {
                 let orphans = core.applier.store().orphans();
                 let are_few = storage.permanent_memory().is_none_or(|memory| {
-                    orphans.bytes(false) + orphans.bytes(true) <= memory.orphans_beside_load()
+                    orphans.bytes(false) + orphans.bytes(true) <= memory.orphan_budget_during_load()
                 });
                 if are_few || *until.get_or_insert(core.now + ORPHANS_WAIT_MAX) <= core.now {
                     self.load(core);

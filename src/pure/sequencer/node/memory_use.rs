@@ -79,7 +79,7 @@ impl MemoryUse {
 
     /// How many bytes startup should read at a time from a checkpoint with `records` bytes and `keys` keys that is
     /// too large to keep in memory. `None` if it fits, or if records may not be evicted.
-    pub fn start_step(self, records: u64, keys: u64) -> Option<u64> {
+    pub fn startup_read_batch_bytes(self, records: u64, keys: u64) -> Option<u64> {
         (self.budget.is_some() && self.is_tight_for_start(records, keys)).then(|| self.margin() / 4)
     }
 
@@ -93,7 +93,7 @@ impl MemoryUse {
     }
 
     /// The most bytes of the old state's segments that unread responses may keep alive while a snapshot is loaded.
-    pub fn orphans_beside_load(self) -> u64 {
+    pub fn orphan_budget_during_load(self) -> u64 {
         self.margin() / 4
     }
 

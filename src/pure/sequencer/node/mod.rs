@@ -770,7 +770,7 @@ impl SequencerNode {
 
     /// Prepares the snapshot for a member that is too far behind. Returns `message` with the snapshot's metadata
     /// filled in, and the view to send. `None` while an entry is half applied; the caller must then retry.
-    pub fn state_for(&mut self, message: &Message) -> Option<(Message, View)> {
+    pub fn snapshot_for(&mut self, message: &Message) -> Option<(Message, View)> {
         if self.core.applier.is_busy() {
             return None;
         }

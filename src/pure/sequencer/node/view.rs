@@ -118,7 +118,7 @@ impl View {
     }
 
     /// The view of a stopped member's state after the entry `applied`.
-    pub fn at_rest(state: &mut Applier, applied: (Term, LogIndex)) -> View {
+    pub fn of_stopped_member(state: &mut Applier, applied: (Term, LogIndex)) -> View {
         let bytes = state.store().bytes();
         View {
             kv: state.store_mut().view(),

@@ -101,7 +101,7 @@ impl Applier {
     /// rejected.
     pub fn need(&self, operation: &LogOperation, estimate_context: EstimateContext) -> MemoryEstimate {
         match operation {
-            LogOperation::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
+            LogOperation::Put(put) => self.memory_for_put(&PutView::from(put), estimate_context.ahead),
             LogOperation::DeleteRange(delete) => self.memory_for_deletes(vec![delete], estimate_context),
             LogOperation::Txn(txn) => self.memory_for_txn(txn, estimate_context),
             LogOperation::LeaseGrant(_) => MemoryEstimate { data: LEASE_BYTES, response: 0, adds: true },
@@ -111,7 +111,7 @@ impl Applier {
     }
 
     /// Estimates the memory needed to apply a put, if at most `ahead` other entries are applied first.
-    pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> MemoryEstimate {
+    pub fn memory_for_put(&self, put: &PutView<'_>, ahead: usize) -> MemoryEstimate {
         let kept = put.ignore_value.then(|| self.store.live(put.key)).flatten();
         let value_bytes = kept.map_or(put.value.len(), |version| self.store.record(version.addr).kv_len());
         // The lease has a copy of the key.
@@ -153,7 +153,7 @@ impl Applier {
         };
         let mut deletes = Vec::new();
         let others = branch.iter().map(|op| match op {
-            RequestOp::Put(put) => self.need_of_put(&PutView::from(put), estimate_context.ahead),
+            RequestOp::Put(put) => self.memory_for_put(&PutView::from(put), estimate_context.ahead),
             RequestOp::Range(range) => MemoryEstimate {
                 response: self.list_bytes(range, estimate_context),
                 ..MemoryEstimate::default()

@@ -96,7 +96,7 @@ impl RestoredState {
     /// which are queued for removal.
     pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> RestoredState {
         let (records, checkpoints) = last_numbers(names);
-        let mut store = Store::in_pages(hash_seed, pages);
+        let mut store = Store::with_page_source(hash_seed, pages);
         store.skip_files(records);
         RestoredState {
             store,

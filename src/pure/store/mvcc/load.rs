@@ -85,7 +85,7 @@ pub struct StoreLoader {
 impl StoreLoader {
     /// Begins with an empty store. `hash_seed` is the seed of the private hash maps.
     pub fn new(hash_seed: u64, pages: PageSource, marks: StoreMetadata) -> StoreLoader {
-        let mut store = Store::in_pages(hash_seed, pages);
+        let mut store = Store::with_page_source(hash_seed, pages);
         store.revision = marks.revision;
         store.compact_revision = marks.compact_revision;
         store.cleaner.resume(marks.cleaned_revision, marks.compact_revision);

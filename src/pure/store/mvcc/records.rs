@@ -261,7 +261,7 @@ impl RecordRef {
     #[inline]
     pub fn prefetch(&self, bytes_max: usize) {
         let start = self.segment.bytes().as_ptr().wrapping_add(self.offset());
-        prefetch::far_lines(start, bytes_max.min(self.length as usize));
+        prefetch::lines_into_l2(start, bytes_max.min(self.length as usize));
     }
 
     /// `Some` if the store has dropped this record's segment, so that only readers keep it alive.
@@ -287,7 +287,7 @@ impl RecordRef {
         let successors = self.successors();
         let (position, length) = peek_up_to(successors, last)?;
         // The hardware prefetcher stops at page boundaries.
-        prefetch::far_lines(
+        prefetch::lines_into_l2(
             successors.as_ptr().wrapping_add(PREFETCH_DISTANCE),
             length.min(PREFETCH_DISTANCE),
         );

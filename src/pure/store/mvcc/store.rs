@@ -53,11 +53,11 @@ impl Store {
     /// hash map, and has no visible effect.
     #[cfg(any(test, feature = "internals"))]
     pub fn new(hash_seed: u64) -> Store {
-        Store::in_pages(hash_seed, PageSource::HEAP)
+        Store::with_page_source(hash_seed, PageSource::HEAP)
     }
 
     /// An empty key space whose records are allocated from `pages`.
-    pub fn in_pages(hash_seed: u64, pages: PageSource) -> Store {
+    pub fn with_page_source(hash_seed: u64, pages: PageSource) -> Store {
         Store::with_segments(hash_seed, limits::mvcc::SEGMENT_BYTES, pages)
     }
 
@@ -401,7 +401,7 @@ impl Store {
     /// An empty store with the same revision and compact revision, which stands in for this one while a snapshot is
     /// loaded.
     pub fn placeholder(&self) -> Store {
-        let mut empty = Store::in_pages(0, PageSource::HEAP);
+        let mut empty = Store::with_page_source(0, PageSource::HEAP);
         (empty.revision, empty.compact_revision) = (self.revision, self.compact_revision);
         empty
     }

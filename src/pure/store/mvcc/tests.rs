@@ -712,7 +712,7 @@ fn an_interval_is_deleted_as_its_keys_are() {
 /// need.
 #[test]
 fn memory_comes_back_when_keys_are_gone() {
-    let mut store = Store::in_pages(1, counted::PAGES);
+    let mut store = Store::with_page_source(1, counted::PAGES);
     for key in 0..60_000 {
         store.put(format!("/registry/pods/{key:08}").as_bytes(), b"v", 0);
     }

@@ -658,8 +658,8 @@ impl EntryRef {
         const KEY_BYTES_USUAL: usize = 40;
         let (start, end) = (self.0.as_ptr(), offset_of!(KeyEntryHeader, key) + KEY_BYTES_USUAL);
         let first = if is_whole { 0 } else { offset_of!(KeyEntryHeader, key_length) };
-        prefetch::far_lines(start.wrapping_byte_add(first), end - first);
-        prefetch::far_lines(start.wrapping_byte_add(end - 1), 1);
+        prefetch::lines_into_l2(start.wrapping_byte_add(first), end - first);
+        prefetch::lines_into_l2(start.wrapping_byte_add(end - 1), 1);
     }
 
     /// The entry itself. Its lifetime is that of the index or map in which the reference was found.

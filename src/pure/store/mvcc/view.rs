@@ -149,7 +149,7 @@ impl KvView {
     fn prefetch_record(&self, entry: KeyEntry<'_>, revision: Revision, bytes: usize) -> Option<KeyVersion> {
         let version = entry.at(revision).filter(KeyVersion::is_live)?;
         self.directory.look(version.addr.number(), |segment| {
-            prefetch::far_lines(segment.bytes().as_ptr().wrapping_add(version.addr.offset()), bytes);
+            prefetch::lines_into_l2(segment.bytes().as_ptr().wrapping_add(version.addr.offset()), bytes);
         });
         Some(version)
     }

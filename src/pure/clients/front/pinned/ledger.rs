@@ -116,7 +116,7 @@ impl PinBudget {
         let beside_load = view
             .memory
             .filter(|_| view.install == InstallPhase::NoData && resource != PinnedResource::Memory);
-        let limit = beside_load.map_or(limit, |memory| memory.orphans_beside_load() / 2);
+        let limit = beside_load.map_or(limit, |memory| memory.orphan_budget_during_load() / 2);
         let is_tight = budgets.is_tight || beside_load.is_some();
         // If memory has only just run out, the member is not marked as full yet.
         let timeout = match is_tight && view.full_memory.is_none() {

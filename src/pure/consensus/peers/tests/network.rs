@@ -218,7 +218,7 @@ impl Network {
     /// Reports that the disk has written everything that was received of a snapshot.
     pub(crate) fn keep(&mut self, member: usize) {
         for (connection, bytes) in std::mem::take(&mut self.unkept) {
-            self.members[member].handle_snapshot_kept(self.now, connection, bytes);
+            self.members[member].handle_snapshot_part_written(self.now, connection, bytes);
         }
     }
 

@@ -105,7 +105,7 @@ impl WalDriver {
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
         // A checkpoint waits until the applied entries are durable, so they must not depend on the space that a
         // checkpoint frees.
-        if self.writer.has_place_for_pending(APPLY_LEAD_BYTES_MAX) {
+        if self.writer.pending_entries_fit(APPLY_LEAD_BYTES_MAX) {
             core.raft.allow_applying_early();
         }
     }

@@ -409,7 +409,7 @@ impl MemoryPolicy {
     /// covers it.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &SharedNodeState, put: &PutView<'_>, bytes: usize) -> bool {
-        let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
+        let bytes = if put.ignore_value { core.applier.memory_for_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, EntryStage::Apply)
     }
 
