@@ -109,7 +109,9 @@ fn bench_reads(criterion: &mut Criterion) {
         bencher.iter(|| run_range_query(&view, 500, false, 0, KEYS))
     });
     group.throughput(Throughput::Elements(10_000));
-    group.bench_function("range of 10 k", |bencher| bencher.iter(|| run_range_query(&view, 0, false, 500_000, 10_000)));
+    group.bench_function("range of 10 k", |bencher| {
+        bencher.iter(|| run_range_query(&view, 0, false, 500_000, 10_000))
+    });
     group.finish();
 }
 

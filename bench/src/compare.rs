@@ -263,10 +263,13 @@ impl MeasuredRatio {
     /// The geometric mean of the per-round ratios `numerators[i] / denominators[i]`, with its confidence interval.
     /// `None` unless there are values and all are finite and positive.
     pub fn of(numerators: &[f64], denominators: &[f64]) -> Option<MeasuredRatio> {
-        if numerators.is_empty() || !numerators.iter().chain(denominators).all(|value| value.is_finite() && *value > 0.0) {
+        if numerators.is_empty()
+            || !numerators.iter().chain(denominators).all(|value| value.is_finite() && *value > 0.0)
+        {
             return None;
         }
-        let logs: Vec<f64> = numerators.iter().zip(denominators).map(|(above, below)| (above / below).ln()).collect();
+        let logs: Vec<f64> =
+            numerators.iter().zip(denominators).map(|(above, below)| (above / below).ln()).collect();
         let count = logs.len() as f64;
         let mean = logs.iter().sum::<f64>() / count;
         let between = (logs.len() >= ROUNDS_MIN as usize).then(|| {

@@ -67,7 +67,10 @@ pub fn check(scenario: &Scenario, target: &RunTarget) -> Result<(), String> {
 ///
 /// # Errors
 /// The server can't be queried.
-pub fn drop_compactions_if_foreign_keys(scenario: &mut Scenario, target: &RunTarget) -> Result<Option<String>, String> {
+pub fn drop_compactions_if_foreign_keys(
+    scenario: &mut Scenario,
+    target: &RunTarget,
+) -> Result<Option<String>, String> {
     if scenario.compact.is_empty() {
         return Ok(None);
     }

@@ -283,7 +283,11 @@ impl RunContext<'_> {
     fn fill(&self, keys: &KeySet) -> Result<(), String> {
         let workers = self.shares.iter().map(|share| {
             let roles = vec![ConnectionUse::Shared; share.of(self.scenario.connections) as usize];
-            plan::filler(keys, *share, self.connection_specs(*share, roles, |endpoint| self.headers(endpoint)))
+            plan::filler(
+                keys,
+                *share,
+                self.connection_specs(*share, roles, |endpoint| self.headers(endpoint)),
+            )
         });
         let (orders, _) = self.thread_settings(Duration::ZERO, FILL_TIME, FILL_TIME);
         // An interrupted fill need not wait for its last responses.
@@ -310,8 +314,9 @@ impl RunContext<'_> {
     ) -> Result<(Vec<ThreadResult>, RunObservations), String> {
         let Scenario { warmup, duration, fault, .. } = self.scenario;
         let workers = self.shares.iter().map(|share| {
-            let links =
-                self.connection_specs(*share, plan::roles(self.scenario, *share), |endpoint| self.protocol(endpoint));
+            let links = self.connection_specs(*share, plan::roles(self.scenario, *share), |endpoint| {
+                self.protocol(endpoint)
+            });
             plan::worker(self.scenario, *share, links, before)
         });
         let (mut orders, begun) = self.thread_settings(warmup.0, duration.0, interval);

@@ -87,7 +87,8 @@ fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> Variant
         };
         // Warm up, so that connection setup and helper thread startup are not measured.
         (0..10).for_each(&mut exchange);
-        let others = || process_cpu_seconds(std::process::id()).expect("this process is there") - thread_cpu_seconds();
+        let others =
+            || process_cpu_seconds(std::process::id()).expect("this process is there") - thread_cpu_seconds();
         let (cpu, start) = (others(), Instant::now());
         (0..TIMES).for_each(&mut exchange);
         let unit = 1e9 / (TIMES * CONNECTIONS) as f64;

@@ -220,7 +220,12 @@ fn write_waiter_range(order: u64, max_create_revision: i64, message: &mut Vec<u8
 }
 
 /// Appends the commit transaction, which writes only if the keys it depends on are unchanged.
-fn write_commit_txn(settings: StmSettings, running: &StmTransaction, random: &mut Prng, message: &mut Vec<u8>) {
+fn write_commit_txn(
+    settings: StmSettings,
+    running: &StmTransaction,
+    random: &mut Prng,
+    message: &mut Vec<u8>,
+) {
     let writes = running.keys.len() as u64 * settings.write_percent / 100;
     if settings.isolation != IsolationLevel::ReadCommitted {
         for (key, (changed, _)) in &running.reads {

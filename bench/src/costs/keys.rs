@@ -27,7 +27,12 @@ fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
 }
 
 /// Times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
-fn stream(name: &'static str, count: u64, request: Vec<u8>, expected_keys: fn(&CostSession) -> u64) -> TimedOperation {
+fn stream(
+    name: &'static str,
+    count: u64,
+    request: Vec<u8>,
+    expected_keys: fn(&CostSession) -> u64,
+) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         session.time(count, |session, _| {
             let mut found = 0;

@@ -35,7 +35,13 @@ fn open_watchers(
 
 /// Times `count` puts of `bytes` bytes, each until all `watchers` have its event. `options` holds extra encoded fields
 /// of the watch create request.
-fn time_live_events(name: &'static str, count: u64, watchers: usize, bytes: usize, options: Vec<u8>) -> TimedOperation {
+fn time_live_events(
+    name: &'static str,
+    count: u64,
+    watchers: usize,
+    bytes: usize,
+    options: Vec<u8>,
+) -> TimedOperation {
     TimedOperation::new(name, "Put Watch", move |session| {
         let mut control = open_watchers(session, &[prefix(WATCHED), options.clone()].concat(), watchers)?;
         session.time(count, |session, _| {
@@ -46,7 +52,11 @@ fn time_live_events(name: &'static str, count: u64, watchers: usize, bytes: usiz
 }
 
 /// Times a new connection that watches from revision 1, until it has received `events` events.
-fn time_history_replay(name: &'static str, create: Vec<u8>, events: fn(&CostSession) -> u64) -> TimedOperation {
+fn time_history_replay(
+    name: &'static str,
+    create: Vec<u8>,
+    events: fn(&CostSession) -> u64,
+) -> TimedOperation {
     TimedOperation::new(name, "Watch", move |session| {
         session.time(2, |session, _| {
             let mut control = session.connect()?;
@@ -63,7 +73,9 @@ pub fn operations() -> Vec<TimedOperation> {
     vec![
         time_history_replay("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),
         time_history_replay("watch-history-all", prefix(PODS), |session| 2 * session.keys),
-        time_history_replay("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| 2 * it.keys),
+        time_history_replay("watch-history-prev-kv", [prefix(PODS), message! { 6: 1 }].concat(), |it| {
+            2 * it.keys
+        }),
         time_history_replay(
             "watch-history-fragment",
             [prefix(LARGE), message! { 8: 1 }].concat(),

@@ -38,7 +38,8 @@ impl Machine {
         std::thread::sleep(std::time::Duration::from_millis(500));
         let after = idle_and_total_ticks();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let memory_kib = proc_field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
+        let memory_kib =
+            proc_field("/proc/meminfo", "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
         let kernel = read("/proc/sys/kernel/osrelease");
         Ok(Machine {
             date: crate::report::html::date(now.as_secs())[..10].to_owned(),

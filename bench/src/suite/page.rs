@@ -60,7 +60,8 @@ fn table(results: &SuiteResults, figures: &[&RowResult], is_detailed: bool) -> S
     heads.extend(names.skip(1).map(|name| format!("{name} gain")));
     let mut text = table_row(heads.clone()) + &"|---".repeat(heads.len()) + "|\n";
     for figure in figures {
-        let mut cells: Vec<String> = is_detailed.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
+        let mut cells: Vec<String> =
+            is_detailed.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
         cells.push(match &figure.error {
             None => figure.meaning.clone(),
             Some(why) => format!("{}. **Failed:** {}", figure.meaning, escape(why)),

@@ -65,8 +65,9 @@ impl Gain {
     /// The gain of `server` over the first server in one row; `None` unless all values of both are positive.
     pub fn of(figure: &RowResult, server: usize) -> Option<Gain> {
         let (ratio, unit) = (figure.gain(server, 0)?, figure.row.unit);
-        let [first, own] =
-            [0, server].map(|at| median_in_display_unit(unit, &figure.values[at])).map(|(value, size, _)| value * size);
+        let [first, own] = [0, server]
+            .map(|at| median_in_display_unit(unit, &figure.values[at]))
+            .map(|(value, size, _)| value * size);
         let quotient = if unit == RowUnit::PerSecond { own / first } else { first / own };
         Some(Gain {
             quotient,
@@ -90,8 +91,11 @@ impl Gain {
             factor if self.quotient < 2.0 => format!("about {}", two_digits(factor)),
             factor => format!("about {}", number(round_to_digits(factor, 1, f64::floor))),
         } + &words;
-        let bounds =
-            if show_interval { shown.between.map(|bounds| bounds.map(two_digits).join(" to ")) } else { None };
+        let bounds = if show_interval {
+            shown.between.map(|bounds| bounds.map(two_digits).join(" to "))
+        } else {
+            None
+        };
         let notes: Vec<String> =
             bounds.into_iter().chain(self.is_noise.then(|| "noise".to_owned())).collect();
         if notes.is_empty() { gain } else { format!("{gain} ({})", notes.join(", ")) }

@@ -155,7 +155,8 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64
 pub fn gets(which: KeyOrder) -> RequestSeries {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
     let is_right = move |request, response: &[u8]| {
-        crate::load::stamp::stamped_due_time(1, bytes_field(bytes_field(response, 2), 5)) == Some(which.number(request))
+        crate::load::stamp::stamped_due_time(1, bytes_field(bytes_field(response, 2), 5))
+            == Some(which.number(request))
     };
     read_series(Arc::new(write), Arc::new(is_right))
 }

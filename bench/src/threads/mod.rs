@@ -343,7 +343,8 @@ fn run_thread(
             alarm.sleep(LOOK).await;
         }
         let begin = barrier.pass(clock, &settings.begun).ok_or(OTHER_FAILED)?;
-        let (cpu, (due_until, end)) = (thread_cpu_seconds(), pace(&shared, &alarm, begin, settings, &ticks).await);
+        let (cpu, (due_until, end)) =
+            (thread_cpu_seconds(), pace(&shared, &alarm, begin, settings, &ticks).await);
         let busy = (thread_cpu_seconds() - cpu) * 1e9 / (end - begin).max(1) as f64;
         let worker = shared.worker.take().expect("only the end takes it");
         shared.close(&alarm).await;

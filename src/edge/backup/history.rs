@@ -67,7 +67,10 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         }
         // Retention may have removed the start of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(BackupTime::MAX, |it| it.time));
-        let first = BackupPosition { time: chain.clock_steps().to_wall_time(stored[0].min(stored[1])), ..extent.first };
+        let first = BackupPosition {
+            time: chain.clock_steps().to_wall_time(stored[0].min(stored[1])),
+            ..extent.first
+        };
         // A chain that overlaps this one has the changes that this run missed, unless it is from another cluster
         // with the same ID.
         let ended = earlier.clone().filter(|it| it.last.time < first.time).max_by_key(|it| it.last.time);
@@ -102,7 +105,9 @@ impl HistoryPrinter<'_> {
     fn overlaps_requested_period(&self, from: BackupTime, to: BackupTime) -> bool {
         let overlaps =
             |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
-        let then = |steps: &ClockSteps| [from, to].map(|time| steps.to_original_wall_time(steps.to_steady_time(time)));
+        let then = |steps: &ClockSteps| {
+            [from, to].map(|time| steps.to_original_wall_time(steps.to_steady_time(time)))
+        };
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
@@ -142,7 +147,8 @@ impl HistoryPrinter<'_> {
             return Ok(());
         }
         let Some(base) = chain.bases.first() else { return Ok(()) };
-        let times = (chain.clock_steps().to_steady_time(last.time), chain.clock_steps().to_steady_time(first.time));
+        let times =
+            (chain.clock_steps().to_steady_time(last.time), chain.clock_steps().to_steady_time(first.time));
         let text = format!(
             "unsure: no backup process saw revisions {} to {}, which were written between {} UTC and the \
              time shown",
@@ -161,9 +167,11 @@ impl HistoryPrinter<'_> {
     /// Shows a chain's changes in the requested period, and the holes between its objects. Stops if an object shows
     /// that the whole chain is unreadable.
     fn show_chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
-        let (backup, steps, mut reached, mut is_named) = (self.backup, chain.clock_steps(), extent.first, false);
+        let (backup, steps, mut reached, mut is_named) =
+            (self.backup, chain.clock_steps(), extent.first, false);
         for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
-            let first = BackupPosition { revision: unbroken[0].after, time: steps.to_wall_time(unbroken[0].time) };
+            let first =
+                BackupPosition { revision: unbroken[0].after, time: steps.to_wall_time(unbroken[0].time) };
             self.show_lost_changes(reached, first)?;
             let is_requested = |object: &&BackupObject| {
                 let from = reached.time;
@@ -185,7 +193,9 @@ impl HistoryPrinter<'_> {
             }
         }
         // A base snapshot can be stored before the changes that lead up to it.
-        match reached.revision < extent.last.revision && self.overlaps_requested_period(reached.time, extent.last.time) {
+        match reached.revision < extent.last.revision
+            && self.overlaps_requested_period(reached.time, extent.last.time)
+        {
             true => self.show_missing_revisions(reached, extent.last),
             false => Ok(()),
         }
@@ -224,7 +234,9 @@ impl HistoryPrinter<'_> {
         let (mut text, steps) = (String::new(), chain.clock_steps());
         for commit in &changes.commits {
             let (revision, time) = (commit.revision, steps.to_wall_time(commit.latest));
-            for event in commit.events.iter().filter(|_| is_unsure || self.overlaps_requested_period(time, time)) {
+            for event in
+                commit.events.iter().filter(|_| is_unsure || self.overlaps_requested_period(time, time))
+            {
                 let (key, kind) = (event.key_value()?.key, if event.is_delete { "DELETE" } else { "PUT" });
                 if !self.selection.has(&key) {
                     continue;

@@ -77,7 +77,8 @@ mod tests {
                 (format!("clusterroles/{name}"), None),
                 (format!("tenant/{kind}/{namespace}/{name}"), None),
             ] {
-                let is_of = KubernetesResource::of(path.as_bytes()).is_some_and(|it| it.belongs_to(requested));
+                let is_of =
+                    KubernetesResource::of(path.as_bytes()).is_some_and(|it| it.belongs_to(requested));
                 assert_eq!(is_of, owner == Some(requested), "{path} and {requested}");
             }
         }

@@ -107,7 +107,12 @@ fn print(report: &str) -> i32 {
 
 /// Exports the data as the snapshot `file`. `log` is the WAL directory, if it is separate. Returns the exit code: 0, 3
 /// if some data is lost, or 1 if nothing was saved.
-fn export_snapshot(directory: &Path, log: Option<&Path>, file: &Path, safeguards: &RecoverySafeguards) -> i32 {
+fn export_snapshot(
+    directory: &Path,
+    log: Option<&Path>,
+    file: &Path,
+    safeguards: &RecoverySafeguards,
+) -> i32 {
     match rescue::export(directory, log, file, safeguards) {
         Ok(ExportResult { report, is_whole: true }) => print(&report),
         Ok(ExportResult { report, is_whole: false }) => 3.max(print(&format!(

@@ -182,7 +182,8 @@ impl RemoteServers {
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = prompt_for_password()?;
         }
-        let tls = tls::TlsClient::new(&access.security).map_err(|why| prefix_with_tls_flags(&why, &access.security))?;
+        let tls = tls::TlsClient::new(&access.security)
+            .map_err(|why| prefix_with_tls_flags(&why, &access.security))?;
         Ok(RemoteServers { endpoints, tls: Arc::new(tls), access })
     }
 
@@ -368,7 +369,12 @@ fn prefix_with_tls_flags(why: &str, security: &tls::ClientSettings) -> String {
 }
 
 /// Describes a TLS mismatch, and the flag that fixes it. `why` is the connection's error.
-fn tls_mismatch_advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
+fn tls_mismatch_advice(
+    mismatch: &TlsMismatch,
+    why: &str,
+    endpoint: &str,
+    security: &tls::ClientSettings,
+) -> String {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
     let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
     match (mismatch, &security.ca_file) {
@@ -385,8 +391,8 @@ fn tls_mismatch_advice(mismatch: &TlsMismatch, why: &str, endpoint: &str, securi
                 .to_owned()
         }
         (TlsMismatch::UnknownCa, Some(file)) => {
-            let cause =
-                tls::read_pem_file(file).and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
+            let cause = tls::read_pem_file(file)
+                .and_then(|bytes| PemMismatch::find(&bytes, ExpectedPem::Certificate));
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             format!("no CA in --cacert {} signed the server's certificate{cause}", file.display())
         }

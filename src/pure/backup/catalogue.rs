@@ -218,7 +218,12 @@ impl<'a> BackupChain<'a> {
                     open.last.revision = open.last.revision.max(last.revision);
                     open.last.time = open.last.time.max(last.time);
                 }
-                None => spans.push(RestorableSpan { chain: self.id, first, last, oldest: self.oldest_restorable(base) }),
+                None => spans.push(RestorableSpan {
+                    chain: self.id,
+                    first,
+                    last,
+                    oldest: self.oldest_restorable(base),
+                }),
             }
         }
         spans
@@ -250,11 +255,9 @@ impl<'a> BackupChain<'a> {
             RestorePoint::Revision(wanted) => (self.oldest_restorable(base)..=revision).contains(&wanted),
             RestorePoint::Time(wanted) => (base.time..=time).contains(&wanted),
         };
-        let (base, (_, following)) = self
-            .bases
-            .iter()
-            .rev()
-            .find_map(|base| Some((*base, self.restorable_from(base).filter(|(last, _)| fits(base, *last))?)))?;
+        let (base, (_, following)) = self.bases.iter().rev().find_map(|base| {
+            Some((*base, self.restorable_from(base).filter(|(last, _)| fits(base, *last))?))
+        })?;
         // The base needs all changes up to its upper bound, whatever their times are.
         let needs = |object: &BackupObject| match point {
             RestorePoint::Revision(revision) => object.after < revision,
@@ -268,7 +271,10 @@ impl<'a> BackupChain<'a> {
 
     /// The last revision and time restorable from a base, and the contiguous changes that follow it. `None` if
     /// changes up to the base's upper bound are missing.
-    pub(crate) fn restorable_from(&self, base: &BackupObject) -> Option<(BackupPosition, &'a [BackupObject])> {
+    pub(crate) fn restorable_from(
+        &self,
+        base: &BackupObject,
+    ) -> Option<(BackupPosition, &'a [BackupObject])> {
         let is_before = |object: &BackupObject| object.last <= base.after && object.after < base.after;
         let following = &self.changes[self.changes.partition_point(is_before)..];
         let (mut last, mut count) = (BackupPosition { revision: base.after, time: base.time }, 0);

@@ -119,7 +119,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             return Err(RestorePointError::Ambiguous(LineageProblem::Times, vec![latest, highest]));
         }
         let chain = self.catalogue.chain(span.chain);
-        if let Some([_, later]) = chain.missing_changes().last().filter(|[_, later]| later.last > span.last.revision)
+        if let Some([_, later]) =
+            chain.missing_changes().last().filter(|[_, later]| later.last > span.last.revision)
         {
             let last = chain.changes.last().unwrap_or(later).last;
             return Err(RestorePointError::Absent(RestorePoint::Revision(last), None));
@@ -142,7 +143,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let point = RestorePoint::Revision(revision);
         let having = require_one_cluster(spans.iter().filter(|span| span.distance(point) == 0))?;
-        let Some((span, others)) = having.split_first() else { return self.restore_from_base_history(spans, revision) };
+        let Some((span, others)) = having.split_first() else {
+            return self.restore_from_base_history(spans, revision);
+        };
         let state = self.replay_chain(span.chain, point)?;
         for other in others {
             self.require_same_keys_at(revision, span, Some(&state), other)?;
@@ -184,7 +187,10 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let having = require_one_cluster(spans.iter().filter(|span| {
             let steps = self.catalogue.chain(span.chain).clock_steps();
-            steps.possible_steady_times(time).into_iter().any(|at| span.distance(RestorePoint::Time(steps.to_wall_time(at))) == 0)
+            steps
+                .possible_steady_times(time)
+                .into_iter()
+                .any(|at| span.distance(RestorePoint::Time(steps.to_wall_time(at))) == 0)
         }))?;
         let mut found = Vec::new();
         for span in &having {
@@ -194,7 +200,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
             ));
         }
         found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().revision));
-        let Some((span, (mut state, mut latest))) = found.pop() else { return self.restore_time_in_gap(time) };
+        let Some((span, (mut state, mut latest))) = found.pop() else {
+            return self.restore_time_in_gap(time);
+        };
         if found
             .first()
             .is_some_and(|(_, (other, _))| other.table.reached().revision > state.table.reached().revision)
@@ -272,7 +280,10 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
     /// Restores a time in a gap between two spans, if the later span fills the gap and has the same history. The
     /// commit times of revisions in a gap are unknown, so any time in the gap yields the state before them, marked
     /// as uncertain.
-    fn restore_time_in_gap(&mut self, time: BackupTime) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
+    fn restore_time_in_gap(
+        &mut self,
+        time: BackupTime,
+    ) -> Result<(RestorableSpan, ReplayedState), RestorePointError> {
         let mut gaps = self.catalogue.gaps();
         gaps.retain(|gap| gap.contains_time(time));
         require_one_cluster(gaps.iter().map(|gap| &gap.before))?;
@@ -283,10 +294,12 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         if self.lacks_clock_notes(gap.before.chain) {
             return Err(RestorePointError::ClockSet(gap.before.chain, vec![gap.before.last.revision]));
         }
-        let mut state = self.replay_chain(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
+        let mut state =
+            self.replay_chain(gap.before.chain, RestorePoint::Revision(gap.before.last.revision))?;
         self.require_same_keys(&gap.before, Some(&state), &gap.after)?;
         let steps = self.catalogue.chain(gap.before.chain).clock_steps();
-        state.next = Some((steps.to_steady_time(gap.before.last.time), steps.to_steady_time(gap.after.first.time)));
+        state.next =
+            Some((steps.to_steady_time(gap.before.last.time), steps.to_steady_time(gap.after.first.time)));
         Ok((gap.before, state))
     }
 
@@ -333,7 +346,12 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
 
     /// Warns if a chain of the cluster does not continue an earlier one. `spans` are sorted by their ends,
     /// latest first.
-    fn warn_of_history_breaks(&mut self, spans: &[RestorableSpan], chosen: &RestorableSpan, point: RestorePoint) {
+    fn warn_of_history_breaks(
+        &mut self,
+        spans: &[RestorableSpan],
+        chosen: &RestorableSpan,
+        point: RestorePoint,
+    ) {
         let spans = || spans.iter().filter(|it| it.chain.cluster == chosen.chain.cluster);
         let precedes = |earlier: &RestorableSpan, later: &RestorableSpan| {
             earlier.chain != later.chain && earlier.last.time < later.first.time
@@ -378,8 +396,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
                 }
                 _ => it.distance(point) == 0,
             };
-            let is_broken =
-                || chain.bases.is_empty() || !chain.missing_changes().is_empty() || point == RestorePoint::Newest;
+            let is_broken = || {
+                chain.bases.is_empty() || !chain.missing_changes().is_empty() || point == RestorePoint::Newest
+            };
             chain.extent().filter(|it| covers(it) && is_broken() && !chain.spans().iter().any(covers))
         });
         self.warnings.extend(broken.map(RestoreWarning::Broken));
@@ -429,7 +448,11 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
 
     /// Replays a chain up to a revision or a steady time. If a base is corrupt, an earlier one is used. Unusable
     /// objects are removed from the catalogue.
-    fn replay_chain(&mut self, chain: ChainId, point: RestorePoint) -> Result<ReplayedState, RestorePointError> {
+    fn replay_chain(
+        &mut self,
+        chain: ChainId,
+        point: RestorePoint,
+    ) -> Result<ReplayedState, RestorePointError> {
         let (steps, mut cause) = (self.catalogue.chain(chain).clock_steps(), None);
         while let Some(plan) = self.catalogue.chain(chain).plan(point) {
             self.warnings.extend(cause.take().map(RestoreWarning::Bypassed));
@@ -439,8 +462,11 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
                 Err(problem) => cause.insert(problem).remove_from(self.catalogue),
             }
         }
-        let point =
-            if let RestorePoint::Time(time) = point { RestorePoint::Time(steps.to_wall_time(time)) } else { point };
+        let point = if let RestorePoint::Time(time) = point {
+            RestorePoint::Time(steps.to_wall_time(time))
+        } else {
+            point
+        };
         Err(RestorePointError::Absent(point, cause))
     }
 }

@@ -156,7 +156,8 @@ impl Retention {
         }
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.time, entry.chain.id)));
         for at in 0..entries.len() {
-            let ages = entries[..at].iter().filter_map(|later| later.age_of_earlier_chain(&entries[at].extent));
+            let ages =
+                entries[..at].iter().filter_map(|later| later.age_of_earlier_chain(&entries[at].extent));
             // On a tie, prefer the age derived from the nearest chain, which has excluded the least time.
             let older =
                 |one: MinimumAge, next: MinimumAge| if next.millis >= one.millis { next } else { one };
@@ -234,9 +235,12 @@ impl Retention {
         ChainSummary { chain, extent, span, age }: &ChainSummary<'_>,
     ) -> Option<BackupObject> {
         let (steps, last) = (chain.clock_steps(), span.as_ref()?.last.time);
-        let limit = steps.to_steady_time(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
+        let limit =
+            steps.to_steady_time(extent.last.time).saturating_add(age.millis).checked_sub(self.keep)?;
         let reaches = |base: &&BackupObject| {
-            chain.restorable_from(base).is_some_and(|(end, _)| end.time >= limit.min(steps.to_steady_time(last)))
+            chain
+                .restorable_from(base)
+                .is_some_and(|(end, _)| end.time >= limit.min(steps.to_steady_time(last)))
         };
         chain.bases.iter().rev().filter(|base| base.time <= limit).find(reaches).copied()
     }
@@ -245,8 +249,11 @@ impl Retention {
 impl ChainSummary<'_> {
     /// A lower bound on the age of its first base.
     fn age_of_start(&self) -> BackupTime {
-        let began =
-            self.chain.bases.first().map_or(BackupTime::MAX, |base| self.chain.clock_steps().to_wall_time(base.time));
+        let began = self
+            .chain
+            .bases
+            .first()
+            .map_or(BackupTime::MAX, |base| self.chain.clock_steps().to_wall_time(base.time));
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
@@ -259,7 +266,8 @@ impl ChainSummary<'_> {
             objects.get(objects.partition_point(is_before)).map(|object| object.time)
         };
         let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
-        let run = self.extent.last.time.saturating_sub(self.chain.clock_steps().to_wall_time(passed).max(time));
+        let run =
+            self.extent.last.time.saturating_sub(self.chain.clock_steps().to_wall_time(passed).max(time));
         let (mut age, mut pause) = (self.age, self.extent.first.time.saturating_sub(time));
         // Insert the pause among the longest ones. The shortest drops out, and counts towards the age.
         for longer in &mut age.excluded_pauses {

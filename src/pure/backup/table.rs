@@ -85,7 +85,10 @@ impl ReplayTable {
     }
 
     /// Fails unless an event can follow the current version of its key.
-    fn check_event_follows_key(&self, &KeyRecord { main, key, change, .. }: &KeyRecord<'_>) -> Result<(), String> {
+    fn check_event_follows_key(
+        &self,
+        &KeyRecord { main, key, change, .. }: &KeyRecord<'_>,
+    ) -> Result<(), String> {
         let follows = match (change, self.keys.get(key)) {
             (ChangeKind::Delete, current) => current.is_some(),
             (ChangeKind::Put { create, version, .. }, None) => create == main && version == 1,

@@ -97,7 +97,8 @@ pub fn check_writes_against_log(history: &History, truth: &GroundTruth) -> Vec<V
         }
         violations.extend(lost_write(call, truth));
     }
-    for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !changes_only_lock_key(published))
+    for (at, published) in
+        truth.revisions.iter().enumerate().filter(|(_, published)| !changes_only_lock_key(published))
     {
         for change in published.changes.iter().filter(|change| !change.is_delete) {
             if !requested.contains(&(&change.kv.key, &change.kv.value)) {

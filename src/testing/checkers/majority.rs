@@ -43,7 +43,11 @@ fn unserved_put(history: &History, truth: &GroundTruth, majority: &MajorityPerio
 }
 
 /// Reports a lease that expired in this period, although a healthy member got a keepalive in time.
-fn wrongly_expired_lease(history: &History, truth: &GroundTruth, majority: &MajorityPeriod) -> Option<String> {
+fn wrongly_expired_lease(
+    history: &History,
+    truth: &GroundTruth,
+    majority: &MajorityPeriod,
+) -> Option<String> {
     // If only the others have fallen silent, a new leader resets each lease to its full TTL.
     let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };
     truth.leases.iter().find_map(|life| {

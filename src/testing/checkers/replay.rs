@@ -189,7 +189,11 @@ fn writer_ignoring_response(
 }
 
 /// The calls with an unknown result that may have written a revision.
-fn writers_with_unknown_outcome(history: &History, model: &KvModel, published: &PublishedRevision) -> Vec<usize> {
+fn writers_with_unknown_outcome(
+    history: &History,
+    model: &KvModel,
+    published: &PublishedRevision,
+) -> Vec<usize> {
     let unheard = |number: &usize| {
         let call = &history.calls[*number];
         call.outcome == CallOutcome::Unknown

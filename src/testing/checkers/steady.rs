@@ -62,7 +62,9 @@ fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
         };
         lives.entry(call.life).or_default()[kind].add(call.outcome != CallOutcome::Unknown);
     }
-    for renewal in history.renewals.iter().filter(|renewal| steady.contains(renewal.sent) && !steady.has_barrier) {
+    for renewal in
+        history.renewals.iter().filter(|renewal| steady.contains(renewal.sent) && !steady.has_barrier)
+    {
         lives.entry(renewal.life).or_default()[2].add(renewal.ttl.is_some());
     }
     lives.into_iter().filter(|(_, [puts, ..])| puts.is_steady() == Some(true)).find_map(|(life, shares)| {

@@ -175,7 +175,11 @@ impl World {
 
     /// The memory usage that a member would measure with `held` in memory, or with no data for `None`. Returns
     /// `None` in a run without limits.
-    pub(super) fn memory_use_under_limit(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
+    pub(super) fn memory_use_under_limit(
+        &self,
+        member: usize,
+        held: Option<HeldMemory>,
+    ) -> Option<MemoryUse> {
         let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
         let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.response);
         Some(MemoryUse::within(limit, used, Some(limit)))
@@ -278,7 +282,9 @@ impl World {
 
     /// Records the member's usage, and reports a violation if it exceeds the limit. `when` goes into the message.
     fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
-        let Some(MemoryUse { used, limit, .. }) = self.memory_use_under_limit(member, Some(held)) else { return };
+        let Some(MemoryUse { used, limit, .. }) = self.memory_use_under_limit(member, Some(held)) else {
+            return;
+        };
         self.machines[member].memory_needed = used + held.start;
         if used > limit {
             self.violation("C28", format!("member {member} is killed {when}: {held:?} of {limit}"));

@@ -333,7 +333,8 @@ impl World {
         if is_over || is_cut {
             return;
         }
-        if matches!(dialler.owner, LinkOwner::Member(from) if self.is_dial_blocked(from.member, process.member)) {
+        if matches!(dialler.owner, LinkOwner::Member(from) if self.is_dial_blocked(from.member, process.member))
+        {
             self.counts.dials_barred += 1;
             return self.reject(link);
         }

@@ -133,7 +133,8 @@ impl World {
             TestedFeature::None => {}
             TestedFeature::Stops => {
                 // A client that is still sending is not frozen. One that stops is found a second later.
-                let stopping = self.condition_duration(number, self.machines[number].dying == Some(ProcessDeath::Stop));
+                let stopping =
+                    self.condition_duration(number, self.machines[number].dying == Some(ProcessDeath::Stop));
                 if stopping > 2_500 * MILLI && self.now - self.machines[number].received_at > 1_200 * MILLI {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }
@@ -185,7 +186,9 @@ impl World {
             return self.violation("C21", text);
         }
         let is_too_old = machine.clock(self.now).since(fresh_at).as_nanos() as SimTime > self.plan.election;
-        if self.condition_duration(number, is_too_old) > 4 * self.plan.election + self.truth.slack && has_watchers {
+        if self.condition_duration(number, is_too_old) > 4 * self.plan.election + self.truth.slack
+            && has_watchers
+        {
             self.violation("C21", format!("learner {number} keeps watchers although its data is too old"));
         }
     }
@@ -230,7 +233,8 @@ impl World {
         // Time for which the machine was paused counts towards the minimum duration, but not towards the maximum.
         let since = self.observations.since.get(&(number, self.machines[number].life));
         let below_for = since.map_or(0, |since| self.now - since);
-        let lasted = self.condition_duration(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);
+        let lasted =
+            self.condition_duration(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);
         if had_alarm && !has_alarm && self.now > self.truth.settled {
             self.counts.disarmed += 1;
             if below_for < 9 * SECOND {

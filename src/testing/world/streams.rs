@@ -44,7 +44,12 @@ pub(super) enum StreamEndCause {
 
 impl World {
     /// Records that the member has ended those of a client's watch and keepalive streams that `which` accepts.
-    pub(super) fn record_stream_ends(&mut self, id: usize, cause: &StreamEndCause, which: impl Fn(u32) -> bool) {
+    pub(super) fn record_stream_ends(
+        &mut self,
+        id: usize,
+        cause: &StreamEndCause,
+        which: impl Fn(u32) -> bool,
+    ) {
         let client = &self.clients[id];
         let Some(life) = client.link.map(|link| self.network.life(link)) else { return };
         let is_open = |watch: &usize| {

@@ -116,7 +116,8 @@ impl DirectoryStorage {
     pub(crate) fn remove(&self, objects: &[BackupObject]) -> Result<(), String> {
         for object in objects {
             let path = self.root.join(object.to_string());
-            none_if_missing(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(error_at(&path))?;
+            none_if_missing(fs::remove_file(&path).and_then(|()| sync_parent(&path)))
+                .map_err(error_at(&path))?;
             // Remove the chain's and the cluster's directories once they are empty.
             drop(path.ancestors().skip(1).take(2).try_for_each(fs::remove_dir));
         }
@@ -146,12 +147,18 @@ impl DirectoryStorage {
     }
 
     /// Passes `take` the root-relative path of every entry in a cluster's chains.
-    fn for_each_chain_file(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    fn for_each_chain_file(
+        &self,
+        cluster: &str,
+        mut take: impl FnMut(&str) -> Result<(), String>,
+    ) -> Result<(), String> {
         self.for_each_name(cluster, |chain| match chain.split_once('-') {
             Some((began, random))
                 if began.len() >= 13 && began.parse::<u64>().is_ok() && is_lowercase_hex(random, 8) =>
             {
-                self.for_each_name(&format!("{cluster}/{chain}"), |file| take(&format!("{cluster}/{chain}/{file}")))
+                self.for_each_name(&format!("{cluster}/{chain}"), |file| {
+                    take(&format!("{cluster}/{chain}/{file}"))
+                })
             }
             _ => Ok(()),
         })
@@ -159,7 +166,11 @@ impl DirectoryStorage {
 
     /// Passes `take` each name in a directory. A directory that a run has just removed counts as empty, but a
     /// dangling symlink is an error, because it may hide part of the backup.
-    fn for_each_name(&self, directory: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    fn for_each_name(
+        &self,
+        directory: &str,
+        mut take: impl FnMut(&str) -> Result<(), String>,
+    ) -> Result<(), String> {
         let path = self.root.join(directory);
         let entries =
             if path.is_symlink() { path.read_dir().map(Some) } else { none_if_missing(path.read_dir()) };

@@ -45,8 +45,7 @@ impl BackedUpState {
         if let Some(end) = &end {
             let BackupPosition { revision, time } = end.table.reached();
             // The plan would omit changes within the range, and report them as later ones.
-            let is_in_gap =
-                |gap: &CoverageGap| matches!(options.end, Some(RestorePoint::Time(it)) if gap.contains_time(it));
+            let is_in_gap = |gap: &CoverageGap| matches!(options.end, Some(RestorePoint::Time(it)) if gap.contains_time(it));
             if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
                 return Err(CommandFailure::Work(
                     "no backup process was recording at the --until time; find the revision with \
@@ -114,7 +113,12 @@ impl RevisionKeys {
             return lacks(format!("key that begins with {}; {ADVICE}", quoted_bytes(prefix)));
         }
         for name in &selection.namespaces {
-            if !self.pairs.iter().filter_map(|pair| selection.resource(&pair.key)).any(|it| it.belongs_to(name)) {
+            if !self
+                .pairs
+                .iter()
+                .filter_map(|pair| selection.resource(&pair.key))
+                .any(|it| it.belongs_to(name))
+            {
                 let end = format!("/namespaces/{name}");
                 let root = self.pairs.iter().find_map(|pair| pair.key.strip_suffix(end.as_bytes()));
                 let advice = root

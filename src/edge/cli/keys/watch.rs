@@ -5,7 +5,7 @@ use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
 
 use super::server::{CommandClient, RequestFailure};
-use super::{parse_number_flag, parse_key_range, format_lines};
+use super::{format_lines, parse_key_range, parse_number_flag};
 use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};

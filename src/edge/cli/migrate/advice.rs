@@ -156,15 +156,17 @@ fn advise_migration<'a>(
         (Some(_), Some((shadow, _))) if shadow.is_behind() => {
             MigrationAdvice::at(MigrationStage::CatchingUp, None, None)
         }
-        (Some(voter), Some((_, verdict))) => match comparison_wait_reason(verdict, options.trial, facts.now) {
-            None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
-                MigrationStage::Comparing,
-                Some(format!("The users could not be compared. {USER_ADVICE}")),
-                None,
-            ),
-            None => MigrationAdvice::at(MigrationStage::Ready, None, Some(steps.take_over(voter))),
-            wait => MigrationAdvice::at(MigrationStage::Comparing, wait, None),
-        },
+        (Some(voter), Some((_, verdict))) => {
+            match comparison_wait_reason(verdict, options.trial, facts.now) {
+                None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
+                    MigrationStage::Comparing,
+                    Some(format!("The users could not be compared. {USER_ADVICE}")),
+                    None,
+                ),
+                None => MigrationAdvice::at(MigrationStage::Ready, None, Some(steps.take_over(voter))),
+                wait => MigrationAdvice::at(MigrationStage::Comparing, wait, None),
+            }
+        }
         (Some(_), None) => match facts.other_learners().find(|learner| !learner.has_run()) {
             Some(new) => {
                 return (

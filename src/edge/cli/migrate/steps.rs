@@ -96,8 +96,11 @@ impl<'a> StepBuilder<'a> {
     pub(crate) fn take_over(&self, voter: &SurveyedMember) -> MigrationStep {
         // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
-        let flag =
-            if is_first && releases::etcd_divergence_warning(self.facts).is_some() { " --allow-older-etcd" } else { "" };
+        let flag = if is_first && releases::etcd_divergence_warning(self.facts).is_some() {
+            " --allow-older-etcd"
+        } else {
+            ""
+        };
         let whats = [
             ActionKind::Stop,
             ActionKind::Run(words(&format!("etchd --check $FLAGS{flag}"))),

@@ -119,15 +119,16 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
     let mut part = path.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    let written = with_progress(|on_progress| write_with_checksum(view, &mut file, on_progress)).and_then(|bytes| {
-        file.sync_all()?;
-        if fs::symlink_metadata(path).is_ok() {
-            return Err(ErrorKind::AlreadyExists.into());
-        }
-        fs::rename(&part, path)?;
-        sync_parent(path)?;
-        Ok(bytes)
-    });
+    let written =
+        with_progress(|on_progress| write_with_checksum(view, &mut file, on_progress)).and_then(|bytes| {
+            file.sync_all()?;
+            if fs::symlink_metadata(path).is_ok() {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+            fs::rename(&part, path)?;
+            sync_parent(path)?;
+            Ok(bytes)
+        });
     if written.is_err() {
         // Only the first error is reported.
         drop(fs::remove_file(part));
@@ -154,9 +155,10 @@ mod tests {
     fn the_progress_ends_with_the_last_byte_before_the_checksum() {
         let scratch = ScratchDir::new("export-progress");
         let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
-        let (view, mut notes) = (View::of_stopped_member(&mut empty_applier(), Default::default()), Vec::new());
-        let bytes =
-            write_with_checksum(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
+        let (view, mut notes) =
+            (View::of_stopped_member(&mut empty_applier(), Default::default()), Vec::new());
+        let bytes = write_with_checksum(&view, &mut file, &mut |_, done, total| notes.push((done, total)))
+            .expect("it has room");
         let total = bytes - SHA256.output_len() as u64;
         assert_eq!(notes.last(), Some(&(total, total)));
         assert!(notes.iter().all(|note| note.1 == total), "{notes:?}");

@@ -142,7 +142,12 @@ impl SalvageFindings {
                 marks.revision,
                 STORE_PAGES,
             );
-            map_if_memory_is_low(data, FileName::Records(file), content.as_deref().unwrap_or_default(), &salvaged);
+            map_if_memory_is_low(
+                data,
+                FileName::Records(file),
+                content.as_deref().unwrap_or_default(),
+                &salvaged,
+            );
             self.note_segment_findings(&path, &salvaged, content.is_none());
             kept.extend(salvaged.segment);
         }

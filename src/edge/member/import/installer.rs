@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::received::{LockedFiles, check_records, begin_snapshot_import};
+use super::received::{LockedFiles, begin_snapshot_import, check_records};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{RecoveryDirectory, recover_error};

@@ -40,8 +40,8 @@ use crate::listeners::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{
-    DataDirLayout, DiskError, PlaceholderKind, Relocation, RelocationOutcome, advice_on, is_inside,
-    has_data_without_member_dir, write_placeholder,
+    DataDirLayout, DiskError, PlaceholderKind, Relocation, RelocationOutcome, advice_on,
+    has_data_without_member_dir, is_inside, write_placeholder,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;

@@ -53,7 +53,9 @@ pub(super) fn finish_snapshot_install(options: &DiskOptions, may_repair: bool) -
         Ok(None) if received.directory().exists() && is_in_use(&options.data_dir) => Ok(()),
         Ok(None) => received.clear().map_err(failed("remove", received.directory())),
         Ok(Some(_)) => {
-            received.recover_interrupted_swap().map_err(failed("resume the install in", received.directory()))?;
+            received
+                .recover_interrupted_swap()
+                .map_err(failed("resume the install in", received.directory()))?;
             let data = DataDirectory::open(options).map_err(data_error)?;
             install_received(&LockedFiles { data: &data, throttle: JobThrottle::default() })
         }

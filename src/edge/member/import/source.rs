@@ -163,7 +163,11 @@ fn snapshot_index_of(name: &str) -> Option<u64> {
 
 /// Returns the WAL segments that may have entries after the index `oldest`. Fails if there are none, with advice
 /// that depends on whether the database is a snapshot.
-fn required_wal_segments(database: &Path, log: &Path, oldest: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
+fn required_wal_segments(
+    database: &Path,
+    log: &Path,
+    oldest: u64,
+) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
     let segments = if log.exists() { segments(log, oldest)? } else { Vec::new() };
     if !segments.is_empty() {
         return Ok(segments);

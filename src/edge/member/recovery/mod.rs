@@ -13,8 +13,8 @@ mod replace;
 use std::sync::Arc;
 
 pub use self::directory::{
-    check_learners, check_memory, check_own_membership, data_error, missing_wal_error, may_replace_log,
-    missing_log_advice, open, raft_error, recover_error, reject_emptied_log, under_repair,
+    check_learners, check_memory, check_own_membership, data_error, may_replace_log, missing_log_advice,
+    missing_wal_error, open, raft_error, recover_error, reject_emptied_log, under_repair,
 };
 pub use self::guarded::{is_repairable, read_if_memory_allows};
 use self::payloads::PayloadPolicy;
@@ -458,8 +458,10 @@ fn resume_in_place<S: RecoveryDirectory>(
 ) -> Result<(Box<RecoveredWal>, WalWriter), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
     let payloads = PayloadPolicy::after(restored.applied.1, replay_budget(store.memory()));
-    let outcome =
-        check_wal_matches_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
+    let outcome = check_wal_matches_checkpoint(
+        read_log(config, store, restored.log, Some(payloads), on_progress)?,
+        restored,
+    )?;
     let RecoveryOutcome::Log(recovered) = outcome else {
         return Err(RecoverError::LogMissing);
     };

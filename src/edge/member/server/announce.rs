@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn a_name_beside_its_address_is_no_other_member() {
-        let are_same = |left: &str, right: &str| resolve_to_same_addresses(&[left.to_owned()], &[right.to_owned()]);
+        let are_same =
+            |left: &str, right: &str| resolve_to_same_addresses(&[left.to_owned()], &[right.to_owned()]);
         assert!(are_same("http://localhost:2380", "http://127.0.0.1:2380"));
         assert!(are_same("http://[fd00::0e5f]:2380", "http://[FD00::e5f]:2380"));
         assert!(!are_same("http://localhost:2380", "http://127.0.0.1:2381"));

@@ -82,8 +82,7 @@ fn run_checks(config: &ServerConfig) -> CheckReport {
     let is_new = data == StartupAction::New;
     if is_new {
         check_members(config, &mut report);
-        let checked =
-            super::join::check_etcd_members(config, listeners::existing_peer_tls(config).as_ref());
+        let checked = super::join::check_etcd_members(config, listeners::existing_peer_tls(config).as_ref());
         report.problems.extend(checked.err().map(|error| error.to_string()));
     }
     if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {

@@ -125,8 +125,8 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     }
     crate::tls_preflight::check_start(&config)?;
     // Finishing an install is slow, so report the reason to clients meanwhile.
-    let listeners =
-        import::has_pending_snapshot(&config).then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
+    let listeners = import::has_pending_snapshot(&config)
+        .then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
     import::prepare_data_dir(&config, listeners.is_some())?;
     let stop = choose_io_and_serve(&ProcessSettings { config, connections_max, cpus }, listeners)?;

@@ -417,7 +417,9 @@ impl<I: Io> EventLoop<I> {
             Completion::Sent { conn } => {
                 self.serving_shard().with_front(|front, view| front.handle_sent(conn.0, view, now));
             }
-            Completion::LogWritten { token, buffer } => self.sequencer().handle_log_written(token, &buffer, now),
+            Completion::LogWritten { token, buffer } => {
+                self.sequencer().handle_log_written(token, &buffer, now)
+            }
             Completion::LogFailed { token, error } => self.sequencer().handle_log_failed(token, error)?,
             Completion::FileDone { token, result, writes } => {
                 self.sequencer().record_write_durations(&writes);

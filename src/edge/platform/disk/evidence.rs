@@ -68,7 +68,9 @@ fn is_mismatch(evidence: &Path) -> bool {
 /// The files in a `corrupt.N` directory that are deleted once the repair is complete: all except manifests, state
 /// files and those that the report names. Empty after a hash mismatch, or without a report.
 fn intact_files(evidence: &Path) -> Vec<PathBuf> {
-    let Some(kept) = report_keep_values(evidence).filter(|kept| *kept != [EVERYTHING]) else { return Vec::new() };
+    let Some(kept) = report_keep_values(evidence).filter(|kept| *kept != [EVERYTHING]) else {
+        return Vec::new();
+    };
     let is_small =
         |name: &str| matches!(FileName::parse(name), Some(FileName::Manifest(_) | FileName::State(_)));
     let is_intact = |name: &str| !is_small(name) && !kept.iter().any(|kept| kept == name);

@@ -67,7 +67,7 @@ pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
 pub use placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocation, RelocationOutcome, bytes_below, has_two_states, has_data_without_member_dir};
+pub use relocate::{Relocation, RelocationOutcome, bytes_below, has_data_without_member_dir, has_two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::ScratchDir;

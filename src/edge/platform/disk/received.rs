@@ -136,7 +136,9 @@ impl ReceivedFiles {
     /// The disk space that deleting the member's old revision files would free, including the intact ones that a
     /// repair has moved to `evidence`.
     pub fn reclaimable_bytes(&self, evidence: &CorruptionEvidence) -> u64 {
-        self.bytes_freed_by_deleting([revision_files_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat())
+        self.bytes_freed_by_deleting(
+            [revision_files_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat(),
+        )
     }
 
     /// The bytes that deleting these files would free here. Those on another file system or with further hard links

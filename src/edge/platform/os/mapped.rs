@@ -166,7 +166,8 @@ fn catch_unreadable_pages() {
     // The handler may therefore use both.
     extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
         // SAFETY: the `siginfo_t` of `SIGBUS` has an address.
-        let file = file_mapped_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
+        let file =
+            file_mapped_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
         restart_or_exit(&format!("cannot read {file}: the disk has failed, or the file was truncated"));
     }
     // SAFETY: all zeros are a valid action.

@@ -97,7 +97,8 @@ impl TlsClient {
         let read = move || {
             let files = named.clone().map_or_else(ca_files_from_env, |file| vec![file]);
             let mut all = CaBundle::default();
-            for bundle in files.iter().filter_map(|file| read_pem_file(file)).map(|pem| CaBundle::parse(&pem)) {
+            for bundle in files.iter().filter_map(|file| read_pem_file(file)).map(|pem| CaBundle::parse(&pem))
+            {
                 all.is_partial |= bundle.is_partial;
                 all.certificates.extend(bundle.certificates);
             }

@@ -120,7 +120,11 @@ impl ChainTail {
         let is_update = self.first_repeated_revision() < revision;
         // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
         while self.first_repeated_revision() <= revision && self.recent.forget_oldest() {}
-        if is_update && self.first_repeated_revision() >= revision { Ok(()) } else { Err(ChainBreak::Compacted) }
+        if is_update && self.first_repeated_revision() >= revision {
+            Ok(())
+        } else {
+            Err(ChainBreak::Compacted)
+        }
     }
 
     /// True while the watch has not shown that it continues this chain.
@@ -182,7 +186,10 @@ impl ChainTail {
     /// to the users, which no base snapshot can capture any more.
     pub(crate) fn record_lockout(&mut self, requested: BackupTime) {
         if let Some(AuthVersion { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
-            self.record_users(AuthVersion { revision: revision + u64::from(enabled), enabled: true }, requested);
+            self.record_users(
+                AuthVersion { revision: revision + u64::from(enabled), enabled: true },
+                requested,
+            );
             self.is_locked_out = true;
         }
     }

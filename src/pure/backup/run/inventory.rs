@@ -111,7 +111,9 @@ mod tests {
             all.objects().iter().for_each(|object| inventory.add(*object, 9));
             let found = (1..9).find(|nth| {
                 let now = Monotonic(0) + PAUSE.1 * *nth;
-                let Some(RunEffect::Check(base, page)) = inventory.start_check_if_due(&RunConfig::default(), now) else {
+                let Some(RunEffect::Check(base, page)) =
+                    inventory.start_check_if_due(&RunConfig::default(), now)
+                else {
                     panic!()
                 };
                 assert_eq!(page.len(), PAGE);

@@ -272,7 +272,9 @@ impl BackupRun {
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
             EffectOutcome::BaseStored(result) => self.handle_base_upload(result, now.monotonic),
-            EffectOutcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.upload_succeeded(&self.config), bytes),
+            EffectOutcome::Stored(Ok(bytes)) => {
+                self.inventory.add(self.outbox.upload_succeeded(&self.config), bytes)
+            }
             EffectOutcome::Stored(Err(why)) => {
                 self.outbox.upload_failed(now.monotonic);
                 self.report_failure("store changes", None, why);
@@ -438,7 +440,9 @@ impl BackupRun {
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
         self.watching.record_delivery(now.monotonic);
         let chain = self.chain.as_mut().expect("a watch has a chain");
-        if let Err(why) = chain.handle_watch_response(response, now.unix, |pair| self.leases.track_event(pair)) {
+        if let Err(why) =
+            chain.handle_watch_response(response, now.unix, |pair| self.leases.track_event(pair))
+        {
             self.end_chain(why, now.monotonic);
         }
     }
@@ -539,7 +543,8 @@ impl BackupRun {
     fn poll_bases(&mut self, moment: ClockReading) {
         let (now, watch) = (moment.monotonic, self.watching.number());
         let is_trusted = |chain: &&ChainTail| {
-            !chain.is_comparing() && (!chain.awaits_first_events() || self.watching.age(now) >= Some(LEARNING_MAX))
+            !chain.is_comparing()
+                && (!chain.awaits_first_events() || self.watching.age(now) >= Some(LEARNING_MAX))
         };
         self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(ChainTail::is_behind);
         let id = self.chain.as_ref().map(|chain| chain.id);

@@ -362,7 +362,10 @@ impl WatchHub {
 
     /// The approximate extra memory needed by the events found so far for unfinished revisions.
     pub fn unfinished_revision_bytes(&self) -> usize {
-        [&self.head, &self.near, &self.far, &self.resumed].into_iter().map(WatchFlow::unfinished_revision_bytes).sum()
+        [&self.head, &self.near, &self.far, &self.resumed]
+            .into_iter()
+            .map(WatchFlow::unfinished_revision_bytes)
+            .sum()
     }
 
     /// The streams with a watcher that has at least `bytes_min` bytes of events pending in an unfinished revision.

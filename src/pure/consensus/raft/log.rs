@@ -161,7 +161,10 @@ impl RaftLog {
 
 impl Storage for RaftLog {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
-        Ok(RaftState::new(convert::hard_state_to_engine(&self.hard_state), convert::conf_state_to_engine(&self.conf)))
+        Ok(RaftState::new(
+            convert::hard_state_to_engine(&self.hard_state),
+            convert::conf_state_to_engine(&self.conf),
+        ))
     }
 
     fn entries(

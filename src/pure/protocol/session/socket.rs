@@ -11,7 +11,7 @@ use super::json::{JsonCall, JsonExchange};
 use super::{Code, MemoryPressure, RequestMetadata, RpcKind, SessionEvent, StreamId};
 use crate::wire::h2::error::ClientLimit;
 use crate::wire::websocket::{
-    self, CloseReason, SocketFrame, kind, read_frame, close_reply_payload, write_frame,
+    self, CloseReason, SocketFrame, close_reply_payload, kind, read_frame, write_frame,
 };
 use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 

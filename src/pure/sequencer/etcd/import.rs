@@ -326,7 +326,9 @@ impl<'a> EtcdImport<'a> {
             Some(last) if last.end == page.start => last.end = page.end,
             _ => self.consumed.push(page),
         };
-        if let Some((key, message)) = self.records.next_releasing_pages(leave).map_err(schema::SchemaError::Bolt)? {
+        if let Some((key, message)) =
+            self.records.next_releasing_pages(leave).map_err(schema::SchemaError::Bolt)?
+        {
             return Ok(Some(DecodedPair { record: KeyRecord::decode(key, message)?, key, message }));
         }
         let Some(bump) = self.bump.take() else { return Ok(None) };

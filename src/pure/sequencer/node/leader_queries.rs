@@ -196,7 +196,8 @@ impl LeaderQueries {
         let ReplyRecipient::Client(ticket) = requested.recipient else {
             unreachable!("other members are sent away")
         };
-        let Some(reply) = response.ok().and_then(|response| client_reply_of(&requested.query, &response)) else {
+        let Some(reply) = response.ok().and_then(|response| client_reply_of(&requested.query, &response))
+        else {
             if requested.is_abandoned {
                 return give_up(core, &requested);
             }

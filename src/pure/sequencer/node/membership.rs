@@ -175,7 +175,9 @@ impl MembershipChanges {
         let majority = |members: usize| members / 2 + 1;
         let context = context::decode(change.member.0, &change.context);
         let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
-        if !is_promotion && context.is_some_and(|context| has_equivalent_peer_url(&context.member, core.members())) {
+        if !is_promotion
+            && context.is_some_and(|context| has_equivalent_peer_url(&context.member, core.members()))
+        {
             return Err(RequestRejection::UrlTaken);
         }
         if is_promotion && known.is_none() {

@@ -839,7 +839,11 @@ impl SequencerNode {
             }
             Some((HashRequester::Shadow, found)) => {
                 let shadow = self.shadow.as_mut().expect("it has asked");
-                shadow.handle_current_data_hash(core, found.expect("the present is there"), self.hashes.had_keys);
+                shadow.handle_current_data_hash(
+                    core,
+                    found.expect("the present is there"),
+                    self.hashes.had_keys,
+                );
             }
             None => {
                 let new =
@@ -1220,7 +1224,9 @@ impl SequencerNode {
             RequestWaiter::AutoCompaction(revision, since) => {
                 self.auto_compactor.ended(core, revision, since, &outcome);
             }
-            RequestWaiter::FormerMemberRemoved => self.publish_attributes_if_at(StartupSequence::RemovingFormerMembers),
+            RequestWaiter::FormerMemberRemoved => {
+                self.publish_attributes_if_at(StartupSequence::RemovingFormerMembers)
+            }
             // A later leader appended the entry, after it had set the deadline from the old lease checkpoint.
             RequestWaiter::KeepAlive(recipient, lease, term) if term != core.applied_term => {
                 self.query_leader(recipient, PeerQuery::RenewLease(lease));

@@ -219,7 +219,12 @@ impl ShadowVerifier {
     /// Stores the local hash of the current data, and schedules its comparison two heartbeats from now, because a
     /// follower may learn the commit index only with the next one. `has_keys` is true if a key is live at that
     /// revision.
-    pub(super) fn handle_current_data_hash(&mut self, core: &SharedNodeState, hash: HistoryHash, has_keys: bool) {
+    pub(super) fn handle_current_data_hash(
+        &mut self,
+        core: &SharedNodeState,
+        hash: HistoryHash,
+        has_keys: bool,
+    ) {
         self.present =
             LiveComparison::Hashed(OwnHash { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
     }

@@ -206,7 +206,9 @@ impl UsageStats {
             return Arc::clone(client);
         }
         if figures.clients.len() >= figures.clients_max {
-            figures.clients.retain(|_, client| Arc::strong_count(client) > 1 || client.counts_against_rate_limit(now));
+            figures
+                .clients
+                .retain(|_, client| Arc::strong_count(client) > 1 || client.counts_against_rate_limit(now));
             figures.clients_max = 2 * figures.clients.len();
         }
         let client = Arc::new(ClientTotals::new(name.into()));

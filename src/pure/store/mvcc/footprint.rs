@@ -86,8 +86,10 @@ impl Store {
 
     /// The approximate memory that a put will need, if at most `ahead` other transactions are applied before it.
     pub fn put_bytes(&self, key: &[u8], value_bytes: usize, ahead: usize) -> u64 {
-        let of_key =
-            self.keys.find(key).map_or(bytes_of_key(key.len()), |entry| entry.entry().bytes_to_append(ahead + 1));
+        let of_key = self
+            .keys
+            .find(key)
+            .map_or(bytes_of_key(key.len()), |entry| entry.entry().bytes_to_append(ahead + 1));
         of_key + RECORD_BYTES + (key.len() + value_bytes) as u64
     }
 
@@ -116,7 +118,8 @@ impl Store {
             KeyRange::Point(key) => count * tombstone_bytes(key),
             _ if most <= space || self.footprint.key_length_max <= SHORT_KEY_BYTES_MAX => most,
             KeyRange::From(key) | KeyRange::Between(key, _) => {
-                let entries = self.index.as_index_ref().live_from(LowerBound { key, is_after: false }, Revision::MAX);
+                let entries =
+                    self.index.as_index_ref().live_from(LowerBound { key, is_after: false }, Revision::MAX);
                 entries.zip(0..count).map(|(entry, _)| tombstone_bytes(entry.key())).sum()
             }
         }

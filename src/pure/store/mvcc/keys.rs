@@ -135,7 +135,8 @@ impl KeyMap {
     /// Removes a key, which must be in the map, without freeing its entry. A mostly empty table shrinks.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         let hash = self.hash(key);
-        let same = |item: &KeyTableItem| item.hash == hash.stored_bits() && { item.entry }.entry().key() == key;
+        let same =
+            |item: &KeyTableItem| item.hash == hash.stored_bits() && { item.entry }.entry().key() == key;
         let table = &mut self.tables[hash.table()];
         let found = table.find_entry(spread(hash.stored_bits()), same);
         found.unwrap_or_else(|_| unreachable!("an entry is in the hash until it is removed")).remove();

@@ -227,8 +227,10 @@ impl RangeWalk {
             return true;
         }
         if self.required == 0 {
-            let entries =
-                view.index.as_index_ref().live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
+            let entries = view
+                .index
+                .as_index_ref()
+                .live_from(LowerBound { key: entry.key(), is_after: false }, *revision);
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
             let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));

@@ -525,7 +525,12 @@ impl<'a> KeyEntry<'a> {
 
     /// Points the version at revision `main` to the copied record `to`, if its address is `from`. Returns whether
     /// it did, and the number of chunks scanned. Only for the writer.
-    pub(crate) fn repoint_version(self, main: Revision, from: RecordAddress, to: RecordAddress) -> (bool, u32) {
+    pub(crate) fn repoint_version(
+        self,
+        main: Revision,
+        from: RecordAddress,
+        to: RecordAddress,
+    ) -> (bool, u32) {
         let swing = |slot: &VersionSlot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
             if found {

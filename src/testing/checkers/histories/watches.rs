@@ -70,9 +70,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         let again = h.watches[1].responses[0].clone();
         h.watches[1].responses.insert(1, again);
     }),
-    pair("C3", "events out of order", "an event of revision 2 after a response with 3", two_revisions_in_one_response, |h, _| {
-        events_of(h, 0).swap(0, 1);
-    })
+    pair(
+        "C3",
+        "events out of order",
+        "an event of revision 2 after a response with 3",
+        two_revisions_in_one_response,
+        |h, _| {
+            events_of(h, 0).swap(0, 1);
+        },
+    )
     .also(&["C4", "C5"]),
     pair(
         "C3",
@@ -166,9 +172,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             h.watches[0].responses.insert(4, response(130, 5, events(vec![delete])));
         },
     ),
-    pair("C3", "an event of a key that did not change", "revision 3 did not change", two_revisions_in_one_response, |h, _| {
-        events_of(h, 0)[1].kv.key = "c".into();
-    })
+    pair(
+        "C3",
+        "an event of a key that did not change",
+        "revision 3 did not change",
+        two_revisions_in_one_response,
+        |h, _| {
+            events_of(h, 0)[1].kv.key = "c".into();
+        },
+    )
     .also(&["C4"]),
     pair("C3", "a fragment that nobody asked for", "a fragment that nobody asked for", fragments, |h, _| {
         h.watches[0].request.fragment = false;
@@ -197,9 +209,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         h.watches[0].responses.push(response(51, 3, events(vec![event(kv("a", 2, 3, 2, "2"))])));
     }),
     // Pairs for checker C4.
-    pair("C4", "a missing event in the middle", "revision 3 of b\"a\" is missing", two_revisions_in_one_response, |h, _| {
-        events_of(h, 0).truncate(1);
-    })
+    pair(
+        "C4",
+        "a missing event in the middle",
+        "revision 3 of b\"a\" is missing",
+        two_revisions_in_one_response,
+        |h, _| {
+            events_of(h, 0).truncate(1);
+        },
+    )
     .also(&["C5"]),
     pair(
         "C4",
@@ -275,9 +293,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, _| h.watches[0].request.filters.no_delete = false,
     )
     .also(&["C5"]),
-    pair("C4", "a watch that went on leaves one out", "revision 3 of b\"a\" is missing", second_watch, |h, _| {
-        h.watches[1].responses.remove(0);
-    }),
+    pair(
+        "C4",
+        "a watch that went on leaves one out",
+        "revision 3 of b\"a\" is missing",
+        second_watch,
+        |h, _| {
+            h.watches[1].responses.remove(0);
+        },
+    ),
     pair("C4", "a missing key of a revision", "revision 5 of b\"d\" is missing", two_keys, |h, _| {
         events_of(h, 4).truncate(1);
     }),

@@ -72,7 +72,9 @@ impl RingQueue {
     pub(super) fn new(wants_deferred: bool) -> Result<RingQueue, SetupError> {
         let (ring, deferred) = match build(wants_deferred) {
             // Deferred task work needs Linux 6.1, and some sandboxes support less than their kernel.
-            Err(error) if wants_deferred && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
+            Err(error) if wants_deferred && error.raw_os_error() == Some(libc::EINVAL) => {
+                (build(false), false)
+            }
             other => (other, wants_deferred),
         };
         let ring = ring.map_err(setup_error)?;

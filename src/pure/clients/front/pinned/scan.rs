@@ -211,7 +211,9 @@ impl RecordVisitor<'_> {
 
     /// Counts memory that only this holder uses, as one item.
     fn count_own_bytes(&mut self, bytes: usize) {
-        self.for_each_in_slice(usize::from(bytes > 0), |visitor, _| visitor.scan.ledger.add_own(visitor.holder, bytes));
+        self.for_each_in_slice(usize::from(bytes > 0), |visitor, _| {
+            visitor.scan.ledger.add_own(visitor.holder, bytes)
+        });
     }
 
     /// Calls `look` for the indexes `0..count`. It skips the items that earlier slices have visited, and stops when

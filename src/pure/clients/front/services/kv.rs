@@ -322,7 +322,9 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     proposal.is_plain = need::is_plain(&txn);
     Ok(match response_bytes(&txn) {
         Some(bytes) => admitted.propose_reserving(proposal, bytes.min(limits::request::RESERVED_BYTES_MAX)),
-        None => admitted.send_exclusive_request(SequencerRequest::Propose(proposal), |_| CallState::Requested),
+        None => {
+            admitted.send_exclusive_request(SequencerRequest::Propose(proposal), |_| CallState::Requested)
+        }
     })
 }
 

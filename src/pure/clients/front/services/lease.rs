@@ -67,7 +67,11 @@ pub(crate) fn time_to_live(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let wanted = if keys { RequiredAccess::LeaseKeys(lease) } else { RequiredAccess::Nothing };
     let query = SequencerRequest::TimeToLive { lease, with_keys: keys };
     let (admitted, state) = (request.admit(wanted)?, |admission| CallState::TimeToLive { lease, admission });
-    Ok(if keys { admitted.send_exclusive_request(query, state) } else { admitted.send_request_with_admission(query, state) })
+    Ok(if keys {
+        admitted.send_exclusive_request(query, state)
+    } else {
+        admitted.send_request_with_admission(query, state)
+    })
 }
 
 /// Responds with a lease's remaining TTL, or fails if the user may not read the returned keys. `left` is `None` for

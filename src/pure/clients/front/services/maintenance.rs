@@ -1,7 +1,7 @@
 //! The Maintenance service: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has its
 //! own file.
 
-use super::downgrade::{storage_version_for_status, storage_version};
+use super::downgrade::{storage_version, storage_version_for_status};
 use super::kv::unreadable_revision_status;
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::snapshot::{SnapshotPart, SnapshotRead};

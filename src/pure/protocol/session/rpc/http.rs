@@ -259,7 +259,11 @@ impl RpcSession {
 
     /// Applies `change` to the response of a JSON RPC, and writes as much as the client can take. Returns false,
     /// and does nothing, for a gRPC stream.
-    pub(super) fn update_json_response(&mut self, key: SlabKey, change: impl FnOnce(&mut JsonExchange)) -> bool {
+    pub(super) fn update_json_response(
+        &mut self,
+        key: SlabKey,
+        change: impl FnOnce(&mut JsonExchange),
+    ) -> bool {
         let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) else { return false };
         change(json);
         self.write_json(key);

@@ -445,7 +445,10 @@ impl<'a> BucketPairs<'a> {
     ///
     /// # Errors
     /// As for [`BucketPairs::next`].
-    pub fn next_releasing_pages(&mut self, leave: impl FnMut(Range<u64>)) -> Result<Option<BoltPair<'a>>, BoltError> {
+    pub fn next_releasing_pages(
+        &mut self,
+        leave: impl FnMut(Range<u64>),
+    ) -> Result<Option<BoltPair<'a>>, BoltError> {
         match self.0.next(leave)? {
             Some(element) if element.is_bucket => Err(element.error(PageError::Bucket)),
             Some(element) => Ok(Some((element.key, element.value))),

@@ -106,7 +106,11 @@ impl AppendReservations {
     }
 }
 
-fn memory_estimate_of(core: &SharedNodeState, entry: &Entry, estimate_context: EstimateContext) -> MemoryEstimate {
+fn memory_estimate_of(
+    core: &SharedNodeState,
+    entry: &Entry,
+    estimate_context: EstimateContext,
+) -> MemoryEstimate {
     let request = (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok());
     request.flatten().map_or_else(MemoryEstimate::default, |request| {
         core.applier.need(&request.operation, estimate_context)

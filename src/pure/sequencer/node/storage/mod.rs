@@ -241,7 +241,10 @@ impl StorageManager {
 
     #[inline]
     fn reclaim_status(&self) -> ReclaimStatus {
-        ReclaimStatus { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_running_or_forced() }
+        ReclaimStatus {
+            has_checkpoints: !self.is_disk_full(),
+            is_cleaning: self.cleaner.is_running_or_forced(),
+        }
     }
 
     /// True if this follower has no disk space or memory for the leader's entries. The other members continue
@@ -477,7 +480,11 @@ impl StorageManager {
     /// Retries admission for the requests that wait for memory, and drops those that have timed out. It stops at
     /// the first request that still has to wait.
     #[inline]
-    pub(super) fn retry_queued_requests(&mut self, core: &mut SharedNodeState, transfer: &mut LeaderTransfer) {
+    pub(super) fn retry_queued_requests(
+        &mut self,
+        core: &mut SharedNodeState,
+        transfer: &mut LeaderTransfer,
+    ) {
         self.admission.release_applied(core);
         self.admission.recheck_unproposed_if_memory_is_tight(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {

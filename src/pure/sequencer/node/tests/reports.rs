@@ -76,7 +76,8 @@ fn a_recurring_alarm_repeats_the_search_for_prefixes_only_after_a_change() {
         fixture.settle();
         fixture.reports.clear();
         let SequencerNode { core, reported_alarms, .. } = &mut fixture.node;
-        reported_alarms.report_prefixes_if_nospace(&[AlarmMember { member_id: MEMBER, alarm: kind::NO_SPACE }], core);
+        reported_alarms
+            .report_prefixes_if_nospace(&[AlarmMember { member_id: MEMBER, alarm: kind::NO_SPACE }], core);
         let is_searching = reported_alarms.can_continue_search();
         fixture.settle();
         let [NodeReport::LargestPrefixes(largest)] = &fixture.reports[..] else {

@@ -10,7 +10,7 @@
 use std::mem::offset_of;
 
 use super::change::FenceKeys;
-use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, shared_length, key_slice_u64};
+use super::numbers::{Field32, Field64, copy_all, key_slice_u64, move_down, move_up, search, shared_length};
 use super::slab::{NodeId, SlabNode};
 use crate::mvcc::versions::{EntryCell, EntryRef};
 use etchd_stdx::prefetch;

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::iter;
 
 use super::change::FenceKeys;
-use super::numbers::{Field32, Field64, copy_all, move_down, move_up, search, key_slice_u64};
+use super::numbers::{Field32, Field64, copy_all, key_slice_u64, move_down, move_up, search};
 use super::slab::SlabNode;
 use crate::mvcc::versions::{EntryCell, EntryRef, KeyEntry};
 use etchd_stdx::types::Revision;

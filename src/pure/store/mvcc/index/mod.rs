@@ -26,7 +26,7 @@ mod slab;
 mod tests;
 
 pub(super) use look::{IndexRef, LowerBound};
-pub(super) use numbers::{shared_length, key_slice_u64};
+pub(super) use numbers::{key_slice_u64, shared_length};
 
 use inner::{InnerNode, SubtreeTotals};
 use leaf::LeafNode;

@@ -73,7 +73,8 @@ struct World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        let entries = self.model.values().map(|(entry, _)| *entry).chain(self.index.take_removed_separators());
+        let entries =
+            self.model.values().map(|(entry, _)| *entry).chain(self.index.take_removed_separators());
         self.holds
             .leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
@@ -113,7 +114,8 @@ impl World {
     /// Deletes some successive live keys together.
     fn delete_some(&mut self, from: &[u8]) {
         let revision = self.revision;
-        let found = self.index.as_index_ref().live_from(LowerBound { key: from, is_after: false }, Revision::MAX);
+        let found =
+            self.index.as_index_ref().live_from(LowerBound { key: from, is_after: false }, Revision::MAX);
         let found: Vec<EntryRef> =
             found.take(self.prng.below(50) as usize).map(|entry| entry.reference()).collect();
         // A key that was created at this revision would have two versions of it.
@@ -164,7 +166,9 @@ impl World {
         assert_eq!(picked, sorted);
         let mut former = std::mem::replace(&mut self.index, index);
         // Nodes of the old index are not known to the new one.
-        former.take_removed_separators().for_each(|entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
+        former
+            .take_removed_separators()
+            .for_each(|entry| self.holds.discard(UnlinkedMemory::Entry { entry }));
         self.holds = GarbageGenerations::new();
     }
 }

@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use crate::mvcc::index::{shared_length, key_slice_u64};
+use crate::mvcc::index::{key_slice_u64, shared_length};
 use crate::mvcc::versions::EntryRef;
 use etchd_stdx::workers::Workers;
 
