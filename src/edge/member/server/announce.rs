@@ -1,6 +1,6 @@
 //! The startup and shutdown log messages. Scripts wait for some of them.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
 use crate::config::{ListenTarget, ListenerConfig, PEER_URL_DEFAULT, ServerConfig};
@@ -232,17 +232,22 @@ fn client_options(config: &ServerConfig, listen: &ListenerConfig, address: &str)
         let is_plain = listen.spoken != tls::ListenerSecurity::Tls;
         return is_plain.then(|| format!("--endpoints={}", quoted(&format!("unix://{}", path.display()))));
     }
-    let address = address.replace("[::]", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
+    let address = address_to_dial(address.parse().ok()?);
     if listen.spoken != tls::ListenerSecurity::Tls {
         return Some(format!("--endpoints={address}"));
     }
     let settings = &config.security.clients.as_ref()?.settings;
-    let host = address.parse::<SocketAddr>().ok()?.ip();
-    let is_own_ca = tls::is_own_ca_for(&settings.certificate, host) && !settings.requires_client_cert();
+    let is_own_ca =
+        tls::is_own_ca_for(&settings.certificate, address.ip()) && !settings.requires_client_cert();
     let certificate = std::path::absolute(&settings.certificate).ok()?;
     is_own_ca.then(|| {
         format!("--endpoints=https://{address} --cacert={}", quoted(&certificate.display().to_string()))
     })
+}
+
+/// The address at which a local client reaches a listener, which is the loopback address for a wildcard.
+fn address_to_dial(bound: SocketAddr) -> SocketAddr {
+    if bound.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, bound.port()).into() } else { bound }
 }
 
 /// Logs that a signal has started a graceful shutdown.
@@ -253,6 +258,13 @@ pub(crate) fn stop(signal: StopSignal) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_wildcard_is_dialled_on_loopback() {
+        let dialled = |bound: &str| address_to_dial(bound.parse().expect("is an address")).to_string();
+        assert_eq!(["0.0.0.0:1", "[::]:1"].map(dialled), ["127.0.0.1:1"; 2]);
+        assert_eq!(["10.0.0.0:1", "[::1]:1"].map(dialled), ["10.0.0.0:1", "[::1]:1"]);
+    }
 
     #[test]
     fn a_name_beside_its_address_is_no_other_member() {
