@@ -18,6 +18,7 @@ const KEYS: u64 = 1_000_000;
 /// The number of puts that are applied between two views, as under load.
 const BATCH: u64 = 256;
 
+/// A put of `key` with a 256-byte value and no options.
 fn put(key: &[u8]) -> PutView<'_> {
     let value = &[b'v'; 256];
     PutView { key, value, lease: 0, prev_kv: false, ignore_value: false, ignore_lease: false }

@@ -11,6 +11,7 @@ use etchd_state::api::log_payload::{self, EntryHeader};
 use etchd_state::api::requests::PutView;
 use etchd_stdx::types::{LogIndex, Term};
 
+/// Measures appending put entries to the WAL writer in batches of several sizes, and encoding a put's payload.
 fn framing(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log");
     for entries in [1_u64, 16, 256] {

@@ -46,8 +46,7 @@ impl WatchFixture {
         taken
     }
 
-    /// Delivers the events of all puts since the last call. Returns the time that this took, and the number
-    /// of events.
+    /// Delivers the events of all puts since the last call. Returns the elapsed time and the number of events.
     fn deliver(&mut self) -> (Duration, u64) {
         let view = self.store.view();
         let (start, mut taken) = (Instant::now(), 0);

@@ -131,7 +131,7 @@ impl ServerReports {
         self.incorrect_rounds() == 0 && loads.all(|load| self.failed_percent(load) <= FAILED_PERCENT_MAX)
     }
 
-    /// Describes each failure in one sentence.
+    /// One sentence for each load with failed requests, one for failed checks, and one if these rule out a comparison.
     pub fn failures(&self) -> Vec<String> {
         let loads = self.reports[0].requests.iter().enumerate();
         let failed = loads.map(|(at, load)| (self.failed_percent(at), load)).filter(|(part, _)| *part > 0.0);
@@ -145,7 +145,7 @@ impl ServerReports {
         failures.iter().map(|failure| format!("{}: {failure}", self.name)).collect()
     }
 
-    /// A quantity's value in each round; `None` if it is missing or not positive in any round.
+    /// The value of the quantity `name` in each round; `None` if it is missing or not positive in any round.
     fn values(&self, name: &str) -> Option<Vec<f64>> {
         let value = |report| quantities(report).into_iter().find(|(own, ..)| own == name);
         self.reports.iter().map(|report| Some(value(report)?.2).filter(|value| *value > 0.0)).collect()
@@ -192,8 +192,8 @@ pub fn compare(
     Ok(measured)
 }
 
-/// Compares each quantity of the server `own` with the baseline `first`, after any lines about failures. If either
-/// server is not comparable, no line has a ratio. `interrupted` is copied into each line.
+/// Compares the server `own` with the baseline `first`: one line per kind of failure, then one per quantity. If either
+/// server had too many failures, no line has a ratio. `interrupted` is copied into each line.
 pub fn lines(first: &ServerReports, own: &ServerReports, interrupted: bool) -> Vec<ComparisonLine> {
     let line = |quantity: String, measure, [of_first, of_own]: [f64; 2], ratio: Option<MeasuredRatio>| {
         ComparisonLine {
@@ -280,8 +280,8 @@ impl MeasuredRatio {
         Some(MeasuredRatio { mean: mean.exp(), between })
     }
 
-    /// Prepares a ratio for display. One below 1 is inverted and gets a suffix such as ` times slower`, so that a loss
-    /// can't be mistaken for a small gain. Otherwise the suffix is empty.
+    /// Returns the ratio to display and its suffix. A ratio below 1 is inverted and gets a suffix such as ` times
+    /// slower`, so that a loss can't be mistaken for a small gain. Otherwise the suffix is empty.
     pub fn worded(self, measure: QuantityKind) -> (MeasuredRatio, String) {
         if self.mean >= 1.0 {
             return (self, String::new());
@@ -325,7 +325,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::report::sample;
 
-    /// One round per rate, each with 100 responses and `errors` errors.
+    /// A server's reports with one round per rate, each with 100 responses and `errors` errors.
     pub fn runs(name: &str, rates: &[f64], errors: u64) -> ServerReports {
         let report = |rate: &f64| {
             let mut report = sample::report();
@@ -338,6 +338,7 @@ pub(crate) mod tests {
         ServerReports { name: name.to_owned(), reports: rates.iter().map(report).collect() }
     }
 
+    /// The comparison line for the put rate.
     fn rate(first: &ServerReports, own: &ServerReports) -> ComparisonLine {
         lines(first, own, false).into_iter().find(|line| line.quantity == "put a second").expect("a line")
     }

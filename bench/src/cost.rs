@@ -60,7 +60,7 @@ impl UsageSample {
         UsageSample(pids.iter().filter_map(|pid| Some((*pid, process_usage(*pid)?))).collect())
     }
 
-    /// The resident memory of all of them.
+    /// The total resident memory of the sampled processes.
     pub fn memory_bytes(&self) -> u64 {
         self.0.values().map(|used| used.memory_bytes).sum()
     }
@@ -138,12 +138,12 @@ impl MemberProcesses {
         MemberProcesses(members)
     }
 
-    /// Their total resident memory; `None` if one of them has exited.
+    /// The processes' total resident memory; `None` if any has exited.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.0.keys().map(|pid| Some(process_usage(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
     }
 
-    /// True if this process is one of them.
+    /// True if `pid` is a member's process.
     pub fn contains(&self, pid: u32) -> bool {
         self.0.contains_key(&pid)
     }
@@ -153,7 +153,7 @@ impl MemberProcesses {
         self.0.len()
     }
 
-    /// Their command lines, where this user may read them.
+    /// The processes' command lines, with passwords redacted. Omits those that this user may not read.
     pub fn commands(&self) -> Vec<String> {
         let lines = self.0.keys().filter_map(|pid| std::fs::read(format!("/proc/{pid}/cmdline")).ok());
         lines.map(|line| without_passwords(String::from_utf8_lossy(&line).split_terminator('\0'))).collect()

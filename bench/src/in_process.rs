@@ -149,6 +149,7 @@ pub fn empty_wal_writer() -> WalWriter {
 pub struct BatchMemory(Vec<u8>);
 
 impl BatchBuffer for BatchMemory {
+    /// Resets the buffer to `bytes` zeros and returns it, for the WAL writer to build a batch in.
     fn lend(&mut self, bytes: usize) -> &mut [u8] {
         self.0.clear();
         self.0.resize(bytes, 0);
@@ -174,7 +175,7 @@ impl Default for InProcessServer {
 }
 
 impl InProcessServer {
-    /// A new single member that is the leader and is ready.
+    /// Creates a single-member server, and runs it until it leads and is ready for requests.
     pub fn new() -> InProcessServer {
         let urls = vec!["http://127.0.0.1:2379".to_owned()];
         let member = Member {
@@ -217,7 +218,7 @@ impl InProcessServer {
         server
     }
 
-    /// Connects a client.
+    /// Opens a simulated client connection and returns its key.
     pub fn connect(&mut self) -> SlabKey {
         let key = self.connections.insert(());
         self.front.handle_accepted(key, 0, RemotePeer::default(), self.now);
@@ -292,7 +293,7 @@ impl InProcessServer {
         }
     }
 
-    /// Revision of the published view.
+    /// The store's revision as clients see it.
     pub fn revision(&self) -> i64 {
         self.view.kv.revision()
     }

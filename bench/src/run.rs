@@ -304,7 +304,7 @@ impl RunContext<'_> {
     }
 
     /// Runs the loads and the fault commands, and samples the servers' resource usage. `before` holds the key versions
-    /// at which the watchers start, and `members` the endpoints whose local processes are sampled.
+    /// at which the watchers start. The sampled processes are the local ones that listen on `members`.
     fn measure(
         &self,
         before: &BaselinesByPrefix,
@@ -519,6 +519,7 @@ fn merge_ticks(ticks: impl Iterator<Item = IntervalStats>, threads: usize, event
     }
 }
 
+/// Builds a load's report from its statistics. `seconds` is the length of the measured window.
 fn request_report(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64) -> RequestReport {
     RequestReport {
         name: load.name.clone(),
@@ -539,8 +540,8 @@ fn request_report(load: &plan::PlannedLoad<'_>, record: &LoadStats, seconds: f64
     }
 }
 
-/// The warning that a run was interrupted after `seconds`. It counts the `left_out` fault commands that never ran,
-/// because one may have been meant to undo a fault.
+/// The warning that a run was interrupted after `seconds`. It mentions the `left_out` fault commands that never ran,
+/// because such a command may have been meant to undo a fault.
 fn interruption_warning(seconds: f64, planned: Duration, left_out: usize) -> String {
     let commands =
         if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };

@@ -96,7 +96,8 @@ pub fn search(
     highest_passing_rate(begin, |rate| Ok(measure(rate)?.is_kept || measure(rate)?.is_kept))
 }
 
-/// Checks a run against the target. Fails if it missed the target while the tool was the bottleneck.
+/// Checks a run at `rate` requests per second against the latency target. Fails if the run missed the target while the
+/// tool was the bottleneck.
 fn evaluate(report: &ScenarioReport, promise: &LatencyTarget, rate: f64) -> Result<SearchStep, String> {
     let load = report.requests.iter().find(|load| load.name == promise.load).expect("the scenario has it");
     let RequestReport { latency, errors, unanswered, .. } = load;

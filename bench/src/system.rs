@@ -16,6 +16,7 @@ const SAME_INTERRUPT_MS: u64 = 200;
 /// The millisecond of the first interrupt, or 0.
 static INTERRUPTED_AT: AtomicU64 = AtomicU64::new(0);
 
+/// Reads a POSIX clock, in seconds; `None` if the clock does not exist, as for a process that has exited.
 fn clock_seconds(clock: libc::clockid_t) -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the time is valid for the call.

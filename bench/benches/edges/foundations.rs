@@ -188,7 +188,8 @@ impl WriteQueue {
         .await;
     }
 
-    /// The writer loop. `write` receives a block's messages and its file offset.
+    /// Writes the queued messages one block at a time, forever, and wakes their tasks. `write` receives a block's
+    /// messages and its file offset.
     async fn write_all(&self, mut write: impl AsyncFnMut(&[u8], u64)) {
         loop {
             poll_fn(|context| {
@@ -205,6 +206,7 @@ impl WriteQueue {
     }
 }
 
+/// Runs the echo server on monoio, until all clients have disconnected.
 fn on_monoio(job: EchoParameters<'_>) {
     use monoio::buf::IoBuf;
     use monoio::io::{AsyncReadRent, AsyncWriteRentExt};
@@ -247,6 +249,7 @@ fn on_monoio(job: EchoParameters<'_>) {
     });
 }
 
+/// Runs the echo server on glommio, until all clients have disconnected.
 fn on_glommio(job: EchoParameters<'_>) {
     use futures_lite::{AsyncReadExt, AsyncWriteExt};
 
@@ -282,6 +285,7 @@ fn on_glommio(job: EchoParameters<'_>) {
     });
 }
 
+/// Runs the echo server on tokio, until all clients have disconnected.
 fn on_tokio(job: EchoParameters<'_>) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

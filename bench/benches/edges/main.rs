@@ -49,6 +49,7 @@ fn process_cpu() -> u64 {
         .sum()
 }
 
+/// The CPU time in the thread's `schedstat` file at `path`; 0 if the file cannot be read.
 fn schedstat_cpu_nanos(path: &str) -> u64 {
     // The thread may have ended in the meantime.
     let text = fs::read_to_string(path).unwrap_or_default();
@@ -161,6 +162,7 @@ fn echo_cost<I: HostIo>(
     })
 }
 
+/// Compares an echo server's cost on io_uring, with and without deferred task work, and on epoll.
 fn compare_echoes() {
     let not_deferred = RingFeatures { deferred_task_work: false, ..RingFeatures::ALL };
     for (bytes, depth) in [(64, 1), (64, 8), (4_096, 8)] {
@@ -216,6 +218,7 @@ fn wake_cost<I: HostIo>(make: impl Fn(HostOptions) -> I + Send + Sync + Copy) ->
     })
 }
 
+/// Compares the cost of a cross-thread wakeup with `MSG_RING` and with an eventfd.
 fn compare_wakes() {
     let no_messages = RingFeatures { messages: false, ..RingFeatures::ALL };
     compare(
@@ -283,6 +286,7 @@ fn wal_write_cost<I: HostIo + FaultInjection>(
 /// The negated error EOPNOTSUPP.
 const UNSUPPORTED: i32 = -95;
 
+/// Compares the cost of a durable WAL write with and without `O_DIRECT` and `RWF_DSYNC`, on both I/O backends.
 fn compare_log_writes() {
     let parent = std::env::var_os("BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let directory = parent.join(format!("etchd-edges-{}", std::process::id()));

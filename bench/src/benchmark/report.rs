@@ -47,7 +47,7 @@ impl RunSummary {
         }
     }
 
-    /// Each percentile with its latency, which is 0 if there are too few requests to compute it.
+    /// Pairs of a percentile and its latency in seconds. The latency is 0 if there are too few requests to compute it.
     fn percentiles(&self) -> [(f64, f64); PERCENTILES.len()] {
         let mut found = PERCENTILES.map(|percentile| (percentile, 0.0));
         let (count, mut next) = (self.latencies.len() as f64, 0);
@@ -104,7 +104,7 @@ impl RunSummary {
         text
     }
 
-    /// The upper bound, the number of latencies and the length of the bar of each bucket.
+    /// For each latency bucket: its upper bound in seconds, its number of requests, and its bar's length in characters.
     fn histogram(&self, fastest: f64, slowest: f64) -> Vec<(f64, usize, usize)> {
         let step = (slowest - fastest) / BUCKETS as f64;
         let mut bounds: Vec<f64> = (0..BUCKETS).map(|bucket| fastest + step * bucket as f64).collect();

@@ -61,21 +61,25 @@ impl<W> SingleCallLoad<W> {
 }
 
 impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> RequestKind for SingleCallLoad<W> {
+    /// Writes the next request with the `write` callback, and remembers which report it belongs to.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let (path, report) = (self.write)(message);
         PendingCall { path, note: self.calls.add((report, None)) }
     }
 
+    /// Stores the call's times, which are recorded when the call ends.
     fn on_response(&mut self, times: CallTimes, note: u64, _message: &[u8]) {
         // A stream's latency ends at its last message.
         self.calls.get(note).1 = Some(times);
     }
 
+    /// Counts the error in the call's report.
     fn rejected(&mut self, note: u64, rejection: &GrpcError) {
         let report = self.calls.get(note).0;
         self.reports[report].fail(error_text(rejection));
     }
 
+    /// Records the latency if the call succeeded. Always returns `None`, because each operation is a single call.
     fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         let (report, times) = *self.calls.get(note);
         if let Some(times) = times
@@ -140,7 +144,7 @@ impl PutGenerator {
     }
 }
 
-/// The key for `number`: its varint, padded with zeros.
+/// A key of `bytes` bytes: the varint of `number`, padded with zeros.
 pub fn key(number: u64, bytes: usize) -> Vec<u8> {
     let mut key = vec![0; bytes];
     put_varint(&mut key, number.cast_signed());
@@ -213,12 +217,14 @@ impl PagedRangeLoad {
 }
 
 impl RequestKind for PagedRangeLoad {
+    /// Starts a paginated list by requesting its first page, at the latest revision.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         self.read.write(0, message);
         let list = PagedListState { revision: 0, next_key: Vec::new(), times: None };
         PendingCall { path: path::RANGE, note: self.lists.add(list) }
     }
 
+    /// Stores the list's revision and the start key of its next page, if there is one.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let list = self.lists.get(note);
         list.times = Some(times);
@@ -239,10 +245,13 @@ impl RequestKind for PagedRangeLoad {
         }
     }
 
+    /// Counts the error in the report.
     fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
         self.report.fail(error_text(rejection));
     }
 
+    /// Requests the next page of the list in slot `note`. After the last page, records the latency and returns `None`.
+    /// A failed call also ends the list.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let list = self.lists.get(note);
         if is_ok && !list.next_key.is_empty() {

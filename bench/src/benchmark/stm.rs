@@ -120,7 +120,7 @@ impl StmLoad {
         StmLoad { settings, report, random: Prng::new(seed), leases, running: OperationSlots::default() }
     }
 
-    /// Appends the request for the current step of the transaction in slot `note`.
+    /// Appends the request for the current step of the transaction in slot `note`, and returns the call to send.
     fn call(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         let running = self.running.get(note);
         let path = match running.step {
@@ -190,7 +190,7 @@ impl StmTransaction {
         if self.keys.iter().all(|key| self.reads.contains_key(key)) { StmStep::Commit } else { StmStep::Read }
     }
 
-    /// Records the read of `key` from a `RangeResponse` within a transaction.
+    /// Records the mod revision of `key` and the store's revision, both from the `RangeResponse` in `response`.
     fn note_read(&mut self, key: Vec<u8>, response: &[u8]) {
         self.reads.insert(key, (int_field(bytes_field(response, 2), 3), revision(response)));
     }
@@ -270,6 +270,7 @@ fn operation_responses(response: &[u8]) -> Vec<&[u8]> {
 }
 
 impl RequestKind for StmLoad {
+    /// Starts a transaction on random keys. Its first request acquires the lock, if one is configured.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut numbers = BTreeSet::new();
         while (numbers.len() as u64) < self.settings.keys_per_txn {
@@ -297,6 +298,7 @@ impl RequestKind for StmLoad {
         self.call(note, message)
     }
 
+    /// Updates the transaction's state from the response to its current step.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         running.times = Some(times);
@@ -351,6 +353,7 @@ impl RequestKind for StmLoad {
         }
     }
 
+    /// Cancels the watch on the lock's previous waiter once that waiter's key is deleted. Otherwise keeps waiting.
     fn follow(&mut self, note: u64) -> CallFollowUp {
         let running = self.running.get(note);
         if running.step == StmStep::Wait && running.before.is_none() {
@@ -360,11 +363,14 @@ impl RequestKind for StmLoad {
         }
     }
 
+    /// Marks the transaction as failed, and counts the error in the report.
     fn rejected(&mut self, note: u64, rejection: &GrpcError) {
         self.running.get(note).has_failed = true;
         self.report.fail(error_text(rejection));
     }
 
+    /// Advances the transaction to its next step (lock, read, commit or unlock) and returns that step's call. After the
+    /// last step, records the latency unless a call was rejected, and returns `None`.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let locker = self.settings.locker;
         let running = self.running.get(note);

@@ -52,7 +52,7 @@ impl WatchProgress {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The events of streams that have ended.
+    /// Removes and returns the events received by streams that have ended.
     pub fn take_seen(&self) -> Vec<ReceivedEvent> {
         std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -79,7 +79,7 @@ struct OpenWatchStream {
 }
 
 impl WatchLoad {
-    /// The streams of one thread, numbered from `first`.
+    /// Creates one thread's workload, whose `streams` are numbered from `first`.
     pub fn new(
         streams: VecDeque<WatchStreamSpec>,
         first: u64,
@@ -114,6 +114,7 @@ impl WatchStreamSpec {
 }
 
 impl RequestKind for WatchLoad {
+    /// Opens the next watch stream, with the request that creates its first watcher.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut stream = self.streams.pop_front().expect("there is one for each request");
         message.extend(stream.next_create_request().expect("a stream has a watcher"));
@@ -129,6 +130,7 @@ impl RequestKind for WatchLoad {
         PendingCall { path: path::WATCH, note }
     }
 
+    /// Records what a `WatchResponse` reports: a created watcher, events, or a cancellation, which is a failure.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let running = self.running.get(note);
         let watcher = (running.number, int_field(message, 2));
@@ -167,10 +169,12 @@ impl RequestKind for WatchLoad {
         }
     }
 
+    /// Records the error as the run's failure, unless there is an earlier one.
     fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
         self.fail(error_text(rejection));
     }
 
+    /// Publishes the events of a stream that has ended. Always returns `None`, because a stream is a single call.
     fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         let mut seen = std::mem::take(&mut self.running.get(note).seen);
         self.progress.seen.lock().unwrap_or_else(PoisonError::into_inner).append(&mut seen);

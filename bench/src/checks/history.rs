@@ -25,8 +25,8 @@ pub struct KeyObservation {
 }
 
 impl KeyObservation {
-    /// A read or write of key number `key`. `revision` and `stamp`, the time at which it was due, identify the put
-    /// that was written or observed.
+    /// A read or write of key number `key`. The put that was written or observed is identified by its `revision` and by
+    /// `stamp`, its scheduled send time.
     pub fn new(key: u64, times: CallTimes, revision: i64, stamp: Nanos, is_write: bool) -> KeyObservation {
         KeyObservation { key, began: times.began, ended: times.ended, revision, stamp, is_write }
     }

@@ -56,6 +56,7 @@ impl ConsistencyVerdict {
         self.lost + self.altered + self.contradictions + self.shared_locks == 0
     }
 
+    /// Adds the description of a violation, unless there are already `EXAMPLES_MAX`.
     fn add_example(&mut self, text: impl FnOnce() -> String) {
         if self.examples.len() < EXAMPLES_MAX {
             self.examples.push(text());
@@ -119,12 +120,13 @@ impl ObservationLog {
         }
     }
 
-    /// Sets whether the log records every put as an expected watch event, in order to count those left unread.
+    /// Sets whether the log records every put as an expected watch event, so that events that slow watchers never read
+    /// can be counted.
     pub fn keeping_events(self, keeps_events: bool) -> ObservationLog {
         ObservationLog { keeps_events, ..self }
     }
 
-    /// The recorded puts, unordered.
+    /// The puts that watchers must receive as events, unordered.
     pub fn events(&self) -> &[ExpectedEvent] {
         &self.events
     }
@@ -152,8 +154,8 @@ impl ObservationLog {
         }
     }
 
-    /// Records a read that observed the put at `revision`, which was due at `stamp`. Ignores keys that are not
-    /// sampled.
+    /// Records a read that observed the put with this `revision` and scheduled send time (`stamp`). Ignores keys that
+    /// are not sampled.
     pub fn record_read(&mut self, key: u64, times: CallTimes, revision: i64, stamp: Nanos) {
         if self.is_sampled(key) {
             self.seen.push(KeyObservation::new(key, times, revision, stamp, false));
@@ -172,6 +174,7 @@ impl ObservationLog {
         !self.written.is_empty()
     }
 
+    /// Merges another log of the same key prefix into this one.
     fn add(&mut self, other: ObservationLog) {
         for (key, written) in other.written {
             self.written.entry(key).or_default().add(written);

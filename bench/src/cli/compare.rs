@@ -11,7 +11,7 @@ use crate::compare::{ComparedServer, ComparisonLine, ROUNDS_MIN, ServerReports, 
 use crate::report::table::number;
 use crate::report::{ScenarioReport, html, names};
 
-/// The options.
+/// The `compare` subcommand and its options.
 pub fn command() -> Command {
     Command::new("compare")
         .about("Compare two or more servers by running a scenario against each in turn")

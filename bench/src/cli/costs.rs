@@ -14,7 +14,7 @@ use crate::report::table::time;
 use crate::suite::servers::ServerProgram;
 use crate::system;
 
-/// The options.
+/// The `costs` subcommand and its options.
 pub fn command() -> Command {
     Command::new("costs")
         .about("Start two servers, time every operation on both, and list the worst gains first")
@@ -45,6 +45,7 @@ pub fn command() -> Command {
         )
 }
 
+/// Formats one table line: both servers' medians and the gain, for CPU time and then wall time, or else the error.
 fn format_row(row: &CostRow) -> String {
     let name = format!("{:<25} {:<13}", row.name, row.setup.name());
     if let Some(why) = &row.error {

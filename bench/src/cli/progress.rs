@@ -76,8 +76,8 @@ struct ProgressFormatter {
 }
 
 impl ProgressFormatter {
-    /// Returns the line to print for an event, if any. Every event but a `Tick` starts a new step of the run, and
-    /// restarts the timer of `remind`.
+    /// Returns the line to print for an event, if any. Every event except `Tick` starts a new step of the run, and
+    /// restarts the timer for "still ..." reminders.
     fn handle_event(&mut self, event: RunEvent, now: Duration) -> Option<String> {
         let (step, since, is_shown) = match event {
             RunEvent::Tick(tick) => return Some(self.interval_line(&tick)),

@@ -13,7 +13,7 @@ use crate::run::{RunTarget, run};
 use crate::scenario::Scenario;
 use crate::{disk, footprint};
 
-/// The options.
+/// The `run` subcommand and its options.
 pub fn command() -> Command {
     Command::new("run")
         .about("Run a scenario and report client latency and throughput")
@@ -128,7 +128,7 @@ pub fn target_options() -> [Arg; 8] {
     ]
 }
 
-/// Reads the values of [`target_options`].
+/// Builds the run's target (endpoints, credentials and thread count) from the values of [`target_options`].
 ///
 /// # Errors
 /// Fails if an endpoint does not resolve, or a file is unusable.

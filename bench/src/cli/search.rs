@@ -8,7 +8,7 @@ use crate::report::table::{number, time};
 use crate::search::{LatencyTarget, search};
 use crate::system;
 
-/// The options.
+/// The `search` subcommand and its options.
 pub fn command() -> Command {
     Command::new("search")
         .about("Find the highest request rate at which a server meets a latency target")

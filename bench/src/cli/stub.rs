@@ -11,7 +11,7 @@ use crate::stub::{StubServer, listen};
 /// Clients time out long before this.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
-/// The options.
+/// The `stub` subcommand and its options.
 pub fn command() -> Command {
     Command::new("stub")
         .about("Run a stub server with a fixed response time, to calibrate a benchmark tool")

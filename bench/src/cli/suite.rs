@@ -21,10 +21,12 @@ use crate::system;
 /// Warn if other processes use more than this fraction of the CPUs.
 const BUSY_MAX: f64 = 0.1;
 
+/// An option `--name` whose value appears as `value` in the help.
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
 }
 
+/// An option `--name` that takes a file path.
 fn file(name: &'static str, help: &'static str) -> Arg {
     option(name, "FILE", help).value_parser(value_parser!(PathBuf))
 }
@@ -50,7 +52,7 @@ pub fn shared_options() -> [Arg; 5] {
     ]
 }
 
-/// The options.
+/// The `suite` subcommand and its options.
 pub fn command() -> Command {
     Command::new("suite")
         .about("Start servers and run a fixed set of benchmarks against each in turn")
@@ -143,18 +145,20 @@ fn print_rows(keys: u64) {
     }
 }
 
-/// The pairs of servers compared in the terminal output: each server against every earlier one.
+/// The index pairs `(server, other)` that the terminal output compares: each server against every earlier one.
 fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |other| (other + 1..count).map(move |server| (server, other)))
 }
 
+/// Prints one table line: the row's name, each server's value, and the gains between servers.
 fn print_line(name: &str, values: impl Iterator<Item = String>, gains: impl Iterator<Item = String>) {
     let values: String = values.map(|value| format!(" {value:>12}")).collect();
     let gains: String = gains.map(|gain| format!("  {gain:<28}")).collect();
     println!("{name:<26}{values} {}", gains.trim_end());
 }
 
-/// Prints one result row: each server's value, the gains between servers, and any value of the floor server.
+/// Prints one result row: each server's value and the gains between servers. A second line shows the floor (the result
+/// of a server that does no work), if it was measured.
 fn print_figure(figure: &RowResult) {
     let (name, count) = (figure.row.name, figure.values.len());
     match &figure.error {

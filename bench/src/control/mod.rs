@@ -229,6 +229,7 @@ struct ResponseCollector<'a> {
 }
 
 impl ResponseHandler<()> for ResponseCollector<'_> {
+    /// Passes the message to the callback if there is one, and otherwise keeps it as the latest.
     fn message(&mut self, (): &mut (), message: &[u8]) {
         match &mut self.look {
             Some(look) => self.is_enough |= look(message),
@@ -237,6 +238,7 @@ impl ResponseHandler<()> for ResponseCollector<'_> {
         self.messages += 1;
     }
 
+    /// Stores the call's status, unless an earlier call has succeeded.
     fn end(&mut self, (): (), result: Result<(), GrpcError>) {
         if !matches!(self.end, Some(Ok(()))) {
             self.end = Some(result);
@@ -349,6 +351,7 @@ impl ControlConnection {
         sent.map_err(|error| self.describe_io_error(&error))
     }
 
+    /// Formats an I/O error with the endpoint's name and, where TLS settings may be the cause, a hint.
     fn describe_io_error(&self, error: &std::io::Error) -> String {
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref());
         match (error.kind(), of_tls.map(hints::for_error)) {
@@ -392,7 +395,8 @@ impl ControlConnection {
         self.receive_into(ResponseCollector::default(), messages)
     }
 
-    /// Like `receive`, but also stops once the collector's callback returns true. A read timeout is an error.
+    /// Receives into `response` until a call ends, `messages` messages have arrived, or the collector's callback
+    /// returns true. A read timeout is an error.
     fn receive_into<'a>(
         &mut self,
         mut response: ResponseCollector<'a>,
@@ -439,8 +443,8 @@ impl ControlConnection {
         Ok(())
     }
 
-    /// Sends watch create requests, on a new stream or else on the most recent one, and waits for their responses.
-    /// Events are read only during calls, so the watched keys must not change meanwhile.
+    /// Sends watch create requests and waits for their responses. Without `on_new_stream`, they go on the most recent
+    /// stream. Events are read only during calls, so the watched keys must not change meanwhile.
     ///
     /// # Errors
     /// The server does not respond, or closes the stream.
@@ -512,7 +516,7 @@ impl ControlConnection {
             .map_err(|rejection| format!("{}: {}", self.authority, rejection.text))
     }
 
-    /// Waits for messages on any open stream, and returns the newest. It is empty if a stream ended without one.
+    /// Waits for messages on any open stream, and returns the newest. Returns no bytes if a stream ends first.
     ///
     /// # Errors
     /// The server does not respond.

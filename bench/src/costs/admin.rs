@@ -19,7 +19,7 @@ fn fixed_request(name: &'static str, rpc: &'static str, count: u64, request: Vec
     TimedOperation::unary(name, rpc, count, move |_, _| request.clone())
 }
 
-/// Like `fixed_request`, for an RPC that only etchd has, and only over gRPC.
+/// An operation that times `count` identical calls of an RPC that only etchd has, and only over gRPC.
 fn etchd_only(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     TimedOperation { is_own: true, ..fixed_request(name, rpc, count, request).only_in(CostSetup::GRPC) }
 }
@@ -58,6 +58,8 @@ fn prepare_compaction(session: &mut CostSession, is_physical: bool) -> Result<Ve
     Ok(message! { 1: session.client.revision()?, 2: i64::from(is_physical) })
 }
 
+/// An operation that times one compaction, after overwriting half of the keys. With `is_physical`, the server responds
+/// only once it has removed the old versions.
 fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
     TimedOperation::new(name, "Compact", move |session| {
         let request = prepare_compaction(session, is_physical)?;
@@ -76,6 +78,7 @@ fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> TimedO
     })
 }
 
+/// The operations that compact, defragment or change alarms, and the hash and snapshot after a compaction.
 pub fn maintenance_operations() -> Vec<TimedOperation> {
     vec![
         compact("compact", false),
@@ -137,7 +140,7 @@ fn log_in(session: &mut CostSession, user: Option<&str>) -> Result<(), String> {
     Ok(())
 }
 
-/// Times requests of the user `app` while authentication is on.
+/// An operation that times `count` calls of `rpc` by the user `app`. Enables authentication only for that time.
 fn authenticated(name: &'static str, rpc: &'static str, count: u64, request: Vec<u8>) -> TimedOperation {
     with_users(name, rpc, move |session| {
         session.call_untimed("AuthEnable", &[])?;
@@ -210,6 +213,7 @@ fn time_restart(session: &mut CostSession) -> Result<OperationCost, String> {
     session.time(1, |session, _| session.cluster.restart(0))
 }
 
+/// The operations that change the membership, transfer leadership or start a member.
 pub fn member_operations() -> Vec<TimedOperation> {
     vec![
         TimedOperation::new("member-update", "MemberUpdate", |session| {

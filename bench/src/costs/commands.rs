@@ -34,6 +34,7 @@ fn describe_spawn_error(command: &Command, error: &std::io::Error) -> String {
     format!("{}: {error}", command.get_program().display())
 }
 
+/// Runs a command to completion. If it fails, the error has its exit status and stderr.
 fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(|error| describe_spawn_error(command, &error))?;
     let failed =
@@ -41,7 +42,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     output.status.success().then_some(()).ok_or_else(failed)
 }
 
-/// Times `count` runs of a client command against the server.
+/// An operation that times `count` runs of a client command, with space-separated `arguments`, against the server.
 fn time_client_command(name: &'static str, count: u64, arguments: String) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = client_command(session, &arguments)?;
@@ -50,7 +51,7 @@ fn time_client_command(name: &'static str, count: u64, arguments: String) -> Tim
     .only_in(CostSetup::GRPC)
 }
 
-/// Times a command that needs no server.
+/// An operation that times five runs of a client command that needs no server.
 fn time_offline_command(name: &'static str, arguments: &'static str) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let mut command = command(session, "etcdctl")?;
@@ -60,6 +61,7 @@ fn time_offline_command(name: &'static str, arguments: &'static str) -> TimedOpe
     .only_in(&[CostSetup::Single])
 }
 
+/// Downloads a snapshot into `directory`, untimed, and returns the file's path.
 fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf, String> {
     let (file, mut content) = (directory.join("snapshot.db"), Vec::new());
     session.note_untimed_work();
@@ -68,8 +70,8 @@ fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf,
     Ok(file)
 }
 
-/// Times a command that reads a snapshot. `subcommands` holds etchd's and then `etcdutl`'s. With `needs_data_dir`, the
-/// command also gets a new `--data-dir`.
+/// An operation that times a command that reads a snapshot file. `subcommands` holds etchd's subcommand and then
+/// `etcdutl`'s. With `needs_data_dir`, the command also gets a new `--data-dir`.
 fn with_snapshot(name: &'static str, subcommands: [&'static str; 2], needs_data_dir: bool) -> TimedOperation {
     TimedOperation::new(name, "", move |session| {
         let directory = TempDirectory::new(session.cluster.directory.path())?;
@@ -94,6 +96,7 @@ fn watch(session: &mut CostSession, _: u64) -> Result<(), String> {
     (found == expected).then_some(()).ok_or(format!("the command printed {found} of {expected} events"))
 }
 
+/// The operations that time command-line tools.
 pub fn operations() -> Vec<TimedOperation> {
     vec![
         time_client_command("cli-get", 5, format!("get {}", key(SETTINGS, 0))),

@@ -26,7 +26,7 @@ fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
 }
 
-/// Times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
+/// An operation that times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
 fn stream(
     name: &'static str,
     count: u64,
@@ -44,6 +44,7 @@ fn stream(
     TimedOperation::new(name, "RangeStream", turn).only_in(CostSetup::GRPC)
 }
 
+/// The operations that read keys: gets, lists, range streams and read-only transactions.
 pub fn reads() -> Vec<TimedOperation> {
     let range = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
         TimedOperation::unary(name, "Range", count, request)
@@ -86,8 +87,8 @@ pub fn reads() -> Vec<TimedOperation> {
     ]
 }
 
-/// Creates `keys` keys, and times their deletion: as one range if `is_range`, otherwise one at a time. `options` holds
-/// extra encoded request fields.
+/// An operation that creates `keys` keys and times their deletion: as one range if `is_range`, otherwise one at a time.
+/// `options` holds extra encoded request fields.
 fn delete(
     name: &'static str,
     keys: fn(&CostSession) -> u64,
@@ -107,6 +108,7 @@ fn delete(
     })
 }
 
+/// The operations that write keys: puts, deletes and write transactions.
 pub fn writes() -> Vec<TimedOperation> {
     let put_of = |name, count, request: fn(&CostSession, u64) -> Vec<u8>| {
         TimedOperation::unary(name, "Put", count, request)

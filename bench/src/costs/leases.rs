@@ -9,11 +9,13 @@ const LEASED: &str = "/leased/";
 /// Long enough that no lease expires during a run.
 const TTL: i64 = 36_000;
 
+/// Grants a lease that outlasts the run, untimed, and returns its ID.
 fn grant(session: &mut CostSession) -> Result<i64, String> {
     Ok(int_field(&session.call_untimed("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
-/// Times `count` runs of `operation` on a lease with `keys` attached keys, and then revokes the lease.
+/// An operation that grants a lease, attaches `keys` keys, times `count` runs of `operation` with the lease's ID, and
+/// revokes the lease.
 fn with_lease(
     name: &'static str,
     rpcs: &'static str,
@@ -28,7 +30,7 @@ fn with_lease(
     })
 }
 
-/// Sends keepalives on one stream, `in_flight` at a time.
+/// An operation that times `count` batches of `in_flight` keepalives on one stream.
 fn keepalives(name: &'static str, count: u64, in_flight: usize) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
         let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });
@@ -52,7 +54,7 @@ fn campaign_request(lease: i64) -> Vec<u8> {
     message! { 1: "/election", 2: lease, 3: value(0, SMALL_BYTES) }
 }
 
-/// Wins an election, and times `count` runs of `operation`, which receives the encoded `LeaderKey`.
+/// An operation that wins an election and then times `count` runs of `operation` with the encoded `LeaderKey`.
 fn as_leader(
     name: &'static str,
     rpcs: &'static str,
@@ -67,6 +69,7 @@ fn as_leader(
     })
 }
 
+/// The operations on leases, locks and elections.
 pub fn operations() -> Vec<TimedOperation> {
     vec![
         TimedOperation::unary("lease-grant", "LeaseGrant", 100, |_, _| message! { 1: TTL }),

@@ -28,6 +28,7 @@ pub(super) use message;
 
 /// The value of a field.
 pub trait MessageField {
+    /// Appends `self` to `out` as the protobuf field `number`.
     fn write(&self, number: u32, out: &mut Vec<u8>);
 }
 

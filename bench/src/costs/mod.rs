@@ -106,6 +106,7 @@ impl TimedOperation {
         })
     }
 
+    /// Restricts the operation to `setups`.
     fn only_in(self, setups: &'static [CostSetup]) -> TimedOperation {
         TimedOperation { setups, ..self }
     }

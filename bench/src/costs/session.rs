@@ -68,7 +68,7 @@ pub struct CostSession {
     response_bytes: u64,
 }
 
-/// The gRPC path of an RPC.
+/// The gRPC path of the RPC with this method name, such as `Put`. Panics if there is none.
 pub fn path(rpc: &str) -> &'static str {
     let mut paths = Rpc::ALL.iter().map(|rpc| rpc.row().path);
     paths.find(|path| path.rsplit('/').next() == Some(rpc)).expect("rows name only RPCs of the schema")
@@ -157,7 +157,7 @@ impl CostSession {
         self.is_quiet = false;
     }
 
-    /// Records that an RPC is timed, and returns its path.
+    /// Adds `rpc` to the RPCs timed in this round, which `measure_round` verifies, and returns its gRPC path.
     pub fn note_timed_rpc(&mut self, rpc: &'static str) -> &'static str {
         self.timed_rpcs.insert(rpc);
         path(rpc)
@@ -223,6 +223,7 @@ impl CostSession {
         })
     }
 
+    /// The members' CPU seconds since the sample `before`.
     fn cpu_since(&self, before: &UsageSample) -> Result<f64, String> {
         let used = UsageSample::of(&self.cluster.pids()).since(before);
         Ok(used.ok_or("the server is no longer running")?.cpu_seconds)

@@ -12,6 +12,7 @@ const WATCHED: &str = "/watched/";
 /// The field of a response that holds its events.
 const EVENTS: u32 = 11;
 
+/// Reads watch responses until at least `count` events have arrived.
 fn receive_events(control: &mut ControlConnection, count: u64) -> Result<(), String> {
     let mut found = 0;
     control.receive_until(|response| {
@@ -20,7 +21,7 @@ fn receive_events(control: &mut ControlConnection, count: u64) -> Result<(), Str
     })
 }
 
-/// Opens a stream with `watchers` identical watchers.
+/// Opens a connection with one watch stream, and creates `watchers` watchers from the encoded request `create`.
 fn open_watchers(
     session: &mut CostSession,
     create: &[u8],
@@ -33,8 +34,8 @@ fn open_watchers(
     Ok(control)
 }
 
-/// Times `count` puts of `bytes` bytes, each until all `watchers` have its event. `options` holds extra encoded fields
-/// of the watch create request.
+/// An operation that times `count` puts of `bytes` bytes, each until all `watchers` have received its event. `options`
+/// holds extra encoded fields of the watch create request.
 fn time_live_events(
     name: &'static str,
     count: u64,
@@ -51,7 +52,8 @@ fn time_live_events(
     })
 }
 
-/// Times a new connection that watches from revision 1, until it has received `events` events.
+/// An operation that times a new connection watching from revision 1, until it has received `events` events. `create`
+/// is the encoded watch create request, without a start revision.
 fn time_history_replay(
     name: &'static str,
     create: Vec<u8>,
@@ -69,6 +71,7 @@ fn time_history_replay(
     })
 }
 
+/// The operations on watches: history replay, creation, progress requests and live events.
 pub fn operations() -> Vec<TimedOperation> {
     vec![
         time_history_replay("watch-history-key", message! { 1: key(SETTINGS, 0) }, |_| 2),

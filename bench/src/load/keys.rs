@@ -34,7 +34,7 @@ pub fn write_key(prefix: &str, number: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(&digits[at.min(digits.len() - DIGITS_MIN)..]);
 }
 
-/// The number of a key that [`write_key`] has written.
+/// Parses the number back out of a key from [`write_key`]; `None` if `key` is not `prefix` followed by a number.
 pub fn key_number(prefix: &str, key: &[u8]) -> Option<u64> {
     std::str::from_utf8(key.strip_prefix(prefix.as_bytes())?).ok()?.parse().ok()
 }
@@ -109,6 +109,7 @@ struct Zipf {
 }
 
 impl Zipf {
+    /// Precomputes the constants for drawing from `0..count`.
     fn new(count: u64) -> Zipf {
         let weight = |number: u64| (number as f64).powf(-ZIPF_EXPONENT);
         let integral = |to: u64| (to as f64 + 0.5).powf(1.0 - ZIPF_EXPONENT) / (1.0 - ZIPF_EXPONENT);

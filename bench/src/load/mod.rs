@@ -238,8 +238,9 @@ impl LoadWorker {
         if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
     }
 
-    /// Starts a load's next request on connection `link`. With `None`, picks a shared connection round-robin,
-    /// preferring one that is not busy. A load that connects per request ignores `link`, and takes a free slot.
+    /// Starts the next request of load number `load`, scheduled for `due`, on connection `link`. With `None`, picks a
+    /// shared connection round-robin, preferring one that is not busy. A load that opens a connection per request
+    /// ignores `link`.
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
@@ -263,6 +264,7 @@ impl LoadWorker {
         self.note_output(link);
     }
 
+    /// Queues the call that creates watcher number `watcher`, or recreates it after a lost stream.
     fn create_watcher(&mut self, watcher: usize) {
         let link = self.state.watchers.link(watcher);
         let message = self.state.watchers.request(watcher);
@@ -270,7 +272,7 @@ impl LoadWorker {
         self.note_output(link);
     }
 
-    /// Queues a connection for `poll_ready` if it has output.
+    /// Queues connection number `link` for `poll_ready` if it has output.
     fn note_output(&mut self, link: usize) {
         let one = &mut self.links[link];
         // Don't open a connection just to send the preface.
@@ -304,8 +306,8 @@ impl LoadWorker {
         }
     }
 
-    /// Handles received bytes. `unread` is how long they waited in the socket buffer, if measured. Then starts the
-    /// calls that the responses have unblocked.
+    /// Handles bytes received on connection `link`, and then starts the calls that the responses have unblocked.
+    /// `unread` is how long the bytes waited in the socket buffer, if measured.
     ///
     /// # Errors
     /// The connection is no longer usable, or is a fresh one whose request is over. The caller must call
@@ -346,8 +348,8 @@ impl LoadWorker {
         self.start_unblocked_calls(link);
     }
 
-    /// Sends what responses have unblocked: follow-up calls, and the next requests of closed loops and of loads
-    /// that wait for a connection.
+    /// Sends what the responses on connection `link` have unblocked: follow-up calls, the next requests of closed
+    /// loops, and requests that were waiting to open a connection.
     fn start_unblocked_calls(&mut self, link: usize) {
         for (purpose, call, message) in std::mem::take(&mut self.state.again) {
             self.links[link].connection.call(call.path, &message, call.has_single_message(), purpose);
@@ -374,7 +376,7 @@ impl LoadWorker {
             && (self.state.watchers.is_empty() || self.state.watchers.last_event + quiet <= now)
     }
 
-    /// The statistics of an interval.
+    /// Each load's latencies so far in interval number `interval`, and the current number of requests in flight.
     pub fn interval_stats(&self, interval: usize) -> IntervalStats {
         let latencies = self.state.loads.iter().map(|load| {
             let times = load.record.series.get(interval).cloned();
@@ -421,6 +423,7 @@ impl LoadWorker {
 }
 
 impl ResponseHandler<RequestPurpose> for WorkerState {
+    /// Passes a response message to the load or the watcher that made the call.
     fn message(&mut self, call: &mut RequestPurpose, message: &[u8]) {
         match *call {
             RequestPurpose::Request { load, due, began, note, .. } => {
@@ -431,6 +434,8 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
     }
 
+    /// Lets the call's load decide whether its stream waits, sends more or is canceled. A watcher's stream always
+    /// waits.
     fn follow(&mut self, call: &mut RequestPurpose) -> CallFollowUp {
         match *call {
             RequestPurpose::Request { load, note, .. } => self.loads[load].source.kind.follow(note),
@@ -438,8 +443,8 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
     }
 
-    /// Queues the operation's next call. If there is none, records the outcome and notifies the schedule that the
-    /// request has completed.
+    /// Handles the end of a call. Queues the operation's next call or, if there is none, records the outcome and
+    /// notifies the load's schedule. The end of a watch goes to its watcher.
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
         let (load, due, note) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,

@@ -28,6 +28,7 @@ struct RateLimit {
 }
 
 impl RateLimit {
+    /// The earliest time at which the next request may start, allowing for a burst.
     fn earliest_start(&self) -> Nanos {
         self.next.saturating_sub(self.burst)
     }
@@ -120,7 +121,7 @@ impl RequestSchedule {
         (due < self.end && self.left > 0).then_some(due)
     }
 
-    /// Records that the next request has started.
+    /// Records that the next request has started, and advances the schedule.
     pub fn begin(&mut self) {
         let due = self.due();
         if let (Some(limit), Some(due)) = (&mut self.limit, due) {
@@ -140,7 +141,7 @@ impl RequestSchedule {
         }
     }
 
-    /// Records that a request has completed.
+    /// Records that a request completed at `now`, which makes another one due in a closed loop.
     pub fn finish(&mut self, now: Nanos) {
         if let ScheduleKind::Closed { free, .. } = &mut self.how {
             free.push_back(now);

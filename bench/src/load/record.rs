@@ -122,7 +122,7 @@ impl LoadStats {
         }
     }
 
-    /// Adds the record of another thread.
+    /// Merges another thread's statistics into these.
     pub fn add(&mut self, other: &LoadStats) {
         let same = "histograms of records have the same bounds, or grow";
         self.latency.add(&other.latency).expect(same);

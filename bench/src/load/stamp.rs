@@ -25,8 +25,8 @@ impl ValueGenerator {
         ValueGenerator { run, random }
     }
 
-    /// Appends a value of length `bytes`, determined by `due`. If it is long enough, it begins with a stamp: the run's
-    /// number and `due`.
+    /// Appends a value of length `bytes`, determined by `due`, the put's scheduled time. If the value is long enough,
+    /// it begins with a stamp: the run's number and `due`.
     pub fn write(&self, due: Nanos, bytes: usize, out: &mut Vec<u8>) {
         let mut filler = bytes;
         if bytes >= STAMP_BYTES {

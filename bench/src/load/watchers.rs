@@ -49,8 +49,8 @@ impl ThreadWatchers {
         ThreadWatchers { run, watchers: Vec::new(), records, retries: Vec::new(), last_event: 0 }
     }
 
-    /// Adds a watcher of key number `key`, or of the whole prefix for `None`. `place` holds the index of its group,
-    /// the index of its connection, and whether that connection's reads are throttled.
+    /// Adds a watcher of key number `key`, or of the whole prefix for `None`. It starts right after `baseline`. `place`
+    /// is (group index, connection index, whether that connection's reads are throttled).
     pub fn add(
         &mut self,
         place: (usize, usize, bool),
@@ -62,7 +62,7 @@ impl ThreadWatchers {
         self.watchers.push(LoadWatcher { group, link, is_slow, prefix, key, order, is_ready: false });
     }
 
-    /// The connection of a watcher.
+    /// The index of the connection that watcher number `watcher` uses.
     pub fn link(&self, watcher: usize) -> usize {
         self.watchers[watcher].link
     }
@@ -100,8 +100,8 @@ impl ThreadWatchers {
         message
     }
 
-    /// Handles a response on a watcher's stream: notes its creation, checks the order of its events and records
-    /// their delays. A cancellation counts as a failure.
+    /// Handles a response on a watcher's stream: marks the watcher as created, checks the order of its events and
+    /// records their delays. A cancellation counts as a failure.
     pub fn handle(&mut self, watcher: usize, message: &[u8], window: &MeasuredWindow, now: Nanos) {
         let LoadWatcher { group, prefix, order, is_ready, is_slow, .. } = &mut self.watchers[watcher];
         let record = &mut self.records[*group];
@@ -171,8 +171,8 @@ impl ThreadWatchers {
         }
     }
 
-    /// Returns each group's violations, including the events missing up to the final key versions in `ends`, by
-    /// prefix. Slow watchers skip that comparison, because they may still be behind.
+    /// Returns each group's violations. `ends` holds the final key versions by prefix, and events not received up to
+    /// those count as missing. Slow watchers are exempt from that check, because they may still be behind.
     pub fn finish(&mut self, ends: &BTreeMap<Arc<str>, Arc<WatchBaseline>>) -> Vec<WatchViolations> {
         let mut faults = vec![WatchViolations::default(); self.records.len()];
         for watcher in &mut self.watchers {
@@ -200,6 +200,7 @@ struct WatchEventFields<'a> {
 }
 
 impl WatchEventFields<'_> {
+    /// Decodes an encoded watch `Event`. Absent fields are zero or empty.
     fn read(message: &[u8]) -> WatchEventFields<'_> {
         let mut event = WatchEventFields::default();
         for_each_field(message, |number, value| {

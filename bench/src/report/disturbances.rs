@@ -60,8 +60,8 @@ impl PhaseLatencies {
     }
 }
 
-/// Splits each load's latencies into before, during and after each fault command. `ran` holds the outcome of each of
-/// `faults`, and `records` the name and statistics of each load.
+/// Splits each load's latencies into before, during and after each fault command. `ran[i]` is the outcome of
+/// `faults[i]`. `records` holds each load's name and statistics.
 pub fn disturbances(
     faults: &[TimelineCommand],
     ran: &[CommandRun],

@@ -48,6 +48,7 @@ impl<'a> From<&'a WatchReport> for ReportSection<'a> {
     }
 }
 
+/// One section for each load, and then one for each group of watchers.
 fn report_sections(report: &ScenarioReport) -> Vec<ReportSection<'_>> {
     report
         .requests
@@ -184,6 +185,7 @@ fn quantile_cells(times: &LatencyDistribution) -> impl Iterator<Item = String> {
     QUANTILES.map(|(_, at)| if times.count() == 0 { "–".to_owned() } else { time(times.at(at)) }).into_iter()
 }
 
+/// The HTML section with a row of rate and latency percentiles for each of `parts`.
 fn latency_table(parts: &[ReportSection<'_>]) -> String {
     let rows = parts.iter().map(|part| {
         let name = format!("{} <small>{}</small>", escape(part.name), part.how);
@@ -216,7 +218,7 @@ fn percentile_chart<'a>(named: impl Iterator<Item = (&'a str, &'a LatencyDistrib
     legend(&names) + &draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[])
 }
 
-/// Charts of the latency and rate per interval of each load and watcher group, and of the servers' memory if it was
+/// Charts over time: the latency and the rate of each load and watcher group, and the servers' memory if it was
 /// sampled.
 fn time_series_charts(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();

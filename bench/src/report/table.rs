@@ -95,6 +95,7 @@ fn resource_usage_text(cost: &ResourceUsage) -> String {
     text
 }
 
+/// Appends a fault command's outcome, and each load's latencies before, during and after it.
 fn push_disturbance_lines(one: &Disturbance, lines: &mut Vec<String>) {
     lines.push(format!(
         "at {:.1} s: {}   ({}, took {})",
@@ -121,6 +122,7 @@ fn push_error_lines(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
     lines.extend(errors.iter().map(|(text, count)| format!("  {count} x {}", printable(text))));
 }
 
+/// Formats one table row: a name, a rate, and the five percentile `cells`.
 fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
     // A name that is too long gets a line of its own, so that the table fits into 80 columns.
     let (above, name) =

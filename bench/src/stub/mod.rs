@@ -97,6 +97,7 @@ const LOCK: u16 = 9;
 const UNLOCK: u16 = 10;
 const AUTHENTICATE: u16 = 11;
 
+/// Maps a gRPC path to the stub's route number and the RPC's streaming kind.
 fn resolve(path: &[u8]) -> ResolvedPath {
     let rpc = |route, kind| ResolvedPath::Rpc { route, kind };
     match path {
@@ -116,13 +117,14 @@ fn resolve(path: &[u8]) -> ResolvedPath {
     }
 }
 
+/// A copy of the bytes field with number `wanted`; empty if it is absent.
 fn bytes_field(message: &[u8], wanted: u32) -> Vec<u8> {
     crate::load::kinds::bytes_field(message, wanted).to_vec()
 }
 
 impl StubServer {
-    /// A server that responds to each request after `delay`. A response that falls into one of `pauses`, each a start
-    /// and end time, waits for that end. `wrong` is the bug to inject.
+    /// A server that responds to each request after `delay`. `pauses` are (start, end) times, and a response that is
+    /// due during a pause waits until its end. `wrong` is the bug to inject.
     pub fn new(delay: Nanos, pauses: &[(Nanos, Nanos)], wrong: Option<StubBug>) -> StubServer {
         StubServer {
             delay,
@@ -289,6 +291,7 @@ impl StubServer {
         self.sessions[link].send_status(stream, Code::Ok, "");
     }
 
+    /// Responds to the Lock call on `stream` of connection `link`, which makes that client the holder of lock `name`.
     fn grant_lock(&mut self, name: &[u8], link: usize, stream: StreamId) {
         let mut response = self.response_with_header();
         put_bytes_field(&mut response, 2, name);
@@ -315,6 +318,7 @@ impl StubServer {
         response
     }
 
+    /// Encodes a response that has only a header, with the current revision.
     fn response_with_header(&self) -> Vec<u8> {
         let (mut header, mut message) = (Vec::new(), Vec::new());
         put_int_field(&mut header, 3, self.revision);

@@ -111,6 +111,7 @@ impl StubClient {
         }
     }
 
+    /// Writes as much of the stub's output for this client as the socket accepts without blocking.
     fn send(&mut self, stub: &mut StubServer) {
         self.unsent.extend(stub.output(self.link));
         // Never block on a slow client, and ignore errors from a disconnected one.

@@ -536,6 +536,7 @@ impl RowSelection {
     }
 }
 
+/// True if `word`, from the command line, is `all`, the row's name, or the part of that name before a hyphen.
 fn selects(word: &str, row: &SuiteRow) -> bool {
     word == "all" || begins_with_words(row.name, word)
 }

@@ -96,6 +96,8 @@ struct NumberedRequests {
 }
 
 impl RequestKind for NumberedRequests {
+    /// Writes this thread's next request, whose number is also the call's tag. The load's first request also samples
+    /// the servers' resource usage.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let SharedLoadState { requests, pids, before, .. } = &*self.common;
         before.get_or_init(|| UsageSample::of(pids));
@@ -105,6 +107,7 @@ impl RequestKind for NumberedRequests {
         PendingCall { path: requests.path, note }
     }
 
+    /// Checks the response to request number `call_tag`, and counts it if it is incorrect.
     fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         if !(self.common.requests.is_right)(note, message) {
             self.common.wrong.fetch_add(1, Ordering::Relaxed);
@@ -151,8 +154,8 @@ pub fn send(
     Ok(LoadCost { requests: responded as f64, seconds, used })
 }
 
-/// Like [`send`], but returns at the last response, and does not count revisions. Returns the number of requests,
-/// the elapsed seconds, and the processes' sample from before the load.
+/// Sends requests in a closed loop, and returns at the last response. Unlike [`send`], it does not count revisions.
+/// Returns the number of requests, the elapsed seconds, and the usage of `pids` before the load.
 ///
 /// # Errors
 /// As [`send`].

@@ -123,8 +123,8 @@ struct MeasurementResult {
     floor: RoundValues,
 }
 
-/// Runs every round of a measurement on each server, rotating which goes first. If the measurement has a load for the
-/// minimal floor server, each round ends with that. Stops at the first failure.
+/// Runs every round of a measurement on each server, rotating which goes first. If the measurement also applies to the
+/// floor (a minimal server that only writes and responds), the floor ends each round. Stops at the first failure.
 fn measure_rounds(
     group: &MeasurementGroup,
     measurement: &Measurement,

@@ -19,8 +19,8 @@ const HEADLINES: [&str; 8] = [
 /// The markers that delimit the headline table in a document.
 const MARKS: [&str; 2] = ["<!-- etchd-bench: begin -->", "<!-- etchd-bench: end -->"];
 
-/// The rows for the summary table and the chart: those of `HEADLINES` that were run and are not noise, failures first.
-/// Appends the row with the lowest significant gain in the whole suite, unless it is one of them.
+/// The rows for the summary table and the chart: the `HEADLINES` rows that were run and are not noise, failures first.
+/// The row with the lowest significant gain in the whole suite is appended, unless it is a headline itself.
 pub fn headlines(results: &SuiteResults) -> Vec<&RowResult> {
     let gain = |figure: &RowResult| Gain::of(figure, 1);
     let is_significant = |figure: &&RowResult| gain(figure).is_none_or(|gain| !gain.is_noise);
@@ -176,6 +176,7 @@ pub(super) mod tests {
     use crate::suite::result::MeasuredServer;
     use crate::suite::result::tests::figure;
 
+    /// Sample results of two servers, with two successful rows and a failed one.
     pub fn results() -> SuiteResults {
         let server =
             |name: &str| MeasuredServer { name: name.into(), command: "x".into(), version: "1".into() };

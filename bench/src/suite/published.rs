@@ -22,8 +22,8 @@ fn round_to_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
     round(value / unit + 1e-9) * unit
 }
 
-/// The median of `rounds` in a display unit, rounded to two significant digits, then that unit's size and name. For
-/// example, 1,234 microseconds give `(1.2, 1e3, "ms")`.
+/// Scales the median of `rounds` to a readable unit. Returns (value with two significant digits, the unit's size, the
+/// unit's name). For example, 1,234 microseconds give `(1.2, 1e3, "ms")`.
 fn median_in_display_unit(unit: RowUnit, rounds: &[f64]) -> (f64, f64, &'static str) {
     let value = median(rounds);
     let (size, name) = match (unit, value) {

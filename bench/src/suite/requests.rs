@@ -94,6 +94,7 @@ fn namespace(number: u64) -> u64 {
     number % NAMESPACES * NAMESPACE_STEP % NAMESPACES
 }
 
+/// Appends a namespace's key prefix, such as `/registry/pods/ns123`.
 fn write_namespace(namespace: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(PREFIX.as_bytes());
     out.extend_from_slice(b"ns");
@@ -107,13 +108,14 @@ fn write_key_field(number: u64, message: &mut Vec<u8>) {
     write_key("/pod-", number % PODS * POD_STEP % PODS, message);
 }
 
-/// Appends a put of a key. The value's stamp holds the key's number, so that [`gets`] can check it.
+/// Appends a put of the key with this number. The number is also embedded in the value, so that [`gets`] can check it.
 fn write_put(number: u64, values: &ValueGenerator, value_bytes: usize, message: &mut Vec<u8>) {
     write_key_field(number, message);
     put_message_head(message, 2, value_bytes);
     values.write(number, value_bytes, message);
 }
 
+/// A series of writes to the gRPC method `path`. Any response with a revision counts as correct.
 fn write_series(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries {
     RequestSeries {
         path,
@@ -124,6 +126,7 @@ fn write_series(path: &'static str, write: Arc<RequestWriter>) -> RequestSeries 
     }
 }
 
+/// A series of Range requests, built by `write`, whose responses `is_right` checks.
 fn read_series(write: Arc<RequestWriter>, is_right: Arc<ResponseCheck>) -> RequestSeries {
     RequestSeries { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
 }
@@ -151,7 +154,7 @@ pub fn transactions(keys: Range<u64>, value_bytes: usize) -> (RequestSeries, u64
     (write_series(path::TXN, Arc::new(write)), count)
 }
 
-/// Linearizable reads of one key each. A response is correct if the value is stamped with that key's number.
+/// Linearizable reads of one key each. A response is correct if its value embeds that key's number.
 pub fn gets(which: KeyOrder) -> RequestSeries {
     let write = move |request, message: &mut Vec<u8>| write_key_field(which.number(request), message);
     let is_right = move |request, response: &[u8]| {

@@ -63,11 +63,13 @@ impl RowResult {
         self.with_unit(self.values.get(server).map_or(f64::NAN, |rounds| median(rounds)))
     }
 
-    /// The median of the minimal floor server with its unit, or a dash if the row was not measured on it.
+    /// The median of the floor (a minimal server that only writes and responds) with its unit, or a dash if the row was
+    /// not measured on it.
     pub fn floor_value(&self) -> String {
         self.with_unit(median(&self.floor))
     }
 
+    /// Formats `value` in the row's unit, or as a dash if it is not finite.
     fn with_unit(&self, value: f64) -> String {
         match self.row.unit {
             _ if !value.is_finite() => "-".to_owned(),
@@ -82,7 +84,7 @@ impl RowResult {
         }
     }
 
-    /// How many times better a server is than another one; `None` unless all their values are above 0.
+    /// How many times better `server` is than `other`, both indexes; `None` unless all their values are above 0.
     pub fn gain(&self, server: usize, other: usize) -> Option<MeasuredRatio> {
         let (own, other) = (self.values.get(server)?, self.values.get(other)?);
         if self.row.unit == RowUnit::PerSecond {
@@ -104,6 +106,7 @@ pub(super) mod tests {
     use super::*;
     use crate::suite::catalog::GROUPS;
 
+    /// A result of the catalog's row `name`, with `values` by server and round.
     pub fn figure(name: &str, values: &[&[f64]]) -> RowResult {
         let mut rows = GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         let row = rows.find(|row| row.name == name).expect("it is a row");

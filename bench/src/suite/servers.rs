@@ -409,8 +409,8 @@ impl LocalCluster {
         self.directory.path().join(format!("m{member}"))
     }
 
-    /// Removes the killed `member`, whose ID is `id`, from the cluster, deletes its data, and adds it as a new member.
-    /// `member` and `leader` are indexes. Does not start it.
+    /// Replaces the killed `member`, whose ID is `id`: removes it from the cluster, deletes its data, and adds it as a
+    /// new member, without starting it. `member` and `leader` are indexes.
     ///
     /// # Errors
     /// The leader keeps rejecting that.
@@ -451,8 +451,8 @@ impl LocalCluster {
         self.members[0].group.as_ref().map(|group| group.bytes)
     }
 
-    /// If a member was OOM-killed, drops all members but the first, doubles its limit and restarts it. Returns
-    /// false if none was, or if the limit can't grow further.
+    /// If a member was OOM-killed, drops all members but the first, doubles that member's memory limit and restarts it.
+    /// Returns false if no member was killed, or if the limit can't grow further.
     ///
     /// # Errors
     /// It does not serve even with much more memory.
@@ -481,8 +481,8 @@ impl LocalCluster {
         }
     }
 
-    /// Adds a learner, waits until `serves` succeeds against it, and removes it again. Before the removal, `measure`
-    /// gets the time that this took and both members' PIDs.
+    /// Adds a learner, waits until `serves` succeeds against it, calls `measure`, and removes the learner. `measure`
+    /// receives the time until the learner served, and the PIDs of both members.
     ///
     /// # Errors
     /// Fails if the learner does not start or serve.
@@ -564,7 +564,8 @@ impl LocalCluster {
         self.members.iter().filter_map(|member| member.child.as_ref().map(Child::id)).collect()
     }
 
-    /// A member, as a target for `threads` threads. Its clients have no earlier TLS session to resume.
+    /// The load target for sending to `member` from `threads` threads. Its clients have no earlier TLS session to
+    /// resume.
     ///
     /// # Errors
     /// A certificate can't be read.

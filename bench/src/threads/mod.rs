@@ -155,7 +155,8 @@ impl StartBarrier {
         StartBarrier { threads, state: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Waits for the other threads and returns the start time; `None` if one of them has failed.
+    /// Waits for the other threads and returns the start time; `None` if one of them has failed. The last thread to
+    /// arrive also sends that time to `begun`.
     fn pass(&self, clock: RunClock, begun: &Sender<Nanos>) -> Option<Nanos> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.arrived += 1;
@@ -223,7 +224,7 @@ impl ThreadState {
         }
     }
 
-    /// Starts the requests that have become due since [`pace`] last ran.
+    /// Starts the requests that have become due since the main loop, [`pace`], last ran.
     ///
     /// The runtime runs the send tasks before `pace`. Without this, a send task that is always busy would see only the
     /// requests of the previous loop iteration, and each new one would wait for one more send.
@@ -235,7 +236,7 @@ impl ThreadState {
         }
     }
 
-    /// Wakes the senders that have something to send.
+    /// Wakes the send task of each connection that has new output.
     fn wake_senders(&self) {
         let signals = self.signals.borrow();
         self.worker(|worker| {
@@ -255,11 +256,13 @@ struct TaskWaker {
 }
 
 impl TaskWaker {
+    /// Marks the connection as closed and wakes the task, so that it ends.
     fn close(&self) {
         self.is_closed.set(true);
         self.set();
     }
 
+    /// Wakes the task, or makes its next `wait` return immediately.
     fn set(&self) {
         self.is_set.set(true);
         if let Some(waker) = self.waker.take() {
@@ -267,6 +270,7 @@ impl TaskWaker {
         }
     }
 
+    /// Waits for a wakeup, and consumes it.
     async fn wait(&self) {
         poll_fn(|context| {
             if self.is_set.take() {
@@ -352,9 +356,10 @@ fn run_thread(
     })
 }
 
-/// A thread's main loop: starts requests as they become due, and sends each finished interval to `ticks`, until all
-/// have responses or the grace period ends. Returns the time at which requests stopped being due, and the end time. An
-/// interrupt ends the loads early. With `stops_at_loss`, a lost connection ends the loop.
+/// A thread's main loop: starts requests as they become due, and sends each finished interval's statistics to `ticks`.
+/// Ends once every request has a response, the grace period is over or, with `stops_at_loss`, a connection is lost.
+/// Returns the time at which requests stopped being due, which an interrupt moves earlier, and the time at which the
+/// loop ended.
 async fn pace(
     shared: &ThreadState,
     timer: &AsyncTimer,
@@ -395,7 +400,8 @@ async fn pace(
     }
 }
 
-/// Connects for `link`, with a timeout of [`CONNECT_TIMEOUT`]. `endpoint` is an index that wraps around.
+/// Opens connection number `link`, with a timeout of [`CONNECT_TIMEOUT`]. `endpoint` is an index into the endpoints,
+/// and wraps around.
 async fn connect(shared: &ThreadState, link: usize, endpoint: usize) -> std::io::Result<SplitSocket> {
     let endpoint = &shared.endpoints[endpoint % shared.endpoints.len()];
     let bytes_per_second = match shared.roles[link] {
@@ -435,7 +441,7 @@ async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) 
     }
 }
 
-/// Sends and receives until the connection ends. Returns the reason.
+/// Sends and receives on connection number `link` until it ends. Returns why it ended.
 async fn exchange(shared: &Rc<ThreadState>, link: usize, socket: SplitSocket) -> String {
     let signal = shared.signals.borrow()[link].clone();
     let end = socket.end.try_clone();
@@ -481,7 +487,8 @@ async fn serve(shared: Rc<ThreadState>, link: usize, mut endpoint: usize, mut so
     }
 }
 
-/// Receives until the connection is lost. Returns the reason.
+/// Passes received bytes to the worker until the connection is lost. Returns why, or an empty string if the run is
+/// over.
 async fn receive(shared: &ThreadState, link: usize, mut reader: SocketReader) -> String {
     loop {
         let result = reader.read().await;

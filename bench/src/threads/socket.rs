@@ -162,8 +162,8 @@ struct RawReader {
 }
 
 impl RawReader {
-    /// Receives some bytes, after a pause for a slow reader. One receive in `SAMPLED` also returns how long they
-    /// waited.
+    /// Receives some bytes, after a pause if reads are throttled. One receive in `SAMPLED` also returns how long the
+    /// newest bytes waited in the socket buffer.
     async fn read(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         if let Some(alarm) = &self.pause {
             alarm.sleep(Duration::from_secs(1) / SLOW_READS).await;

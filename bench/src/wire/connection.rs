@@ -107,6 +107,8 @@ const TEXT: u32 = 2;
 const CODE: u32 = 16;
 
 impl FieldSink for Trailers {
+    /// Tags the header fields that give a call's status: `HTTP_OK`, `TEXT`, or `CODE` plus the gRPC status code. Other
+    /// fields get 0.
     fn classify(&self, name: &[u8], value: &[u8]) -> u32 {
         match name {
             b":status" if value == b"200" => HTTP_OK,
@@ -120,8 +122,10 @@ impl FieldSink for Trailers {
         }
     }
 
+    /// Does nothing at the start of a header block, because each block gets a new `Trailers`.
     fn begin(&mut self) {}
 
+    /// Stores the status information of a field that `classify` has tagged.
     fn field(&mut self, tag: u32, _: &[u8], value: &[u8]) {
         match tag {
             HTTP_OK => self.is_http_ok = true,
@@ -172,8 +176,8 @@ impl<T: Copy> GrpcConnection<T> {
         frame::write_settings(&mut self.output, &[(setting::INITIAL_WINDOW_SIZE, INITIAL_WINDOW)]);
     }
 
-    /// Starts a call with its first message, immediately or as soon as the server allows another stream.
-    /// `is_whole` means that no further message follows.
+    /// Starts a call with its first message, immediately or as soon as the server allows another stream. `is_whole`
+    /// means that no further message follows. `call` is the tag that the `ResponseHandler` gets with the responses.
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         if self.is_leaving || self.streams.len() >= self.streams_max || self.next_stream > STREAM_LAST {
             let message = message.to_vec();
@@ -341,6 +345,7 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
+    /// Handles one complete HTTP/2 frame from the server, and passes any messages and call results to `receiver`.
     fn handle_frame(
         &mut self,
         head: FrameHead,
@@ -401,6 +406,7 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
+    /// Applies one entry of the server's SETTINGS frame. Ignores those that do not affect this client.
     fn handle_setting(&mut self, id: u16, value: u32) {
         match id {
             setting::HEADER_TABLE_SIZE => self.headers.handle_table_size(value),
@@ -414,8 +420,9 @@ impl<T: Copy> GrpcConnection<T> {
         }
     }
 
-    /// Passes a DATA frame's complete messages to `receiver`, and then sends or cancels as its `follow` decides.
-    /// Replenishes the receive windows. A stream that ends with this frame fails, because it has no gRPC status.
+    /// Passes a DATA frame's complete messages to `receiver`, which then decides whether the call waits, sends more or
+    /// is canceled. Replenishes the receive windows. A stream that ends with this frame fails, because it has no gRPC
+    /// status.
     fn handle_data(
         &mut self,
         head: FrameHead,
@@ -518,8 +525,8 @@ impl<T: Copy> GrpcConnection<T> {
         Ok(())
     }
 
-    /// Ends a stream's call, if it still exists, and starts queued calls. Resets the stream if its request side is
-    /// open.
+    /// Ends the call on stream `id`, if it still exists, and starts queued calls. An error is a gRPC status code and
+    /// its text. Resets the stream if its request side is still open.
     fn end(&mut self, id: u32, result: Result<(), (u32, String)>, receiver: &mut impl ResponseHandler<T>) {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {

@@ -130,6 +130,7 @@ pub fn get_request_header_block(authority: &str, path: &str) -> Vec<u8> {
     block
 }
 
+/// Appends an HPACK string literal, without Huffman coding.
 fn write_string(block: &mut Vec<u8>, text: &str) {
     write_integer(block, 0, 7, text.len());
     block.extend_from_slice(text.as_bytes());

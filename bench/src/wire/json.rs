@@ -45,7 +45,8 @@ pub fn to_json(name: &str, message: &[u8]) -> Json {
     object.into()
 }
 
-/// Appends a server's JSON message as protobuf; `None` if a field has the wrong type. Unknown fields are skipped.
+/// Appends `json`, a message of type `name`, to `out` as protobuf; `None` if a field has the wrong type. Unknown fields
+/// are skipped.
 pub fn from_json(name: &str, json: &Json, out: &mut Vec<u8>) -> Option<()> {
     let object = json.as_object()?;
     for (number, field) in SCHEMA.messages.get(name)? {

@@ -51,6 +51,8 @@ impl<T: Copy> AnyConnection<T> {
         matches!(self, AnyConnection::Gateway(one) if one.calls() > 0)
     }
 
+    /// Starts or queues a call to the gRPC method `path`, tagged with `call`. `is_whole` means that no further message
+    /// follows; the gateway ignores it.
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {
         match self {
             AnyConnection::Grpc(one) => one.call(path, message, is_whole, call),
@@ -58,6 +60,7 @@ impl<T: Copy> AnyConnection<T> {
         }
     }
 
+    /// The number of calls in flight or queued.
     pub fn calls(&self) -> usize {
         either!(self.calls())
     }
@@ -66,14 +69,22 @@ impl<T: Copy> AnyConnection<T> {
         either!(self.has_output())
     }
 
+    /// Returns the pending output, and keeps `empty` as the next buffer. Appends to `begun` the tag of each call whose
+    /// request is complete in that output.
     pub fn take_output(&mut self, empty: Vec<u8>, begun: &mut Vec<T>) -> Vec<u8> {
         either!(self.take_output(empty, begun))
     }
 
+    /// Resets the state for a new connection. Calls in flight fail with `why`, and queued ones start on the new
+    /// connection.
     pub fn restart(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
         either!(self.restart(why, receiver));
     }
 
+    /// Handles received bytes, and passes complete messages and call results to `receiver`.
+    ///
+    /// # Errors
+    /// The server violated the protocol, or is closing the connection. Call `restart` before reuse.
     pub fn receive(
         &mut self,
         bytes: &[u8],

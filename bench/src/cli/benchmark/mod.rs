@@ -19,7 +19,7 @@ use crate::benchmark::samples::RequestSamples;
 
 type SubcommandMain = fn(&ArgMatches) -> Result<(), String>;
 
-/// The subcommands.
+/// Each subcommand's flags and entry point.
 fn subcommands() -> [(Command, SubcommandMain); 10] {
     [
         (requests::put_command(), requests::put),
@@ -41,6 +41,7 @@ fn mvcc_command() -> Command {
     Command::new("mvcc").hide(true).disable_help_flag(true).arg(words)
 }
 
+/// Always fails, with the explanation of why `mvcc` is unsupported.
 fn mvcc(_: &ArgMatches) -> Result<(), String> {
     Err("`mvcc put` is not supported, because it measures etcd's storage engine in-process, without a \
      server. Use `put` to measure puts against a server"
@@ -109,6 +110,7 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
         .hide_default_value(true)
 }
 
+/// The value of the numeric flag `name`, which must have a default.
 fn number(arguments: &ArgMatches, name: &str) -> u32 {
     *arguments.get_one(name).expect("it has a default")
 }

@@ -29,6 +29,7 @@ const KEPT_SECONDS: u64 = 100;
 /// The lease TTL for clients that take locks. These leases are revoked at the end.
 const LOCK_SECONDS: u64 = 3_600;
 
+/// The `--total` flag, with `what` as its help text.
 fn total_flag(what: &'static str) -> Arg {
     count_flag("total", "10000", what)
 }
@@ -57,7 +58,8 @@ fn announce_consistency(arguments: &ArgMatches) -> Result<bool, String> {
     Ok(is_serializable)
 }
 
-/// Reads the size flags, for sequential puts. Fails if the key space is empty.
+/// Builds the spec of sequential puts from `--key-size`, `--val-size` and `--key-space-size`. Fails if the key space is
+/// empty.
 fn put_spec(arguments: &ArgMatches) -> Result<PutSpec, String> {
     let keys = number(arguments, "key-space-size");
     if keys == 0 {
@@ -160,6 +162,7 @@ pub fn range_command() -> Command {
         ])
 }
 
+/// Runs the `range` subcommand: repeats the read that the flags describe, and prints the report.
 pub fn range(arguments: &ArgMatches) -> Result<(), String> {
     let key = |name| arguments.get_one::<String>(name).map(|key| key.clone().into_bytes());
     let [is_prefix, is_paged, is_stream] =
@@ -212,6 +215,7 @@ pub fn txn_put_command() -> Command {
         ])
 }
 
+/// Runs the `txn-put` subcommand: sends transactions of `--txn-ops` puts each, and prints the report.
 pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
     let (writes, operations) = (put_spec(arguments)?, u64::from(number(arguments, "txn-ops")));
     if operations > writes.keys {
@@ -316,6 +320,7 @@ pub fn stm_command() -> Command {
         ])
 }
 
+/// Runs the `stm` subcommand and prints the report. If transactions take a lock, each client gets a lease for the run.
 pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
     let value = |name| arguments.get_one::<String>(name).map_or("", String::as_str);
     let settings = StmSettings {
@@ -373,6 +378,7 @@ pub fn lease_keepalive_command() -> Command {
         .arg(total_flag("Number of requests"))
 }
 
+/// Runs the `lease-keepalive` subcommand: grants a lease per client, renews them in turn, and prints the report.
 pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
     let load = load_shape(arguments, None, number(arguments, "total"))?;
     let (driver, all) = (driver(arguments)?, SharedSamples::default());
@@ -389,7 +395,7 @@ pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
     print(&report(arguments, &driver, "lease-keepalive", take(&all), took)?)
 }
 
-/// Grants a lease for each client.
+/// Grants one lease per client, with a TTL of `seconds`, and returns their IDs.
 fn grant(driver: &LoadDriver, clients: u32, seconds: u64) -> Result<Vec<i64>, String> {
     let (mut control, mut message) = (driver.control()?, Vec::new());
     put_uint_field(&mut message, 1, seconds);

@@ -51,12 +51,14 @@ impl LeaseLoad {
         }
     }
 
+    /// Appends a LeaseGrant request, and returns its call, tagged with `note`.
     fn grant(&self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         put_uint_field(message, 1, self.ttl_seconds);
         PendingCall { path: path::GRANT, note }
     }
 
-    /// Appends the put of key number `key` with `lease`. `due` determines the value.
+    /// Appends the put of key number `key` with `lease`, and returns its call, tagged with `note`. `due`, the put's
+    /// scheduled time, determines the value.
     fn put_with_lease(
         &self,
         lease: i64,
@@ -71,8 +73,8 @@ impl LeaseLoad {
 }
 
 impl RequestKind for LeaseLoad {
-    /// Picks a key, and puts it with the newest lease if that is not yet attached to `keys_per_lease` keys. Otherwise
-    /// renews the key's own lease if it is kept alive, or grants a new one.
+    /// Picks a key. If the newest lease has fewer than `keys_per_lease` keys, puts the key with it. Otherwise renews
+    /// the key's existing lease (with keepalives on), or else grants a new lease.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         if let (lease, left @ 1..) = self.shared {
@@ -92,6 +94,8 @@ impl RequestKind for LeaseLoad {
         }
     }
 
+    /// Stores a granted lease's ID, forgets an expired lease, or records the put as an event that watchers must
+    /// receive.
     fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
@@ -107,6 +111,8 @@ impl RequestKind for LeaseLoad {
         }
     }
 
+    /// Follows a grant with the put, and a keepalive of an expired lease with a new grant. Otherwise ends the operation
+    /// in slot `note`.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let LeaseRegistration { key, due, lease, step } = *self.calls.get(note);
         match step {
@@ -132,6 +138,7 @@ impl RequestKind for LeaseLoad {
         None
     }
 
+    /// Takes the record of the puts, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }

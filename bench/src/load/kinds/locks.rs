@@ -43,6 +43,7 @@ impl LockLoad {
         LockLoad { put, ttl_seconds, leases: Vec::new(), calls: OperationSlots::default() }
     }
 
+    /// Appends the Lock request of the operation in slot `note`, and returns its call.
     fn lock(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
         let LockOperation { key, lease, .. } = *self.calls.get(note);
         let mut name = Vec::new();
@@ -54,6 +55,7 @@ impl LockLoad {
 }
 
 impl RequestKind for LockLoad {
+    /// Picks a lock and requests it with an unused lease. If no fresh lease is available, requests a lease first.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         // Reuse a lease only if at least half of its TTL remains.
         let oldest = due.saturating_sub(self.ttl_seconds * 500_000_000);
@@ -77,6 +79,7 @@ impl RequestKind for LockLoad {
         PendingCall { path: path::GRANT, note }
     }
 
+    /// Stores the lease ID or the lock owner's key, or records the put or the interval for which the lock was held.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let call = self.calls.get(note);
         match call.step {
@@ -94,6 +97,8 @@ impl RequestKind for LockLoad {
         }
     }
 
+    /// Returns the next call (grant, lock, put, unlock) of the operation in slot `note`; `None` after the unlock or an
+    /// error. A successful operation's lease is kept for reuse.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let call = self.calls.get(note);
         let step = call.step;
@@ -120,6 +125,7 @@ impl RequestKind for LockLoad {
         None
     }
 
+    /// Takes the record of the puts and held locks, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }

@@ -66,21 +66,21 @@ pub struct CallTimes {
 /// One kind of request. An operation is a sequence of one or more calls, and its latency ends at the last
 /// response.
 pub trait RequestKind: Send {
-    /// Begins an operation that is due now, and appends the message of its first call.
+    /// Begins an operation that was scheduled for `due`. Appends the message of its first call, and returns that call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall;
 
-    /// Handles one response message. `note` is the tag from the call's `PendingCall`.
+    /// Handles one response message. `call_tag` is the `note` of the call's `PendingCall`.
     fn on_response(&mut self, _times: CallTimes, _note: u64, _message: &[u8]) {}
 
-    /// Decides what a streaming call does after the messages just received.
+    /// Decides whether a streaming call waits, sends another message or is canceled, after the messages just received.
     fn follow(&mut self, _note: u64) -> CallFollowUp {
         CallFollowUp::Wait
     }
 
-    /// Handles a call's error. Called before [`RequestKind::next`].
+    /// Handles a call's error. Called before [`RequestKind::follow_up_call`].
     fn rejected(&mut self, _note: u64, _rejection: &GrpcError) {}
 
-    /// Called when the call tagged `note` ends, successfully if `is_ok`. Appends the message of the operation's next
+    /// Called when the call with this tag ends, successfully if `is_ok`. Appends the message of the operation's next
     /// call and returns that call, or returns `None` if the operation is complete.
     fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         None
@@ -100,14 +100,14 @@ pub fn for_each_field<'a>(message: &'a [u8], mut handle: impl FnMut(u32, FieldVa
     }
 }
 
-/// How often a field is repeated.
+/// The number of occurrences of field number `wanted` in a protobuf message.
 pub fn count_fields(message: &[u8], wanted: u32) -> u64 {
     let mut count = 0;
     for_each_field(message, |number, _| count += u64::from(number == wanted));
     count
 }
 
-/// The value of a signed field, or 0.
+/// The value of the varint field with number `wanted`, or 0 if it is absent.
 pub fn int_field(message: &[u8], wanted: u32) -> i64 {
     let mut found = 0;
     for_each_field(message, |number, value| {
@@ -118,7 +118,7 @@ pub fn int_field(message: &[u8], wanted: u32) -> i64 {
     found
 }
 
-/// The value of a bytes field, or an empty slice.
+/// The value of the bytes field with number `wanted`, or an empty slice if it is absent.
 pub fn bytes_field(message: &[u8], wanted: u32) -> &[u8] {
     let mut found: &[u8] = &[];
     for_each_field(message, |number, value| {

@@ -53,6 +53,7 @@ impl RangeLoad {
 }
 
 impl RequestKind for RangeLoad {
+    /// Requests a range from a random key, the first page of all keys, or a stream of all keys, according to `reads`.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let (mut key, mut call) = (Vec::new(), PendingCall { path: path::RANGE, note: 0 });
         match self.reads {
@@ -73,6 +74,7 @@ impl RequestKind for RangeLoad {
         call
     }
 
+    /// For a paginated list, stores its revision, the page's last key, and whether more pages follow.
     fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         if self.reads != RangeShape::Pages {
             return;
@@ -92,6 +94,7 @@ impl RequestKind for RangeLoad {
         list.last_key.extend_from_slice(bytes_field(last.unwrap_or_default(), 1));
     }
 
+    /// Requests the next page of the paginated list in slot `note`, if there is one and the last call succeeded.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         if self.reads != RangeShape::Pages {
             return None;

@@ -31,16 +31,19 @@ impl PutLoad {
 }
 
 impl RequestKind for PutLoad {
+    /// Puts the next key. The call's tag is the key's number.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         self.write(number, due, message);
         PendingCall { path: path::PUT, note: number }
     }
 
+    /// Records the acknowledged put. `call_tag` is the key's number.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         self.log.record_put(note, times, revision(message));
     }
 
+    /// Takes the record of acknowledged puts, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }
@@ -65,20 +68,22 @@ pub fn write_get(prefix: &str, number: u64, is_serializable: bool, message: &mut
     put_uint_field(message, 7, u64::from(is_serializable));
 }
 
-/// The mod revision of the key in a range response, and the due time stamped in its value. Both are 0 if the key does
-/// not exist, and the time is also 0 if `run` did not write the value.
+/// The mod revision of the key in a range response, and the put's scheduled time from the start of its value. Both are
+/// 0 if the key does not exist. The time is also 0 unless run number `run` wrote the value.
 pub fn parse_get_response(run: u64, response: &[u8]) -> (i64, Nanos) {
     let kv = bytes_field(response, 2);
     (int_field(kv, 3), stamped_due_time(run, bytes_field(kv, 5)).unwrap_or(0))
 }
 
 impl RequestKind for GetLoad {
+    /// Reads the next key. The call's tag is the key's number.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         write_get(&self.picker.prefix, number, self.is_serializable, message);
         PendingCall { path: path::RANGE, note: number }
     }
 
+    /// Records a linearizable read of a sampled key for the consistency checks. `call_tag` is the key's number.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         // A serializable read may be stale, so it is not checked.
         if !self.is_serializable && self.log.is_sampled(note) {
@@ -87,6 +92,7 @@ impl RequestKind for GetLoad {
         }
     }
 
+    /// Takes the record of observed reads, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }

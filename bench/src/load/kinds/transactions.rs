@@ -18,6 +18,7 @@ pub struct FillLoad {
 }
 
 impl RequestKind for FillLoad {
+    /// Builds one transaction that puts the next `puts` keys.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut put = Vec::new();
         for _ in 0..self.puts {
@@ -47,6 +48,7 @@ impl TxnLoad {
 }
 
 impl RequestKind for TxnLoad {
+    /// Builds one transaction with `gets` reads and `puts` puts, and remembers which keys it puts.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let mut request = Vec::new();
         for _ in 0..self.gets {
@@ -71,6 +73,7 @@ impl RequestKind for TxnLoad {
         PendingCall { path: path::TXN, note: self.written.add(keys) }
     }
 
+    /// Records each of the transaction's puts as acknowledged.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let revision = revision(message);
         for key in self.written.get(note).iter() {
@@ -78,11 +81,13 @@ impl RequestKind for TxnLoad {
         }
     }
 
+    /// Forgets the transaction's keys. Always returns `None`, because a transaction is a single call.
     fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         self.written.remove(note);
         None
     }
 
+    /// Takes the record of acknowledged puts, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }
@@ -113,6 +118,7 @@ impl UpdateLoad {
 }
 
 impl RequestKind for UpdateLoad {
+    /// Picks a key and reads it, to learn the revision that the conditional put will compare.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         write_get(&self.put.picker.prefix, key, false, message);
@@ -121,6 +127,7 @@ impl RequestKind for UpdateLoad {
         PendingCall { path: path::RANGE, note }
     }
 
+    /// Records the read or the successful put. After a conflict, marks the key to be read again.
     fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
         let update = self.updates.get(note);
         if !update.has_read {
@@ -137,6 +144,8 @@ impl RequestKind for UpdateLoad {
         }
     }
 
+    /// Follows a read with the conditional put, and a conflict with another read. Returns `None` once the update in
+    /// slot `note` has succeeded or a call has failed.
     fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let UpdateOperation { key, due, revision, has_read, is_done } = *self.updates.get(note);
         if !is_ok || is_done {
@@ -159,6 +168,7 @@ impl RequestKind for UpdateLoad {
         Some(PendingCall { path: path::TXN, note })
     }
 
+    /// Takes the record of reads and puts, for the final consistency checks.
     fn log(&mut self) -> Option<ObservationLog> {
         self.put.log()
     }

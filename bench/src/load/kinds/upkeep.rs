@@ -11,6 +11,7 @@ use crate::load::keys::{KeyPicker, write_key};
 pub struct ChurnLoad(pub PutLoad);
 
 impl RequestKind for ChurnLoad {
+    /// Builds a transaction that puts the next key if it is absent, and deletes it otherwise.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.0.picker.pick();
         let [mut name, mut compare, mut put, mut delete, mut operation] = [const { Vec::new() }; 5];
@@ -49,12 +50,14 @@ impl CompactLoad {
 }
 
 impl RequestKind for CompactLoad {
+    /// Reads a key, to learn the current revision.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.picker.pick();
         write_get(&self.picker.prefix, key, false, message);
         PendingCall { path: path::RANGE, note: READS }
     }
 
+    /// If a read shows a newer revision, schedules a compaction at the revision of the previous read.
     fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
         // Servers reject a second compaction at the same revision.
         if note == READS && revision(message) > self.seen {
@@ -62,6 +65,7 @@ impl RequestKind for CompactLoad {
         }
     }
 
+    /// Follows the read with the Compact call, if a compaction is scheduled.
     fn next(&mut self, note: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         (note == READS && self.due > 0).then(|| {
             put_int_field(message, 1, std::mem::take(&mut self.due));

@@ -24,9 +24,9 @@ const CREATED_TOGETHER: u64 = 1_000;
 /// The number of runs of puts (enough that some overlap a checkpoint), the puts per run, and the value size.
 const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 
-/// Sends requests one at a time while `work` runs. Returns its result and their latencies in microseconds. With
-/// `every`, requests are due at that interval and are timed from then, and the client thread requests a short time
-/// slice, because its scheduling delay is not the server's.
+/// Sends requests one at a time while `work` runs. Returns the result of `work` and the latencies in microseconds. With
+/// `every`, requests are scheduled at that interval and timed from their scheduled time. The client thread then also
+/// requests a short time slice, so that less of its own scheduling delay counts against the server.
 pub(super) fn calls_during<T>(
     control: &mut ControlConnection,
     requests: &RequestSeries,
@@ -66,7 +66,8 @@ fn p99_during(
     Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
 }
 
-/// The p99 ratio of `requests` while other clients list. With `is_nice`, those clients run at nice 19.
+/// The p99 latency of `requests` while other clients list keys, as a ratio to the p99 without them. With `is_nice`, the
+/// listing clients run at nice 19.
 fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice: bool) -> RowValues {
     // A tenth of the keys, because etcd holds several copies of each response in memory.
     let lists = requests::lists(ListKind::Last(NAMESPACES / 10), subject.keys, 0);
@@ -94,8 +95,8 @@ pub fn get_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_lists(subject, &gets(KeyOrder::Hot), false)
 }
 
-/// The p99 ratios of gets and of puts with and without listing clients. Those run at nice 19, so that the slowdown
-/// comes from the server and not from their CPU use.
+/// For gets and then puts: the p99 while other clients list keys, as a ratio to the p99 without them. The listing
+/// clients run at nice 19, so that the slowdown comes from the server and not from their CPU use.
 pub fn nice_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let get = beside_lists(subject, &gets(KeyOrder::Hot), true)?;
     Ok([get, beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), true)?].concat())
@@ -106,14 +107,14 @@ pub fn snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_snapshot(subject, subject)
 }
 
-/// Like `snapshot`, but a separate, equally large server sends it. This shows how much of the slowdown comes from the
-/// machine and the receiver.
+/// The p99 of puts while a separate, equally large server sends a snapshot, as a ratio to the p99 without that. This
+/// shows how much of a snapshot's slowdown comes from the machine and the receiver.
 pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let cluster = subject.cluster.start_another(&subject.settings.directory)?;
     beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
 }
 
-/// The p99 ratio of puts to `subject` while `sender` sends a snapshot.
+/// The p99 of puts to `subject` while `sender` sends a snapshot, as a ratio to the p99 without one.
 fn beside_snapshot(subject: &ServerUnderTest<'_>, sender: &ServerUnderTest<'_>) -> RowValues {
     let mut control = sender.cluster.control(0)?;
     let receive = || control.call("/etcdserverpb.Maintenance/Snapshot", &[]).map(drop);
@@ -154,7 +155,7 @@ pub fn stalled_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_stalled(subject, 10, false)
 }
 
-/// Like `stalled_watchers`, but each watcher has its own connection.
+/// The p50 of puts to a key whose watchers never read, each on its own connection, as a ratio to the p50 without them.
 pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // The kernel buffers megabytes per socket, so without narrow streams a watcher with its own connection would
     // take long to stall.

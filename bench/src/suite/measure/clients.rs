@@ -61,8 +61,8 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![median(&lone_client_latencies(subject, &gets(KeyOrder::Hot))?)])
 }
 
-/// The median put latency minus that of a raw durable disk write. The two alternate, so that both see the disk in the
-/// same state.
+/// A single client's median put latency minus the median of a raw durable disk write, in microseconds. Puts and writes
+/// alternate, so that both see the disk in the same state.
 pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
@@ -75,7 +75,8 @@ pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![median(&puts) - median(&writes)])
 }
 
-/// Like [`above_disk`], for the server's second client, which the server may assign to another CPU.
+/// The put latency minus a raw durable disk write, for a second client while a first stays connected. The server may
+/// assign the second client to another CPU.
 pub fn second_above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let _first = warm_client(subject, &gets(KeyOrder::Hot))?;
     above_disk(subject)

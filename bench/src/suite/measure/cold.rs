@@ -61,8 +61,8 @@ pub(super) fn fill(subject: &mut ServerUnderTest<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The p50 of a lone client's random gets, of a direct read of one block of the server's files, and of gets of a
-/// hot key. They alternate, so that all see the machine in the same state.
+/// Three median latencies in microseconds: a single client's random gets, a direct read of one block of the server's
+/// files, and gets of a cached key. They alternate, so that all see the machine in the same state.
 pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         let (requests, files) = (gets(subject.random_key_order()), subject.cluster.directory.files());
@@ -107,8 +107,8 @@ fn time_namespace_lists(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64
     Ok(began.elapsed().as_secs_f64() * 1e6)
 }
 
-/// Returns the time of a list, alone and during another client's puts. Then that client's p99: for puts without and
-/// with a concurrent list, and the same for gets.
+/// Measures how a list and another client slow each other. Returns six times in microseconds: the list alone and during
+/// puts, the put p99 without and with a list, and the get p99 without and with a list.
 pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         // Each list reads namespaces that no recent list has brought into memory.
@@ -176,7 +176,7 @@ pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
     })
 }
 
-/// The server's final memory limit.
+/// The server's memory limit in bytes, which has doubled after each OOM kill; NaN if it has none.
 pub fn limit(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.cluster.memory_bytes().map_or(f64::NAN, |bytes| bytes as f64)])
 }

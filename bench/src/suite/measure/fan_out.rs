@@ -64,7 +64,8 @@ impl FanOutClients {
         Ok(())
     }
 
-    /// Like [`FanOutClients::put`], but also returns the latency of the slowest concurrent get, in microseconds.
+    /// Puts the watched key while `reader` sends gets. Returns the time until every watcher's socket is readable, and
+    /// the latency of the slowest get, both in microseconds.
     fn put_during_gets(&mut self, reader: &mut ControlConnection) -> Result<(f64, f64), String> {
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {

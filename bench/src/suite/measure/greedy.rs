@@ -105,9 +105,10 @@ fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs three greedy clients: one lists everything in a loop, one writes continuously, and one opens and closes
-/// watches. Returns the p99 of other clients' gets, keepalives and puts as ratios to those without greedy clients, and
-/// then the lister's keys and the writer's puts per second. The others run until the last list has ended.
+/// Runs three greedy clients: a lister of all keys, a continuous writer, and one that opens and closes watches. Returns
+/// five values: the p99 of ordinary clients' gets, keepalives and puts, each as a ratio to the p99 without greedy
+/// clients, then the lister's keys per second and the writer's puts per second. The ordinary clients run until the last
+/// list has ended.
 pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {

@@ -22,6 +22,7 @@ const CREATED_SINCE: u64 = 1_000;
 const FEW: LoadConcurrency = LoadConcurrency { connections: 4, streams: 1 };
 const ONE: LoadConcurrency = LoadConcurrency { connections: 1, streams: 1 };
 
+/// A load's two row values: microseconds of CPU time per request, and requests per second.
 fn cpu_and_rate(spent: LoadCost) -> Vec<f64> {
     vec![spent.cpu_us(), spent.rate()]
 }
@@ -74,7 +75,7 @@ pub fn go_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     }
 }
 
-/// CPU and rate of puts of existing keys.
+/// The CPU time per put and the throughput, for puts of random existing keys.
 pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject
         .send(&puts(subject.random_key_order(), VALUE_BYTES), MANY, LoadEnd::Count(subject.write_count()))
@@ -91,7 +92,7 @@ pub fn written(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 * 1e3 / spent.requests)])
 }
 
-/// CPU and rate of puts of new keys.
+/// The CPU time per put and the throughput, for puts of new keys.
 pub fn put_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (requests, count) = (puts(KeyOrder::From(subject.keys), VALUE_BYTES), subject.write_count());
     let spent = subject.send(&requests, MANY, LoadEnd::Count(count))?;
@@ -110,7 +111,7 @@ pub fn txn_new(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![spent.used.cpu_seconds * 1e6 / keys as f64])
 }
 
-/// CPU and rate of gets of random keys.
+/// The CPU time per get and the throughput, for gets of random keys.
 pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.send(&gets(subject.random_key_order()), MANY, subject.time_limit()).map(cpu_and_rate)
 }

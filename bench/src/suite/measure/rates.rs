@@ -26,6 +26,7 @@ const COMPACTIONS: u32 = 3;
 /// of its phases.
 const FAR: f64 = 130.0;
 
+/// Sends requests in an open loop at `rate` per second for `time`, and returns their latencies.
 fn at_rate(
     target: &RunTarget,
     requests: &RequestSeries,
@@ -35,6 +36,7 @@ fn at_rate(
     drive::at_rate(target, requests, rate, (rate * time.as_secs_f64()).ceil() as u64)
 }
 
+/// The p50 and p99 latency in microseconds of an open loop at `rate` per second, which lasts twice `--time`.
 fn p50_and_p99(
     target: &RunTarget,
     settings: &SuiteSettings,
@@ -99,7 +101,7 @@ pub fn huge_put(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![spent.cpu_us(), spent.rate()])
 }
 
-/// The number of distinct keys that `long_put` writes, when `--keys` is `keys`.
+/// The number of distinct keys that the load of 5 KB puts with compactions writes, when `--keys` is `keys`.
 pub fn large_keys(keys: u64) -> u64 {
     keys * 3 / 50
 }
@@ -111,7 +113,8 @@ pub fn long_put(target: &RunTarget, settings: &SuiteSettings) -> RowValues {
     Ok([0.99, 0.999, 1.0].map(|part| times.at(part)).to_vec())
 }
 
-/// Like [`long_put`], with periodic compactions.
+/// The p99, p99.9 and maximum latency of 5 KB puts at 1,000 per second, while the server runs `COMPACTIONS` evenly
+/// spaced compactions.
 pub fn beside_compactions(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (target, settings) = (subject.leader()?, subject.settings);
     let (fill, count) = requests::transactions(0..large_keys(settings.keys), LARGE_BYTES);

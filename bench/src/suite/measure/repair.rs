@@ -40,8 +40,8 @@ fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Corrupts a follower's `.records` file, and measures the time until it serves all keys again and the CPU time of all
-/// members until then. A server without such files cannot repair itself, so its member is replaced instead.
+/// Corrupts a follower's `.records` file. Returns the time until the follower serves all keys again, and the CPU time
+/// of all members until then. A server without such files cannot repair itself, so its member is replaced instead.
 pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, KEYS)?;
     let (count, cluster) = (lists(ListKind::Count, subject.keys, 0), &mut subject.cluster);
