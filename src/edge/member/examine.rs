@@ -76,7 +76,8 @@ pub fn examine(
     })
 }
 
-/// Appends a description of the data to `report`, and returns the predicted outcome of startup.
+/// Reads etchd data as startup would, appends a description of it to `report`, and returns the predicted outcome. An
+/// error says why startup would fail.
 fn inspect(
     layout: &DataDirLayout,
     data: &DataDirectory,

@@ -50,14 +50,14 @@ impl<'a> EtcdPeers<'a> {
         EtcdPeers(found)
     }
 
-    /// Describes the requests that one of these peers would apply but etchd rejects, if there are any. `has_users`
-    /// is true if authentication is enabled.
+    /// Older etcd releases apply some requests that etchd rejects, so their data would diverge. Describes those
+    /// requests for these peers, or returns `None` if there are none. `has_users` is true if authentication is enabled.
     fn describe_divergence(&self, has_users: bool) -> Option<String> {
         divergence_warning(&self.0.iter().map(|(_, version)| version.as_str()).collect::<Vec<_>>(), has_users)
     }
 
-    /// Fails if authentication or a NOSPACE alarm is on, and a peer's release then applies requests that etchd
-    /// rejects.
+    /// Fails if authentication or a NOSPACE alarm is on, and a peer runs an etcd release that would then apply requests
+    /// that etchd rejects.
     fn check_divergence(
         &self,
         DivergenceConditions { has_users, has_no_space }: DivergenceConditions,
@@ -75,7 +75,7 @@ impl<'a> EtcdPeers<'a> {
     }
 }
 
-/// True if anything responds at one of the member's peer URLs.
+/// True if any of the member's peer URLs returns an HTTP response, whatever its status.
 pub(crate) fn responds(member: &Member, secure: Option<&PeerTls>) -> bool {
     member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
 }
@@ -104,8 +104,8 @@ pub(crate) fn check_forced_start<'a>(
     })
 }
 
-/// Checks the cluster of the etcd member `own`, whose database has these tables. It fails during a downgrade, if a
-/// peer's release could diverge, or if `--force-new-cluster` would split the cluster.
+/// Checks that etchd may replace the etcd member with the ID `own`, whose database has `tables`. Fails during a
+/// downgrade, if a peer's release could diverge, or if `--force-new-cluster` would split the cluster.
 ///
 /// # Errors
 /// The reason why the member must stay with etcd.

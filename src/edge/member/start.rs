@@ -157,9 +157,9 @@ impl StartError {
         }
     }
 
-    /// Logs the error, with etcd's specific message if there is one and otherwise with its generic one. Scripts
-    /// delete the data after a fatal line. So a preflight error, and any error except corruption if the directory
-    /// `has_data`, gets the non-fatal target [`REJECTION`] and the generic message.
+    /// Logs the error, with etcd's specific message if there is one and otherwise with its generic one. Some scripts
+    /// delete the data after a fatal line, so two cases use the non-fatal target [`REJECTION`] and the generic message:
+    /// preflight errors, and any error except corruption if the directory `has_data`.
     pub fn log(&self, has_data: bool) {
         if has_data && !matches!(self, StartError::Corrupt(_)) || matches!(self, StartError::Preflight { .. })
         {

@@ -109,7 +109,7 @@ pub(crate) fn check_start(config: &ServerConfig) -> Result<(), StartError> {
     first.map_or(Ok(()), |obstacle| Err(obstacle.into()))
 }
 
-/// True if this start drops the other members, or takes over an etcd that has none.
+/// True if the member will have no peers: `--force-new-cluster` drops them, or it takes over a single-member etcd.
 pub(crate) fn is_alone(config: &ServerConfig) -> bool {
     config.cluster.force_new_cluster || import::etcd_member_count(&config.storage.layout) == Some(1)
 }

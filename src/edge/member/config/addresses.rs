@@ -94,7 +94,7 @@ impl AddressConfig {
         }
     }
 
-    /// The address of each peer listener, and whether it uses TLS. `security` has the TLS settings.
+    /// The address of each peer listener, and whether it uses TLS.
     ///
     /// # Errors
     /// Returns an error if a URL has no bindable address, or needs TLS but there is no certificate.

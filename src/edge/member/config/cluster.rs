@@ -98,8 +98,8 @@ fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeo
     }
 }
 
-/// The initial cluster from the flags. With a discovery `source`, that is an error until discovery has run, and the
-/// second value has the discovery settings.
+/// The initial cluster from the flags, and the discovery settings. If there is a discovery `source`, the first value is
+/// an error, because the members are not known yet.
 fn initial_members(
     options: &FlagOptions,
     name: &str,
@@ -200,7 +200,7 @@ impl BootstrapConfig {
         })
     }
 
-    /// The entry of this member.
+    /// This member's entry in `members`.
     pub fn own(&self) -> &Member {
         let own = self.members.iter().find(|member| member.id == self.member_id);
         own.expect("the initial cluster was checked to name this member")
@@ -231,7 +231,8 @@ fn format_initial_cluster(members: &BTreeMap<String, Vec<Url>>) -> String {
     pairs.join(",")
 }
 
-/// Checks that the advertised URLs match those in the initial cluster, literally or after resolving host names.
+/// Checks that the `advertised` URLs match those `listed` for this member in the initial cluster, literally or after
+/// resolving host names.
 fn check_advertised_urls(
     name: &str,
     advertised: &[Url],

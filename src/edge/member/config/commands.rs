@@ -618,8 +618,8 @@ pub fn find(name: &str) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name == name)
 }
 
-/// The help text for the flag `word` of a subcommand: `help` or, if that is empty, the help and the default of the
-/// server flag with the same name.
+/// The help text for a subcommand's flag, spelled `word`. Returns `help` unless that is empty, in which case the server
+/// flag of the same name supplies the text and the default.
 pub fn meaning(word: &str, help: &str) -> String {
     match flags::find(word.trim_start_matches("--")) {
         Some(flag) if help.is_empty() => format!("{} The default is '{}'.", flag.help, flag.default),

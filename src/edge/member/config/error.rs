@@ -30,7 +30,7 @@ pub(super) struct ConfigFindings {
 }
 
 impl ConfigFindings {
-    /// Adds an error.
+    /// Records a configuration error. Validation continues, so that all errors are reported together.
     pub(crate) fn reject(&mut self, text: impl Into<String>) {
         self.errors.push(ConfigError(text.into()));
     }

@@ -186,7 +186,8 @@ fn flag_at(place: &str, name: &str) -> Option<&'static Flag> {
     Some(flags::find(flag).unwrap_or_else(|| unreachable!("--{flag} is in the table")))
 }
 
-/// The flags that an unknown key may have meant, if it is in the wrong map or has one typo.
+/// The flags that the operator may have meant by the unknown key `name` in the map at path `place`, allowing for the
+/// wrong map and for one typo.
 fn meant_flags(place: &str, name: &str) -> Vec<&'static Flag> {
     let name = name.replace('_', "-");
     let is_near = |known: &str| strsim::osa_distance(known, &name) <= 1;

@@ -183,12 +183,13 @@ pub const STAGES: [&str; 2] = [ALPHA, BETA];
 const ALPHA: &str = "AllAlpha";
 const BETA: &str = "AllBeta";
 
+/// Builds an entry of the feature gate table.
 const fn gate(name: &'static str, default: bool, stage: &'static str, class: FlagSupport) -> FeatureGate {
     FeatureGate { name, default, stage, class }
 }
 
 impl FeatureGate {
-    /// The name of the stage, as metrics show it.
+    /// The gate's maturity stage, `ALPHA` or `BETA`, as metrics show it.
     pub fn stage_name(&self) -> &'static str {
         if self.stage == ALPHA { "ALPHA" } else { "BETA" }
     }
@@ -209,6 +210,7 @@ pub const GATES: &[FeatureGate] = &[
 
 const NONE: &[&str] = &[];
 
+/// Builds an entry of the flag table.
 const fn row(
     group: HelpGroup,
     class: FlagSupport,
@@ -231,6 +233,7 @@ const fn works(
     row(group, FlagSupport::Works, name, kind, default, help)
 }
 
+/// The table row of a flag that etchd accepts, but that has no effect.
 const fn ignored(
     group: HelpGroup,
     name: &'static str,
@@ -255,6 +258,7 @@ macro_rules! alias {
     };
 }
 
+/// The table row of an obsolete flag, which accepts any value and has no effect.
 const fn legacy(name: &'static str) -> Flag {
     row(HelpGroup::Deprecated, FlagSupport::Legacy, name, FlagKind::Bool, "false", "Obsolete and ignored.")
 }

@@ -40,7 +40,7 @@ fn default_address() -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The first address of a host name.
+/// Resolves a host name and returns its first address, or `None` if the lookup fails.
 pub fn first_address(name: &str) -> Option<IpAddr> {
     Some((name, 0).to_socket_addrs().ok()?.next()?.ip())
 }

@@ -6,7 +6,7 @@
 use super::options::FlagOptions;
 use super::security::list;
 
-/// True if the value of this flag in `ignored` would protect the member better than `effective` does.
+/// True if the value of the flag `name` in `ignored` is more secure than the `effective` settings.
 pub(super) fn is_stricter(name: &str, ignored: &FlagOptions, effective: &FlagOptions) -> bool {
     let has_tls =
         |options: &FlagOptions, flag: &str| options.urls(flag).iter().any(|url| url.scheme.is_secure());

@@ -93,7 +93,7 @@ impl ServerConfig {
         }
     }
 
-    /// Validates the options, individually and in combination.
+    /// Validates the options, individually and in combination. Returns the configuration and the notices to log.
     ///
     /// # Errors
     ///

@@ -211,7 +211,8 @@ impl FlagOptions {
         GATES.iter().zip(gates).any(|(gate, is_on)| gate.name == name && is_on)
     }
 
-    /// True if the feature gate `gate` is on, or the boolean flag `former` that it replaced in etcd 3.6.
+    /// True if the feature gate `gate` is on, or if the boolean flag `former`, which the gate replaced in etcd 3.6, is
+    /// true.
     pub fn is_on(&self, gate: &str, former: &str) -> bool {
         self.gate(gate) || self.bool(former)
     }
@@ -398,7 +399,7 @@ const BESIDE_FILE: [&str; 6] = [
 
 /// Copies the [`BESIDE_FILE`] flags from the arguments or the environment to the file's `settings`, unless the file
 /// sets them. Other flags are ignored, as in etcd, with a warning only for etchd's own. Returns errors for invalid
-/// values, and for ignored ones that are stricter than the file.
+/// values, and for ignored values that are more secure than the file's. `variable` looks up an environment variable.
 fn merge_flags_beside_file<'a>(
     settings: &mut FlagOptions,
     arguments: &FlagOptions,
@@ -434,7 +435,7 @@ fn merge_flags_beside_file<'a>(
     errors
 }
 
-/// True if this ignored value of a flag would protect the member better than `effective` does.
+/// True if `value`, an ignored setting of `flag`, is more secure than the `effective` settings.
 fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
     let alone = FlagOptions { set: BTreeMap::from([(flag.name, value)]), from_file: false };
     ignored::is_stricter(flag.name, &alone, effective)
@@ -675,7 +676,8 @@ fn equals_any(flag: &Flag, value: &FlagValue, texts: &[&str]) -> bool {
     texts.iter().any(|text| read(flag, text).is_ok_and(|other| other == *value))
 }
 
-/// Checks the feature gates, and collects those that were changed but have no effect.
+/// Adds invalid combinations of feature gates to `errors`, and changed gates that have no effect to `ignored`. `gates`
+/// has the state of each gate, in the order of `GATES`.
 fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec<String>) {
     let is_on = |name: &str| GATES.iter().zip(gates).any(|(gate, on)| gate.name == name && *on);
     if is_on("LeaseCheckpointPersist") && !is_on("LeaseCheckpoint") {
@@ -692,7 +694,7 @@ fn check_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec
     }
 }
 
-/// The error that etcd gives for this value of a flag that etchd ignores, if any.
+/// Validates the value of a flag that etchd ignores. Returns etcd's error if etcd would reject the value.
 fn error_for_ignored(flag: &Flag, value: &FlagValue) -> Option<String> {
     match (flag.name, value) {
         ("discovery-fallback", FlagValue::Text(word)) if word == "proxy" => Some(
@@ -761,8 +763,8 @@ fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {
     })
 }
 
-/// Parses `A=true,B=false`. Other gates keep their defaults. The value of a gate takes precedence over that
-/// of its stage.
+/// Parses `A=true,B=false` into the state of each gate, in the order of `GATES`. A gate that is not named takes the
+/// value given for its stage (`AllAlpha` or `AllBeta`), or else its default.
 fn read_gates(text: &str) -> Result<Vec<bool>, ValueError> {
     let mut gates = BTreeMap::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {

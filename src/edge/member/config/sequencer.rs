@@ -108,7 +108,7 @@ impl SequencerSettings {
         }
     }
 
-    /// Applies these settings to Raft's configuration.
+    /// Returns the Raft configuration `standard` with these settings applied.
     pub fn raft(&self, standard: raft::RaftConfig) -> raft::RaftConfig {
         let ticks = self.election.as_millis() / self.heartbeat.as_millis().max(1);
         raft::RaftConfig {
@@ -120,7 +120,7 @@ impl SequencerSettings {
         }
     }
 
-    /// Applies these settings to the node's configuration.
+    /// Returns the node configuration `standard` with these settings applied.
     pub fn node(&self, standard: node::NodeConfig) -> node::NodeConfig {
         let SequencerSettings {
             heartbeat,
@@ -205,7 +205,7 @@ fn lease_ttl_seconds_min(heartbeat_ms: u64, election_ms: u64) -> i64 {
     i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
-/// The quota in bytes. A flag of zero stands for the default, and a negative one for no limit.
+/// Reads `--quota-backend-bytes`. Zero selects the default. A negative value means no limit, and returns `None`.
 fn quota(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> Option<u64> {
     let quota = match u64::try_from(options.int("quota-backend-bytes")).ok()? {
         0 => QUOTA_BYTES_DEFAULT,
@@ -268,8 +268,8 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
     })
 }
 
-/// The staleness limit, or `None` without `--learner-serves`. 0 becomes `Duration::MAX`. Rejects a limit that is
-/// too low, and the combination with `--shadow`.
+/// How stale a learner's data may be while it serves clients (`--learner-max-age`), or `None` without
+/// `--learner-serves`. 0 becomes `Duration::MAX`. Rejects a limit that is too low, and use with `--shadow`.
 fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<Duration> {
     /// With a lower limit, the learner would spend all its time checking that it is up to date.
     const LEAST: Duration = Duration::from_millis(100);
@@ -285,8 +285,8 @@ fn learner_age_max(options: &FlagOptions, found: &mut ConfigFindings) -> Option<
     options.bool("learner-serves").then_some(limit)
 }
 
-/// A shadow's comparison delay and interval, or `None` without `--shadow`. Rejects the flags that would make it a
-/// voter.
+/// With `--shadow`, the member is a learner that compares its data with the cluster's. Returns the delay and the
+/// interval of those comparisons, or `None` without the flag. Rejects the flags that would make it a voter.
 fn shadow(options: &FlagOptions, found: &mut ConfigFindings) -> Option<(Duration, Duration)> {
     if !options.bool("shadow") {
         return None;
@@ -307,6 +307,7 @@ fn shadow(options: &FlagOptions, found: &mut ConfigFindings) -> Option<(Duration
     Some((delay, options.positive_duration("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
 }
 
+/// Reads the flags that schedule hash comparisons between members: at startup, periodically, and after compactions.
 fn corruption_checks(options: &FlagOptions, found: &mut ConfigFindings) -> CorruptionChecks {
     let interval = options.positive_duration("compact-hash-check-time");
     if interval.is_none() {

@@ -58,7 +58,7 @@ impl StorageConfig {
         }
     }
 
-    /// The configuration of the data directory.
+    /// The options for opening the data directory: its paths and the fsync policy.
     pub fn disk(&self) -> DiskOptions {
         let syncs = if self.no_fsync { SyncPolicy::Off } else { SyncPolicy::On };
         let DataDirLayout { data_dir, wal_dir, .. } = self.layout.clone();

@@ -20,8 +20,8 @@ const DESCRIPTORS_PER_SHARD: u64 = 2;
 /// One core's receive buffers take at most the memory limit divided by this.
 const RECEIVE_BUFFERS_PART: u64 = 128;
 
-/// The maximum number of receive buffers per core, a power of two, for a memory limit in bytes. One event loop
-/// iteration can fill and copy them all before the memory policy sees a message, so they must fit in its reserves.
+/// The maximum number of receive buffers per core, a power of two, for a memory limit in bytes. The buffers get only a
+/// small part of the limit, because one event loop iteration can fill and copy them all before any memory check.
 pub fn receive_buffers_max(memory_limit: u64) -> u16 {
     let fitting = memory_limit / RECEIVE_BUFFERS_PART / RECEIVE_BUFFER_BYTES as u64;
     1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
@@ -84,7 +84,8 @@ impl ThreadConfig {
         1 << part.max(RECEIVE_BUFFERS_MIN).ilog2()
     }
 
-    /// The file descriptors of the shards beyond the default number, which etcd's reserve does not cover.
+    /// The number of file descriptors needed by the shards beyond `DEFAULT_SHARDS_MAX`. They come on top of the
+    /// descriptors that etcd reserves for internal use.
     pub fn extra_descriptors(&self) -> u64 {
         self.shards.saturating_sub(DEFAULT_SHARDS_MAX) as u64 * DESCRIPTORS_PER_SHARD
     }

@@ -15,10 +15,12 @@ impl From<UrlError> for ValueError {
 }
 
 impl ValueError {
+    /// The error for malformed text, in Go's wording.
     fn syntax() -> ValueError {
         ValueError("parse error".to_owned())
     }
 
+    /// The error for a number that is out of range, in Go's wording.
     fn range() -> ValueError {
         ValueError("value out of range".to_owned())
     }

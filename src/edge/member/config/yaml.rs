@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 100;
 /// exhaust memory.
 const COPIES_MAX: usize = 100_000;
 
-/// The size of a scalar or key: one unit, plus one per 64 bytes.
+/// The cost of a scalar or key towards `COPIES_MAX`: one unit, plus one per 64 bytes.
 fn size_of(text: &str) -> usize {
     1 + text.len() / 64
 }
@@ -235,6 +235,7 @@ impl YamlLoader {
         }
     }
 
+    /// Begins a nested sequence or mapping. Fails if it is too deep, or is used as a key.
     fn open_collection(&mut self, items: CollectionItems, anchor: Option<String>) -> Result<(), String> {
         if self.open.len() == DEPTH_MAX {
             return Err(format!("exceeded max depth of {DEPTH_MAX}"));
@@ -259,6 +260,7 @@ impl YamlLoader {
         matches!(self.open.last(), Some(OpenCollection { items: CollectionItems::Mapping(_, None), .. }))
     }
 
+    /// Sets the key for the next value of the innermost open mapping.
     fn set_key(&mut self, new: MappingKey) {
         if let Some(OpenCollection { items: CollectionItems::Mapping(_, key), size, .. }) =
             self.open.last_mut()

@@ -17,7 +17,7 @@ use crate::start::StartError;
 use etchd_consensus::cluster::records::{self, SERVICES, record_name};
 use etchd_consensus::cluster::urls::{self, Url};
 
-/// Finds the members.
+/// Discovers the initial members through a discovery service or SRV records, and returns the cluster to bootstrap.
 ///
 /// # Errors
 /// No members are known, or this one is not among them.
@@ -75,7 +75,7 @@ fn members_from_srv_records(own: &BootstrapConfig, domain: &str, suffix: &str) -
     Ok(members.join(","))
 }
 
-/// The address of a host. If it has several, the first IPv4 address is used, as in Go.
+/// Resolves `host` and returns `IP:port`. If it has several addresses, the first IPv4 address is used, as in Go.
 fn address_of(host: &str, port: &str) -> Result<String, String> {
     let no_host = || format!("lookup {host}: no such host");
     let port = port.parse::<u16>().map_err(|_| format!("address {host}:{port}: invalid port"))?;

@@ -69,6 +69,7 @@ fn rejected(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }
 
+/// The startup error for a missing or invalid cluster size key in the discovery service.
 fn size_error(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
     let why = match error {
         SizeError::Missing => "discovery: size key not found",

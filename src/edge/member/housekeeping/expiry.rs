@@ -29,14 +29,15 @@ pub(super) struct CopyExpiry {
     pub(super) compacted: Revision,
 }
 
-/// The Unix time in seconds at `later` from now.
+/// The current Unix time plus `later`, in seconds.
 fn unix_seconds_after(later: Duration) -> i64 {
     i64::try_from((Clock.unix_time() + later).as_secs()).unwrap_or(i64::MAX)
 }
 
 impl CopyExpiry {
-    /// Loads the expiry of the old copies from its note file. Without that file, it records that they expire in a
-    /// week, once compaction has reached `revision`. Returns `None`, and removes the file, if there is no copy.
+    /// Loads the old copies' expiry from the file that records it. If that file is missing, creates it: the copies then
+    /// expire in a week, provided that compaction has reached `revision`. Returns `None`, and removes the file, if
+    /// there are no copies.
     pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
         let note = NoteKind::Expiry.file(&layout.data_dir);
@@ -55,7 +56,7 @@ impl CopyExpiry {
         Some(expiry)
     }
 
-    /// Writes the revision and the due time to the note file. A failure is only logged.
+    /// Persists the revision and the due time in the data directory. A failure is only logged.
     fn record(&self) {
         let note = NoteKind::Expiry.file(&self.layout.data_dir);
         if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
@@ -63,8 +64,8 @@ impl CopyExpiry {
         }
     }
 
-    /// Handles a defragmentation: the copies become due now if compaction has reached their revision. This is
-    /// persisted, so that the next startup finishes an interrupted deletion.
+    /// Called on a defragmentation: makes the copies due for deletion now, if compaction has reached their revision.
+    /// This is persisted, so that the next startup finishes an interrupted deletion.
     pub(super) fn defragment(&mut self) {
         if self.compacted >= self.revision {
             self.due = 0;
@@ -72,11 +73,12 @@ impl CopyExpiry {
         }
     }
 
+    /// True if the copies may be deleted: compaction has reached their revision, and their due time has come.
     pub(super) fn is_due(&self) -> bool {
         self.compacted >= self.revision && unix_seconds_after(Duration::ZERO) >= self.due
     }
 
-    /// Deletes all old copies. One that can't be deleted, or has v2 keys that must be kept, only causes a warning.
+    /// Deletes all old copies. A copy that can't be deleted, or has v2 keys that must be kept, only causes a warning.
     pub(super) fn delete(self) {
         for copy in OldCopy::find(&self.layout) {
             let directory = copy.path.display();
@@ -92,7 +94,8 @@ impl CopyExpiry {
         }
     }
 
-    /// Deletes one copy. If it was never checked for v2 keys, it must have none, unless they may be dropped.
+    /// Deletes one copy. Fails if the takeover never checked it for v2 keys and it has some, unless `--v2-deprecation`
+    /// allows dropping them.
     fn delete_copy(&self, copy: &OldCopy) -> Result<(), String> {
         let Some(member) = &copy.unchecked else { return copy.delete().map_err(|error| error.to_string()) };
         // Earlier releases left etcd's WAL in a separate WAL directory. It belongs to the last takeover.

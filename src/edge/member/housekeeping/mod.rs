@@ -74,8 +74,8 @@ impl Housekeeping {
         housekeeping
     }
 
-    /// Passes an event to the thread, and starts that if necessary. Without old copies, a compaction or a
-    /// defragmentation does not start it.
+    /// Passes an event to the housekeeping thread, starting the thread if necessary. Compactions and defragmentations
+    /// start it only if there are old copies of the data.
     pub(crate) fn handle(&mut self, event: MemberEvent) {
         let is_needed = |worker: &mut HousekeepingWorker| {
             worker.expiry.is_some()
@@ -118,7 +118,7 @@ impl HousekeepingWorker {
     }
 }
 
-/// Parses a note of two numbers.
+/// Parses two numbers separated by a space.
 fn parse_two_numbers<T: std::str::FromStr>(text: &str) -> Option<(T, T)> {
     let (first, second) = text.trim_end().split_once(' ')?;
     Some((first.parse().ok()?, second.parse().ok()?))

@@ -17,12 +17,13 @@ pub(crate) struct QuotaNote {
     of_flag: u64,
 }
 
-/// The previous run's quota flag and effective quota. Without a note file, both are the default.
+/// The previous run's quota flag and effective quota, in bytes. If `file` is missing or invalid, both are the default.
 fn read(file: &NoteFile) -> (u64, u64) {
     let found = file.read().ok().flatten().and_then(|text| parse_two_numbers(&text));
     found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
 }
 
+/// Converts a recorded quota in bytes to an `Option`, where `None` means unlimited.
 fn decode_quota(bytes: u64) -> Option<u64> {
     Some(bytes).filter(|bytes| *bytes != UNLIMITED)
 }

@@ -33,12 +33,13 @@ impl SnapshotInstaller {
         SnapshotInstaller { data: data.share(), outputs }
     }
 
+    /// The data directory's files, with writes rate-limited by `throttle`.
     fn files(&self, throttle: &JobThrottle) -> LockedFiles<'_> {
         LockedFiles { data: &self.data, throttle: throttle.clone() }
     }
 
-    /// Writes the database as a checkpoint in the directory for received snapshots, and frees it as it is read.
-    /// Returns the converted state if it fits in memory beside the old one.
+    /// Converts the received etcd database to a checkpoint in the directory for received snapshots, freeing the
+    /// database as it is read. Also returns the new state if it fits in memory beside the old state.
     fn convert_and_load(
         &self,
         database: TransientDatabase,
@@ -82,6 +83,8 @@ impl SnapshotInstaller {
 }
 
 impl SnapshotInstall for SnapshotInstaller {
+    /// Validates a received etcd database against `mark`, the text of its install marker. Its records are checked only
+    /// if there is enough free memory.
     fn check(&self, database: &[u8], mark: &str) -> io::Result<()> {
         let mark = checked_mark(database, mark)?;
         // The old state may fill the memory until Raft has accepted the snapshot.
@@ -91,6 +94,7 @@ impl SnapshotInstall for SnapshotInstaller {
         Ok(())
     }
 
+    /// Converts a received etcd database to a checkpoint. Stores the new state in `outputs` if it fits in memory.
     fn convert(&self, database: TransientDatabase, mark: &str, throttle: &JobThrottle) -> io::Result<()> {
         let mark = checked_mark(database.bytes(), mark)?;
         let state = self.convert_and_load(database, mark, throttle)?;
@@ -98,11 +102,14 @@ impl SnapshotInstall for SnapshotInstaller {
         Ok(())
     }
 
+    /// Frees the state that `convert` loaded, for a snapshot that will not be installed.
     fn discard(&self) {
         let state = self.outputs.lock().state.take();
         drop(state);
     }
 
+    /// Commits to a snapshot that Raft has accepted: writes its install marker, and replaces the WAL. Stores the new
+    /// WAL writer in `outputs`.
     fn accept(&self, mark: &str) -> io::Result<()> {
         let writer = accept_received(&self.files(&JobThrottle::default()), parse(mark)?)?;
         self.outputs.lock().wal = Some(writer);
@@ -145,7 +152,7 @@ fn parse(mark: &str) -> io::Result<InstallMark> {
     InstallMark::parse(mark).ok_or_else(|| io::Error::other("its member list is invalid"))
 }
 
-/// Parses the marker, and checks that the database belongs to it.
+/// Parses the text of a snapshot's install marker. Fails if the database is ahead of the marker's Raft index.
 fn checked_mark(database: &[u8], mark: &str) -> io::Result<InstallMark> {
     let source = EtcdSource::of_database(database).map_err(|error| io::Error::other(error.to_string()))?;
     let mark = parse(mark)?;

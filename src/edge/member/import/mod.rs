@@ -130,6 +130,7 @@ impl ImportFailure {
         ImportFailure { what: what.to_string(), advice: advice.to_owned(), is_corrupt_snapshot: false }
     }
 
+    /// The failure for a corrupt snapshot from a peer, which self-repair can overcome.
     fn corrupt_snapshot(what: impl fmt::Display) -> ImportFailure {
         let advice = "Remove this member from the cluster, delete its data directory, and add it again.";
         ImportFailure { is_corrupt_snapshot: true, ..ImportFailure::new(what, advice) }
@@ -142,12 +143,13 @@ impl From<ImportFailure> for StartError {
     }
 }
 
-/// Returns a closure that wraps an I/O error with the attempted action and its path.
+/// Returns a `map_err` closure that turns an I/O error into "cannot `doing` `path`", with advice.
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ImportFailure {
     let path = path.to_owned();
     move |error| ImportFailure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
 }
 
+/// Wraps a data directory error, without advice.
 fn disk_failed(error: DiskError) -> ImportFailure {
     ImportFailure::new(error, "")
 }
@@ -244,6 +246,7 @@ fn begin_import<'a>(
     EtcdImport::new(source, options).map_err(rejected(&request.source))
 }
 
+/// Fails if the source has etcd v2 keys, unless `drops_v2_keys` allows losing them.
 fn check_v2_keys(source: &EtcdSource<'_>, drops_v2_keys: bool) -> Result<(), ImportFailure> {
     if source.has_v2_keys && !drops_v2_keys {
         return Err(ImportFailure::new(

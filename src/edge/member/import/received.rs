@@ -84,7 +84,7 @@ pub fn has_pending_snapshot(config: &ServerConfig) -> bool {
     matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
 }
 
-/// Reads the marker of an accepted snapshot. `None` if there is none.
+/// Reads the marker file that says Raft has accepted a received snapshot. `None` if there is no such file.
 fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFailure> {
     let directory = received.directory();
     let cannot_read = |error| {
@@ -99,7 +99,7 @@ fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFail
     InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
 }
 
-/// Begins to convert a received database.
+/// Begins to convert a received etcd database to an etchd checkpoint. `pages` allocates the converted records.
 pub(super) fn begin_snapshot_import(
     database: &[u8],
     mark: InstallMark,
@@ -108,7 +108,7 @@ pub(super) fn begin_snapshot_import(
     mark.import(EtcdSource::of_database(database).map_err(corrupt)?, pages).map_err(corrupt)
 }
 
-/// Reads all records of a received database.
+/// Validates a received database by converting all its records and discarding the result.
 pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), ImportFailure> {
     let mut import = begin_snapshot_import(database, mark, system::PAGES)?;
     while import.next_segment().map_err(corrupt)?.is_some() {}
@@ -140,6 +140,7 @@ pub(super) struct LockedFiles<'a> {
 }
 
 impl LockedFiles<'_> {
+    /// The directory for snapshots received from peers.
     fn received(&self) -> &ReceivedFiles {
         self.data.received()
     }
@@ -186,19 +187,23 @@ impl LockedFiles<'_> {
 impl StateReplacer for LockedFiles<'_> {
     type Error = ImportFailure;
 
+    /// Reads the marker file that says Raft has accepted a received snapshot, if there is one.
     fn mark(&self) -> Result<Option<InstallMark>, ImportFailure> {
         read_mark(self.received())
     }
 
+    /// Writes the marker file, which commits the member to installing the snapshot.
     fn write_mark(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         let received = self.received();
         received.set_mark(&mark.to_string()).map_err(failed("write the marker file in", received.directory()))
     }
 
+    /// Makes the marker file's directory entry durable.
     fn sync_mark(&self) -> Result<(), ImportFailure> {
         sync_directory(self.received().directory()).map_err(failed("sync", self.received().directory()))
     }
 
+    /// Replaces the WAL by an empty one that follows the snapshot at `position`.
     fn reset_wal(
         &self,
         mark: &InstallMark,
@@ -208,6 +213,8 @@ impl StateReplacer for LockedFiles<'_> {
             .map_err(disk_failed)
     }
 
+    /// Converts the received etcd database to a checkpoint, resuming an interrupted conversion, and then deletes the
+    /// database. May first delete the member's old records to free disk space.
     fn convert(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         let path = self.received().database();
         with_import(self.received(), mark.clone(), |mut import| {
@@ -222,10 +229,13 @@ impl StateReplacer for LockedFiles<'_> {
         self.received().discard_database().map_err(failed("remove", &path))
     }
 
+    /// The term and index of the converted checkpoint, or `None` if it has no manifest.
     fn converted(&self) -> Result<Option<(Term, LogIndex)>, ImportFailure> {
         steps::position(&self.open_converted()?).map_err(step_failed(self.received().directory()))
     }
 
+    /// Moves the converted checkpoint into the place of the member's own, and records whether its member list is
+    /// reliable.
     fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         // Without the Raft message, the members come from the database, where etcd 3.5 can list voters as
         // learners.
@@ -240,10 +250,12 @@ impl StateReplacer for LockedFiles<'_> {
         Ok(())
     }
 
+    /// Removes the marker file, which ends the install.
     fn unmark(&self) -> Result<(), ImportFailure> {
         self.received().unmark().map_err(failed("remove the marker file in", self.received().directory()))
     }
 
+    /// Deletes what is left of the received snapshot.
     fn clear(&self) -> Result<(), ImportFailure> {
         self.received().clear().map_err(failed("remove", self.received().directory()))
     }

@@ -161,8 +161,8 @@ fn snapshot_index_of(name: &str) -> Option<u64> {
     hex16(term).and(hex16(index))
 }
 
-/// Returns the WAL segments that may have entries after the index `oldest`. Fails if there are none, with advice
-/// that depends on whether the database is a snapshot.
+/// Returns the segments in the WAL directory `log` that may have entries after the index `oldest`. Fails if there are
+/// none, with advice that depends on whether the database is a snapshot.
 fn required_wal_segments(
     database: &Path,
     log: &Path,
@@ -210,6 +210,7 @@ fn names(path: &Path) -> Result<Vec<String>, ImportFailure> {
     Ok(names)
 }
 
+/// Memory-maps a file for reading.
 fn map(path: &Path) -> Result<MappedFile, ImportFailure> {
     let map = || MappedFile::new(File::open(path)?.as_fd());
     map().map_err(failed("read", path))

@@ -165,6 +165,7 @@ pub fn write_segments<S: CheckpointFiles>(
     }
 }
 
+/// A write batch that consists of one file with these contents.
 fn single_file_batch(name: FileName, bytes: Vec<u8>) -> SyncBatch {
     vec![(name, FileContent::Encoded(Box::new(|| bytes)))]
 }
@@ -182,7 +183,8 @@ pub fn load<S: RecoveryDirectory>(
     recovery::read_checkpoint(store, MANIFEST, hash_seed, fits)
 }
 
-/// Like [`load`], from the segments that are still in memory. Their pages have to be `S::PAGES`.
+/// Like [`load`], but from `images`, the record segments that are still in memory. They must have been allocated from
+/// `S::PAGES`.
 ///
 /// # Errors
 /// A segment is invalid.
@@ -203,7 +205,8 @@ pub fn write_checkpoint<S: CheckpointFiles>(store: &S, imported: &ImportedState)
     write_manifest(store, &imported.manifest)
 }
 
-/// Creates the WAL, which together with the checkpoint makes the directory a member's. `salt` is random.
+/// Creates the WAL, with any entries that are newer than the imported checkpoint. A member needs both to start. `salt`
+/// is random.
 ///
 /// # Errors
 /// The store failed.
@@ -219,7 +222,7 @@ pub fn create_log<S: ImportStore>(
     Ok(FillSummary { identity, revision, leases, entries: entries.len() })
 }
 
-/// The position of a converted snapshot, if the store has its manifest.
+/// The term and index that a converted snapshot has applied, or `None` if the store has no manifest.
 ///
 /// # Errors
 /// The store failed, or the manifest is corrupt.

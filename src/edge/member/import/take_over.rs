@@ -46,7 +46,8 @@ fn staged(data_dir: &Path) -> PathBuf {
     home(data_dir).join(UNFINISHED_TAKEOVER).join(OWN)
 }
 
-/// True if etcd's database has been moved away, but the imported data has not been renamed into place.
+/// True if a takeover stopped midway: etcd's database has been moved away, but the imported data has not been renamed
+/// into place.
 pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
     staged(data_dir).exists() && !has_database_of_etcd(data_dir)
 }
@@ -302,8 +303,8 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
     Some(ImportFailure::new(what, &advice))
 }
 
-/// Detects signs that a directory without etchd data has lost it: a placeholder, or a WAL without a database.
-/// Returns the error that keeps it from becoming a new member.
+/// For a directory without etchd data, looks for signs that data was lost: the placeholder that etchd leaves at
+/// `member/snap/db`, or a WAL without a database. Returns the error that prevents starting as a new member.
 fn detect_missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     if has_placeholder(data_dir) {

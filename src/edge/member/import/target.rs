@@ -69,7 +69,7 @@ impl ImportTarget {
         }
     }
 
-    /// Checks that the data directory is unused.
+    /// Returns the target for an import into `data_dir`. Fails if that directory is already in use.
     pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<ImportTarget, ImportFailure> {
         if data_dir.exists()
             && let Some(found) = used_entry(data_dir, wal_dir.as_deref())?
@@ -117,7 +117,8 @@ impl ImportTarget {
         filled
     }
 
-    /// Writes the records, the WAL, the checkpoint and the note files, and renames the data into place.
+    /// Writes the records, the WAL, the checkpoint and the marker files to `data`, the locked staging directory, and
+    /// renames the data into place. Returns a description of the result.
     fn fill_locked(
         &self,
         import: EtcdImport<'_>,
@@ -230,8 +231,8 @@ impl ImportTarget {
     }
 }
 
-/// Returns an entry that shows that a directory is in use. It ignores leftovers of an earlier import or a deleted
-/// `member`, `lost+found`, the WAL directory, and the links and mount points of etcd's layout.
+/// Returns a file or directory whose presence means that `directory` is in use. Ignores leftovers of an earlier import
+/// or a deleted `member`, `lost+found`, the WAL directory, and the links and mount points of etcd's layout.
 fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, ImportFailure> {
     for entry in fs::read_dir(directory).map_err(failed("list", directory))?.flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());

@@ -27,7 +27,7 @@ pub(super) struct ImportWriter<'a> {
 }
 
 impl ImportWriter<'_> {
-    /// A writer without a rate limit, for a process that has no WAL writes that it could delay.
+    /// A writer without a rate limit, for use when no WAL is being written, so that nothing competes for the disk.
     pub(super) fn unthrottled(data: &DataDirectory) -> ImportWriter<'_> {
         ImportWriter { data, throttle: JobThrottle::default() }
     }
@@ -45,6 +45,7 @@ impl CheckpointFiles for ImportWriter<'_> {
         self.data.files().rename(source, target).map_err(self.data.wrap_file_error("rename", source))
     }
 
+    /// Fsyncs the checkpoint directory, which makes its entries durable.
     fn sync_names(&self) -> Result<(), DiskError> {
         let (files, action) = (self.data.files(), "sync");
         let path = files.path().to_owned();
@@ -77,8 +78,9 @@ pub(super) enum SegmentPolicy {
     Kept,
 }
 
-/// Reads all records of `source` while another thread writes them, and reports the progress. `release` gets
-/// [`EtcdImport::consumed`] after each segment. `finish` gets the kept segments while the last ones are written.
+/// Converts all records of `import` into segments while another thread writes them, and shows the progress. `source` is
+/// the path for error messages. After each segment, `release` may free the source's byte ranges in
+/// [`EtcdImport::consumed`]. `finish` gets the segments kept in memory, while the last ones are still being written.
 pub(super) fn copy<'a, T>(
     mut import: EtcdImport<'a>,
     source: &Path,

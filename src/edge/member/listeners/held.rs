@@ -11,13 +11,14 @@ use etchd_platform::os::systemd;
 /// The listeners inherited from the previous process, until [`take`] claims them.
 static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
 
-/// True if systemd should hold the listeners. With `--socket-reuse-port`, a held one would take connections away
-/// from other processes.
+/// True if systemd should keep the listening sockets open across a restart. It must not with `--socket-reuse-port`,
+/// where such a socket would take connections away from other processes.
 pub(crate) fn are_wanted(config: &ServerConfig) -> bool {
     systemd::has_fd_store() && !config.addresses.shares_ports
 }
 
-/// Keeps the sockets whose addresses are still configured, and closes the others.
+/// Stores the listening sockets inherited from the previous process whose addresses are in `wanted`, and closes the
+/// others.
 pub(crate) fn inherit(sockets: Vec<OwnedFd>, wanted: &[ListenAddress]) {
     let listeners: Vec<Listener> =
         sockets.into_iter().filter_map(|socket| Listener::inherit(socket, wanted)).collect();

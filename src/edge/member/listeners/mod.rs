@@ -161,6 +161,7 @@ fn bind_with_retries(address: &ListenAddress, shares_ports: bool) -> Result<List
     }
 }
 
+/// The startup error for a failed bind. `flags` are the command-line flags that it advises changing.
 fn address_error(failed: ListenError, flags: &'static str) -> StartError {
     let address = match failed.address {
         ListenAddress::Tcp(address) => address.to_string(),
@@ -198,10 +199,12 @@ pub(crate) fn existing_peer_tls(config: &ServerConfig) -> Option<tls::PeerTls> {
     tls::PeerTls::new(&peers.settings, peers.generated.is_some()).ok()
 }
 
+/// The startup error for an invalid `--cipher-suites`.
 fn unusable_suites(what: String) -> StartError {
     StartError::Other { what, advice: "correct --cipher-suites, or remove it to use the defaults".to_owned() }
 }
 
+/// The startup error for a certificate or key file that cannot be loaded.
 fn unusable_files(what: String) -> StartError {
     StartError::Other {
         what,

@@ -74,7 +74,8 @@ struct HttpRules {
 }
 
 impl StandIn {
-    /// Responds on the listeners for which `should_serve` returns true. Returns `None` if there are none.
+    /// Starts the thread that gives not-ready responses on the listeners for which `should_serve` returns true. Returns
+    /// `None` if there are no such listeners.
     pub(super) fn start(
         listener_set: &ClientListeners,
         config: &ServerConfig,
@@ -217,7 +218,7 @@ impl EarlyClients {
         self.clients.remove(key);
     }
 
-    /// Reads pending input and sends responses, without blocking.
+    /// One polling pass over all clients: reads pending input and sends responses, without blocking.
     fn turn(&mut self, why: UnreadyReason, now: Monotonic) {
         let keys: Vec<SlabKey> = self.clients.iter().map(|(key, _)| key).collect();
         for key in &keys {

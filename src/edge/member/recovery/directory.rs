@@ -63,10 +63,12 @@ impl RecoveryDirectory for DataDirectory {
 
     const PAGES: PageSource = STORE_PAGES;
 
+    /// The number and the size in bytes of each WAL segment.
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         self.log().segments()
     }
 
+    /// Reads up to `bytes` bytes from the start of the WAL segment `number`.
     fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         self.log().read_head(number, bytes)
     }
@@ -75,10 +77,12 @@ impl RecoveryDirectory for DataDirectory {
         self.log().read_segment(number)
     }
 
+    /// Reads the separately stored record of where the WAL ends, if there is a valid one.
     fn end_mark(&self) -> Option<wal::EndMark> {
         self.log().read_end_mark()
     }
 
+    /// Runs `read` on another thread while `load` runs on this one, and returns both results.
     fn read_beside<L, E, R: Send>(
         &self,
         load: impl FnOnce() -> Result<L, E>,
@@ -94,6 +98,7 @@ impl RecoveryDirectory for DataDirectory {
         self.log().create_segment(number, bytes)
     }
 
+    /// Reuses the file of the WAL segment `old` as the segment `number`.
     fn recycle_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
         self.log().reuse_segment(old, number)
     }
@@ -106,14 +111,17 @@ impl RecoveryDirectory for DataDirectory {
         error.is_full()
     }
 
+    /// Fsyncs the WAL segments and evicts them from the page cache.
     fn settle_segments(&self) -> Result<(), DiskError> {
         self.log().sync_and_evict()
     }
 
+    /// The contents of each copy of the marker file that records an unfinished repair.
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         self.evidence().read_markers().map_err(marker_failed(self, "read"))
     }
 
+    /// The names of all checkpoint files.
     fn names(&self) -> Result<Vec<FileName>, DiskError> {
         self.files().names()
     }
@@ -122,6 +130,8 @@ impl RecoveryDirectory for DataDirectory {
         self.files().read(name)
     }
 
+    /// Reads and scans the checkpoint's record segments that `restore` needs next. `on_read` gets the bytes read so
+    /// far.
     fn read_segments(
         &self,
         restore: &CheckpointReader,
@@ -130,10 +140,13 @@ impl RecoveryDirectory for DataDirectory {
         self.files().read_segments(restore, on_read)
     }
 
+    /// The process's current memory usage and limits.
     fn memory(&self) -> Option<MemoryUse> {
         Some(memory::measure())
     }
 
+    /// Copies `bytes` to a memory-mapped temporary file, so that they can be paged out. On failure, logs a warning and
+    /// returns `None`.
     fn copy_to_file(&self, bytes: &[u8]) -> Option<Bytes> {
         let warn = |error: &_| {
             let what_to_do =
@@ -145,6 +158,7 @@ impl RecoveryDirectory for DataDirectory {
         mapped::temporary_copy(self.files().path(), bytes).inspect_err(warn).ok()
     }
 
+    /// The threads to use for loading this many bytes.
     fn workers(bytes: u64) -> Workers {
         load_workers(bytes)
     }
@@ -161,21 +175,26 @@ impl RepairStore for DataDirectory {
         error.is_unreadable()
     }
 
+    /// Says what is corrupt, and gives the name of the affected file, if any.
     fn describe(&self, error: &RecoverError<DiskError>) -> (String, Option<String>) {
         let (what, path) = corruption(error, self);
         (what, path.and_then(|path| Some(path.file_name()?.to_str()?.to_owned())))
     }
 
+    /// True if a snapshot's install marker is still there, or is unreadable. Startup has already tried to finish the
+    /// install, so it must have failed.
     fn has_corrupt_install(&self) -> bool {
         !matches!(self.received().mark(), Ok(None))
     }
 
+    /// Writes the repair marker, after freeing the disk space that is reserved for this purpose.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         let evidence = self.evidence();
         let written = evidence.free_reserve().and_then(|()| evidence.write_marker(Some(&marker.encode())));
         written.map_err(marker_failed(self, "write"))
     }
 
+    /// Moves the corrupt data to a quarantine directory.
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         let (action, path) = ("set aside the corrupt data in", self.files().path().to_owned());
         self.evidence().set_aside(marker).map_err(|error| DiskError::Failed { action, path, error })
@@ -386,8 +405,8 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// True if a missing WAL may be repaired from the peers. It may not if it could merely be on an unmounted volume,
-/// or if no checkpoint identifies the member. `former` is the WAL's recorded location.
+/// True if a missing WAL may be rebuilt from the peers. False if the WAL could merely be on an unmounted volume, or if
+/// no checkpoint identifies the member. `former` is the WAL's recorded location.
 pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Path) -> bool {
     let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
     let [marker_in_wal, _] = data.evidence().marker_paths();
@@ -408,8 +427,8 @@ pub fn missing_wal_error(data_dir: &Path, log: &LogFiles, former: &Path) -> Star
     }
 }
 
-/// Given that the segments hold no WAL, fails if a recorded WAL location proves that there once was one. With
-/// `no_fsync` this is allowed, because a power failure may then empty the segments.
+/// Called when the WAL's segments are empty. Fails if a recorded WAL location proves that the member once had a WAL.
+/// Passes with `no_fsync`, because a power failure may then empty the segments.
 ///
 /// # Errors
 /// The member is not new.

@@ -55,7 +55,8 @@ pub fn is_repairable(data: &DataDirectory, error: &RecoverError<DiskError>) -> b
     diagnosis.is_some_and(|diagnosis| diagnosis.marker.if_repairable().is_some())
 }
 
-/// The free memory beyond the reserve, or `u64::MAX` if there is no need to spare other processes.
+/// The bytes that this process may still allocate: the free memory minus `RESERVE_BYTES`, or `u64::MAX` if no running
+/// server can be sharing the memory limit.
 fn spare_bytes() -> u64 {
     memory::free_if_shared().map_or(u64::MAX, |free| free.saturating_sub(RESERVE_BYTES))
 }
@@ -68,12 +69,13 @@ impl MemoryGuardedDirectory<'_> {
         if bytes <= spare_bytes() { Ok(()) } else { self.fail("read", ErrorKind::OutOfMemory) }
     }
 
+    /// Always returns an I/O error of this `kind` for `action` on the checkpoint directory.
     fn fail(&self, action: &'static str, kind: ErrorKind) -> Result<(), DiskError> {
         Err(DiskError::Failed { action, path: self.0.files().path().to_owned(), error: kind.into() })
     }
 }
 
-/// The size of a file. If it is missing, the read reports that.
+/// The size of a file, or 0 if it is missing, which the subsequent read reports.
 fn file_bytes(path: &std::path::Path) -> u64 {
     path.metadata().map_or(0, |metadata| metadata.len())
 }
@@ -96,6 +98,7 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
         self.0.read(name)
     }
 
+    /// Reads a WAL segment. Fails if there is too little memory for it and for a copy of its entries.
     fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
         self.require_spare_memory(file_bytes(&self.0.log().segment_path(number)))?;
         let image = self.0.read_segment(number)?;
@@ -104,6 +107,7 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
         self.require_spare_memory(written as u64).map(|()| image)
     }
 
+    /// Reads the checkpoint's next record segments. Fails if there is too little memory for them and for the key index.
     fn read_segments(
         &self,
         restore: &CheckpointReader,
@@ -123,14 +127,17 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
         self.0.segments()
     }
 
+    /// Reads up to `bytes` bytes from the start of the WAL segment `number`.
     fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         self.0.read_head(number, bytes)
     }
 
+    /// Reads the separately stored record of where the WAL ends, if there is a valid one.
     fn end_mark(&self) -> Option<wal::EndMark> {
         self.0.end_mark()
     }
 
+    /// The contents of each copy of the marker file that records an unfinished repair.
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         self.0.repair_markers()
     }
@@ -139,10 +146,12 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
         self.0.names()
     }
 
+    /// The threads to use for loading this many bytes.
     fn workers(bytes: u64) -> Workers {
         DataDirectory::workers(bytes)
     }
 
+    /// Runs `read` on another thread while `load` runs on this one, and returns both results.
     fn read_beside<L, E, R: Send>(
         &self,
         load: impl FnOnce() -> Result<L, E>,
@@ -167,6 +176,7 @@ impl RecoveryDirectory for MemoryGuardedDirectory<'_> {
         self.fail("write", ErrorKind::Unsupported)
     }
 
+    /// Would fsync the WAL, and so always fails: this directory is read-only.
     fn settle_segments(&self) -> Result<(), DiskError> {
         self.fail("sync", ErrorKind::Unsupported)
     }

@@ -47,19 +47,19 @@ pub trait RecoveryDirectory {
     /// The first bytes of a segment, at most `bytes` of them.
     fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, Self::Error>;
 
-    /// The whole content of a segment.
+    /// The whole content of a WAL segment.
     fn read_segment(&self, number: u64) -> Result<Vec<u8>, Self::Error>;
 
-    /// The WAL's end mark, if there is a valid one.
+    /// The separately stored record of where the WAL ends, if there is a valid one.
     fn end_mark(&self) -> Option<EndMark>;
 
     /// Durably creates a zero-filled segment.
     fn create_segment(&self, number: u64, bytes: u64) -> Result<(), Self::Error>;
 
-    /// Durably renames a segment for reuse.
+    /// Durably renames the obsolete WAL segment `old` to `number`, for reuse.
     fn recycle_segment(&self, old: u64, number: u64) -> Result<(), Self::Error>;
 
-    /// Writes whole blocks, durably.
+    /// Durably writes `bytes`, which must be whole blocks, at `offset` in the WAL segment `number`.
     fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), Self::Error>;
 
     /// True if the error means that the disk is full.
@@ -230,7 +230,8 @@ pub fn read<S: RecoveryDirectory>(
     read_with(config, store, None, hash_seed, on_progress)
 }
 
-/// Fails if a repair is unfinished. Only a server may use such data, because only it respects the repair's `VoteFloor`.
+/// Fails if a repair from the peers is unfinished, because the data may lack acknowledged writes. Only a server may use
+/// such data: it restricts its votes until it has caught up (`VoteFloor`).
 fn reject_repair<S: RecoveryDirectory>(store: &S) -> Result<(), RecoverError<S::Error>> {
     let markers = store.repair_markers().map_err(RecoverError::Store)?;
     if markers.is_empty() { Ok(()) } else { Err(RecoverError::UnderRepair) }
@@ -300,12 +301,14 @@ fn read_with<S: RecoveryDirectory>(
     }
 }
 
-/// How many bytes of the WAL may stay in memory, given a measurement that already includes the keys.
+/// How many bytes of WAL entries may stay in memory, given a `memory` measurement that already includes the keys.
+/// `None` means unlimited memory.
 fn replay_budget(memory: Option<MemoryUse>) -> u64 {
     memory.map_or(u64::MAX, |memory| memory.replay_budget(0))
 }
 
-/// Reads the WAL from `start`. Without `payloads`, all entries are kept in memory.
+/// Reads the WAL from `start`. `payloads` decides which entries are kept in memory, spilled to files or dropped. With
+/// `None`, all stay in memory.
 fn read_log<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
@@ -349,8 +352,8 @@ fn read_log<S: RecoveryDirectory>(
     Ok(outcome)
 }
 
-/// Returns `outcome`, or fails with `LogMissing` if there is a checkpoint and the WAL is missing, belongs to
-/// another member, or ends before it.
+/// Returns `outcome`, or fails with `LogMissing` if there is a checkpoint and the WAL is missing, belongs to another
+/// member, or ends before the checkpoint.
 fn check_wal_matches_checkpoint<E>(
     outcome: RecoveryOutcome,
     restored: &RestoredState,
@@ -437,9 +440,9 @@ pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Opt
     })
 }
 
-/// Returns the term and index that precede Raft's log, and its entries. These are all `entries` if they begin where
-/// the checkpoint says that the WAL does. Otherwise early ones were overwritten or dropped, and only those after
-/// the checkpoint are returned.
+/// Builds Raft's log from the WAL's `entries`. Returns the term and index before its first entry, and its entries. All
+/// are kept if they begin where the checkpoint says that the WAL does. Otherwise early entries were overwritten or
+/// dropped, and only those after the checkpoint are kept.
 fn after_checkpoint(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
@@ -527,8 +530,8 @@ pub fn create<S: RecoveryDirectory>(
     })
 }
 
-/// Creates a WAL that begins with `entries`, for a member whose state up to `applied` comes from elsewhere. Its
-/// checkpoint starts reading the WAL at [`wal::RecoveryStart::after`] that position.
+/// Creates a WAL that begins with `entries`, for a member whose state up to `applied` was imported. The member's
+/// checkpoint must record [`wal::RecoveryStart::after`] `applied` as the start of its WAL. `salt` is random.
 ///
 /// # Errors
 /// An I/O error.
@@ -545,7 +548,8 @@ pub fn create_after<S: RecoveryDirectory>(
     write_fresh(config, store, &fresh, resume).map(drop)
 }
 
-/// Creates and fills the fresh segment, which must precede any other WAL write.
+/// Creates and fills the WAL segment `fresh`, and returns a writer that continues at `resume`. This must precede any
+/// other WAL write.
 pub(crate) fn write_fresh<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
@@ -557,6 +561,7 @@ pub(crate) fn write_fresh<S: RecoveryDirectory>(
     Ok(WalWriter::resume(config, resume))
 }
 
+/// Creates or recycles the file for the WAL segment `fresh`, without writing its contents.
 fn create_fresh_segment<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
     make_segment(store, fresh.number, fresh.segment_bytes, fresh.recycled)
 }
@@ -616,7 +621,8 @@ impl RecoveredData {
         lasts.flat_map(|(start, last)| directory::members_at(&self.restored, start, last).0)
     }
 
-    /// The other members that the cluster may have. One that may be a voter is listed as a voter.
+    /// The other members, both with and without the WAL's uncommitted entries. A member that is a voter in either case
+    /// is listed as a voter.
     pub(crate) fn other_members(&self) -> Vec<Member> {
         let mut others: Vec<Member> =
             self.possible_members().filter(|it| it.id != self.identity.member_id).collect();
@@ -631,7 +637,8 @@ impl RecoveredData {
         self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2
     }
 
-    /// See [`may_have_wrong_members`].
+    /// True if the stored member list has peers, and an earlier release may have written it incorrectly. See
+    /// [`may_have_wrong_members`].
     pub fn may_have_wrong_members(&self) -> bool {
         may_have_wrong_members(&self.restored, self.start.as_ref())
     }
@@ -641,7 +648,7 @@ impl RecoveredData {
         self.writer.persisted().index
     }
 
-    /// See [`check_own_membership`].
+    /// Rejects `--force-new-cluster` if this member is not in its own member list. See [`check_own_membership`].
     ///
     /// # Errors
     /// The member can't continue as a single-member cluster.
@@ -649,8 +656,8 @@ impl RecoveredData {
         self.start.as_ref().map_or(Ok(()), |start| check_own_membership(&self.restored, start, self.identity))
     }
 
-    /// Makes this member the only voter, so that it continues without the others. The cluster policy then
-    /// needs `leaves_others`.
+    /// Makes this member the only voter, for `--force-new-cluster`. The caller must also set `leaves_others` in the
+    /// cluster policy.
     pub fn leave_others(&mut self) {
         let alone = ConfState { voters: vec![MemberId(self.identity.member_id)], learners: Vec::new() };
         self.start.as_mut().expect("a new log has no others").conf_state = alone;

@@ -21,11 +21,13 @@ pub(super) struct PayloadPolicy {
 }
 
 impl PayloadPolicy {
-    /// Keeps the payloads after `unwanted`, with the first `space` bytes in memory.
+    /// A policy that keeps the payloads after the index `unwanted`: the first `space` bytes in memory, the rest in
+    /// files.
     pub(super) fn after(unwanted: LogIndex, space: u64) -> PayloadPolicy {
         PayloadPolicy { unwanted, placed: unwanted, space }
     }
 
+    /// True if the payload of the entry at `index` must be kept.
     pub(super) fn is_wanted(&self, index: LogIndex) -> bool {
         index > self.unwanted
     }

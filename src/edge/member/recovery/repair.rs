@@ -31,7 +31,7 @@ pub trait RepairStore: RecoveryDirectory {
     /// True if startup could not finish the install of a snapshot, because its files are corrupt.
     fn has_corrupt_install(&self) -> bool;
 
-    /// Replaces both copies of the marker, first the one in the WAL directory.
+    /// Replaces both copies of the file that records an unfinished repair, first the copy in the WAL directory.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), Self::Error>;
 
     /// Moves a received snapshot, the checkpoints and the WAL to a directory of their own.
@@ -148,9 +148,9 @@ fn rebuild<S: RepairStore>(
     Ok((DataDirContent::Log(Box::new(log)), Some(marker)))
 }
 
-/// Proposes a repair from what is still readable: the member's identity, its peers and its vote floor. Returns
-/// `None` if the error is not corruption, or if the identity is unknown. `earlier` is the marker of a repair that
-/// the corruption interrupted.
+/// Proposes a repair from what is still readable: the member's identity, its peers, and the term and log position that
+/// its future votes must respect. Returns `None` if the error is not corruption, or if the identity is unknown.
+/// `earlier` is the marker of a repair that the corruption interrupted.
 pub(super) fn diagnose<S: RepairStore>(
     config: wal::WalConfig,
     store: &S,
@@ -217,8 +217,8 @@ pub(super) fn diagnose<S: RepairStore>(
     Ok(Some(RepairDiagnosis { marker, has_all_members }))
 }
 
-/// The [`VoteFloor`] from reading the WAL as normal recovery does, or `None` if that fails or finds no WAL. Unlike
-/// [`IntactWalState`], recovery tolerates a torn last write.
+/// The member's last term and log position ([`VoteFloor`]), from reading the WAL as normal recovery does. `None` if
+/// that fails or finds no WAL. Unlike [`IntactWalState`], this tolerates a torn last write.
 fn floor_of_whole_wal<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,

@@ -41,7 +41,7 @@ fn urls<'a>(config: &'a ServerConfig, serves: &[ListenerRole]) -> Vec<&'a str> {
     listens.map(|listen| listen.url.as_str()).collect()
 }
 
-/// Logs the I/O backend and its fast paths. Each comes with its name and whether it is in use.
+/// Logs the I/O backend and its optional kernel features. Each of `fast_paths` is a name and whether it is in use.
 pub(crate) fn io(kind: ReactorKind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
@@ -61,7 +61,8 @@ pub(crate) fn listening(config: &ServerConfig, member_id: u64, monitoring: &[Str
     );
 }
 
-/// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
+/// Warns if the name or peer URLs in the flags differ from `own`, the member that the data belongs to. As with etcd,
+/// the server still runs as `own`.
 pub(crate) fn warn_if_other_member(config: &ServerConfig, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
@@ -170,7 +171,8 @@ fn absolute_data_dir(config: &ServerConfig) -> String {
     std::path::absolute(given).as_ref().unwrap_or(given).display().to_string()
 }
 
-/// Logs a command with which an operator can try a new cluster. `addresses` are those of [`ready`].
+/// Logs an example `etcdctl put` for trying a new cluster. `addresses` are the bound client addresses, as for
+/// [`ready`].
 pub(crate) fn first_command(config: &ServerConfig, addresses: &[String]) {
     if let Some(options) = any_client_options(config, addresses) {
         tracing::info!(target: ROUTINE, "try it: etcdctl {options} put hello world");
@@ -217,7 +219,8 @@ pub(crate) fn summary(config: &ServerConfig, bound: &BoundAddresses<'_>, is_new:
     tracing::info!(target: SUMMARY, "{text}\n");
 }
 
-/// The etcdctl options for the first usable gRPC address among the `addresses` of [`ready`], if there is one.
+/// The etcdctl flags that reach the first usable gRPC listener, if any. `addresses` are the bound client addresses, as
+/// for [`ready`].
 fn any_client_options(config: &ServerConfig, addresses: &[String]) -> Option<String> {
     let listens =
         config.addresses.listen_client.iter().filter(|listen| listen.serves != ListenerRole::Metrics);
@@ -225,8 +228,8 @@ fn any_client_options(config: &ServerConfig, addresses: &[String]) -> Option<Str
     served.find_map(|(listen, address)| client_options(config, listen, address))
 }
 
-/// The options with which etcdctl reaches an address. `None` if it needs files that this server does not
-/// know.
+/// The etcdctl flags that reach the listener bound at `address`. `None` if a client would need TLS files that this
+/// server does not know.
 fn client_options(config: &ServerConfig, listen: &ListenerConfig, address: &str) -> Option<String> {
     if let ListenTarget::Unix(path) = &listen.target {
         let is_plain = listen.spoken != tls::ListenerSecurity::Tls;

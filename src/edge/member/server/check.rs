@@ -155,8 +155,8 @@ enum StartupAction {
     Other,
 }
 
-/// Reports TLS settings that would lock out clients or peers. Those that affect only peers are just warnings if the
-/// member has no peers.
+/// Reports TLS settings that would lock out clients or peers. If the member has no peers, problems that affect only
+/// peers are just warnings.
 fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckReport) {
     let begins_alone = |bootstrap: &BootstrapConfig| !bootstrap.joins && bootstrap.members.len() == 1;
     let is_alone = || match data {
@@ -240,8 +240,8 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
     data
 }
 
-/// Checks that the disk is writable and, unless `needed` is 0, has space for that many bytes plus the reserve.
-/// Returns a description of its free space.
+/// Checks that the directory `place`, or its nearest existing ancestor, is writable. Unless `needed` is 0, it must also
+/// have that many bytes free, plus `RESERVE_BYTES`. Returns a description of its free space.
 fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
     let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
     while !existing.exists() && existing.pop() {}

@@ -16,8 +16,8 @@ pub(super) fn is_repeated(config: &ServerConfig) -> bool {
         && is_there(NoteKind::ForcedStart.file(&config.storage.layout.data_dir).path())
 }
 
-/// Fails if `--force-new-cluster` would split a running cluster. This is checked only for data last served by a
-/// release that did not record the flag, so that a leftover flag cannot be recognized.
+/// Fails if `--force-new-cluster` would split a running cluster. Checks only data last served by a release that did not
+/// record the flag's use, because only there can a leftover flag go unrecognized.
 pub(super) fn check_upgrade(
     config: &ServerConfig,
     log: &RecoveredData,
@@ -30,20 +30,21 @@ pub(super) fn check_upgrade(
     check_forced_start(log.other_members().iter(), log.is_voter(), secure)
 }
 
-/// Removes the record of a forced start. A start without the flag does so even if the member never becomes ready.
+/// Removes the file that records a start with `--force-new-cluster`. A start without the flag calls this early, so the
+/// file goes even if the member never becomes ready.
 pub(super) fn forget(config: &ServerConfig) -> Result<(), StartError> {
     let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
 
-/// True if `--force-new-cluster` makes the member elect itself without first listening for a leader. If the flag is
-/// repeated, that requires other members to drop, because the disk may be an old copy.
+/// True if `--force-new-cluster` lets the member elect itself without first listening for a leader. If the previous
+/// start had the flag too, this holds only if there are other members to drop, because the disk may be an old copy.
 pub(super) fn skips_listening(config: &ServerConfig, log: &RecoveredData) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && (log.has_others() || !is_repeated(config))
 }
 
-/// With `--force-new-cluster`, records that the data counts as restored. Returns true if it does, because of this
-/// start or an earlier restore.
+/// With `--force-new-cluster`, marks the data as restored, because old members with the same cluster ID may still be
+/// running. Returns true if the data counts as restored, by this start or an earlier restore.
 pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirectory) -> bool {
     let is_recorded = is_there(data.restored_note().path());
     // A member on a full disk has to start, so that data can be deleted.
@@ -57,7 +58,8 @@ pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirector
     is_recorded || config.cluster.force_new_cluster
 }
 
-/// Records that this start was forced. Call it after the other members are removed and before a client can add one.
+/// Records that this start used `--force-new-cluster`. Call it after the other members are removed, and before a client
+/// can add a member.
 pub(super) fn record(config: &ServerConfig) {
     let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     // A member on a full disk has to start, so that data can be deleted.

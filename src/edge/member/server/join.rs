@@ -142,7 +142,7 @@ fn check_rejoin(
     Ok(())
 }
 
-/// True if this member has run before, as shown by its published client URLs in `members`.
+/// True if the member `member_id` has run before, as shown by its published client URLs in `members`.
 fn has_started(member_id: u64, members: &[Member]) -> bool {
     members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
 }
@@ -151,6 +151,7 @@ fn already_bootstrapped_error(member_id: u64, advice: &str) -> StartError {
     rejected(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 
+/// The peer URLs of all other initial members, sorted.
 fn urls_of_others(bootstrap: &BootstrapConfig) -> Vec<&String> {
     let others = bootstrap.members.iter().filter(|member| member.id != bootstrap.member_id);
     let mut urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
@@ -219,8 +220,8 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&PeerTls>
         .map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
-/// This member's ID in the cluster's `members`. Fails unless their peer URLs match those that `--initial-cluster`
-/// has `named`.
+/// Finds this member's ID in `members`, the running cluster's list. Fails unless that list has the same peer URLs as
+/// `named`, which comes from `--initial-cluster`.
 fn find_own(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static str> {
     let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
     if members.len() != named.members.len() {

@@ -267,8 +267,8 @@ fn pin_error(error: std::io::Error) -> StartError {
     }
 }
 
-/// Opens and locks the data directory, and writes the placeholder `member/snap/db`. Only a new member fails if the
-/// placeholder can't be written.
+/// Opens and locks the data directory, and writes the placeholder `member/snap/db`, which keeps etcd from starting
+/// there. A failure to write the placeholder is an error only for a new member.
 fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
     let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
     let data_dir = &config.storage.layout.data_dir;
@@ -303,16 +303,17 @@ fn unlocked_data_dir(config: &ServerConfig) -> DataDirectory {
     DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
-/// Records that the membership is confirmed, so that later startups skip the check. A failure is not fatal,
-/// because they would only repeat it.
+/// Records on disk that the stored member list is correct, so that later startups need not have the peers confirm it. A
+/// failure is only logged, because the check would just be repeated.
 fn note_checked_members(data: &DataDirectory) {
     if let Err(error) = data.note_checked_members() {
         tracing::warn!(%error, "failed to record that the member list is confirmed");
     }
 }
 
-/// Resumes Raft from the WAL, or starts it for a new member. `marker` is that of a repair in progress. `listened`
-/// is how long the peer listeners have been open without a connection.
+/// Resumes Raft from the WAL, or starts it for a new member. `marker` describes a repair in progress, if any.
+/// `listened` is how long the peer listeners have already been open without a connection, which shortens a sole voter's
+/// wait before it elects itself.
 fn start_raft(
     config: &ServerConfig,
     log: &mut RecoveredData,
@@ -631,8 +632,8 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
                               and start it with initial-cluster-state 'existing', which must be set in the \
                               configuration file if you use one";
 
-/// Converts the exit of the first core's loop to the server's stop reason. If the data needs a repair, it first
-/// requests that and restarts the process where possible.
+/// Converts the exit of the first core's event loop to the server's stop reason. If the data is corrupt, it first
+/// prepares a repair and restarts the process, where possible.
 fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &unlocked_data_dir(config), &marker) {
@@ -737,6 +738,7 @@ fn fatal_stop(invalid: &FatalError) -> StopReason {
     StopReason::Failed { what, advice }
 }
 
+/// Builds the configuration of the client frontend, which handles connections and requests on each shard.
 fn front_config(
     config: &ServerConfig,
     identity: WalIdentity,

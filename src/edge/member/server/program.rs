@@ -36,7 +36,7 @@ static COMMIT: OnceLock<&str> = OnceLock::new();
 /// The name that the program was invoked by, such as `bin/etchd`.
 static NAME: OnceLock<String> = OnceLock::new();
 
-/// The command that runs this program again from the same shell.
+/// The name that this program was invoked by, such as `bin/etchd`, for use in suggested commands.
 pub(super) fn name() -> &'static str {
     NAME.get().map_or("etchd", String::as_str)
 }

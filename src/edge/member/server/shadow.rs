@@ -9,7 +9,8 @@ use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::ShadowVerdict;
 
-/// Loads a shadow's comparison schedule and stored verdict, and logs any earlier mismatch. `None` without `--shadow`.
+/// For `--shadow`, in which the member compares its data with the cluster's: loads the comparison schedule and the
+/// stored results, and logs any earlier mismatch. `None` without the flag.
 ///
 /// # Errors
 /// The verdict can't be read.
@@ -29,7 +30,7 @@ pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, Shado
     Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
 }
 
-/// Reads the stored verdict. A missing file gives an empty verdict.
+/// Reads the stored results of earlier data comparisons. A missing file gives an empty result.
 fn read_verdict(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
     let Some(text) = file.read().map_err(to_start_error("read", file))? else {
         return Ok(ShadowVerdict::default());
@@ -44,6 +45,7 @@ fn read_verdict(file: &NoteFile) -> Result<ShadowVerdict, StartError> {
     })
 }
 
+/// Returns a `map_err` closure that wraps an I/O error with the action `doing` and the file's path.
 fn to_start_error(doing: &'static str, file: &NoteFile) -> impl FnOnce(io::Error) -> StartError {
     let path = file.path().to_owned();
     move |error| StartError::Data { doing, path, error }

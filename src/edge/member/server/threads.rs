@@ -79,7 +79,8 @@ impl CoreThreads {
         Ok(CoreThreads { others })
     }
 
-    /// Passes each core its parts. Returns the loop of the first core.
+    /// Sends each waiting thread its entry of `parts`, which starts its event loop. Returns the first core's event
+    /// loop, for the caller to run.
     pub(crate) fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> EventLoop<I> {
         let wakers = std::iter::once(io.waker()).chain(self.others.iter().map(|other| other.waker.clone()));
         let wakers: Vec<Waker> = wakers.collect();

@@ -108,7 +108,7 @@ impl<S> CoreChannel<S> {
         assert!(self.sender.send(message).is_ok(), "a line keeps room for what is no connection");
     }
 
-    /// Sends a connection if the line has spare capacity. Otherwise drops it and returns false.
+    /// Sends a connection if the channel has spare capacity. Otherwise drops it and returns false.
     #[must_use]
     pub(crate) fn send_connection(&mut self, socket: S, listener: usize) -> bool {
         let has_space = self.sender.spare_capacity() > RESERVED;
@@ -135,14 +135,14 @@ impl CounterCollector {
         self.requested.push(core);
     }
 
-    /// True if a new round has to begin. The first core's counters then have to be passed to
+    /// True if a core is waiting for metrics and no gathering round is in progress. The caller must then call
     /// [`CounterCollector::begin`].
     pub(crate) fn is_due(&self) -> bool {
         self.waiting.is_empty() && !self.requested.is_empty()
     }
 
-    /// Begins a round by requesting counters from all running cores. `own` are the first core's. Returns, for each
-    /// of `lines`, whether its core was sent a request and must be woken.
+    /// Begins a gathering round by requesting counters from all running cores. `own` are the first core's counters.
+    /// Returns, for each control channel in `lines`, whether its core was sent a request and must be woken.
     pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [CoreChannel<S>]) -> Vec<bool> {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.requested);

@@ -43,7 +43,8 @@ pub struct FirstCore<S> {
 }
 
 impl<S> FirstCore<S> {
-    /// Assigns a new client to a shard, or rejects it. Returns the socket if this core is to serve it.
+    /// Assigns a new client to a shard, or rejects it. Returns the socket if this core is to serve it. Otherwise sets
+    /// the chosen core's flag in `to_wake`.
     pub(super) fn assign_client(
         &mut self,
         socket: S,
@@ -99,9 +100,9 @@ impl<S> FirstCore<S> {
         cores.contains(&FIRST).then_some(sources)
     }
 
-    /// Reports to the node for how long this core could not read keepalives, so that it extends the leases.
-    /// `blocked` is the time spent in a blocking WAL write. `late` is how long after its deadline this turn began,
-    /// because the previous one was long or the thread was descheduled. Short delays are ignored.
+    /// Reports to the node how long this core could not read lease keepalives, so that it extends the leases. `blocked`
+    /// is the time spent in a blocking WAL write. `late` is how long after its deadline this event loop iteration
+    /// began, because the previous iteration was slow or the thread was descheduled. Short delays are ignored.
     pub(super) fn report_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
             blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));
@@ -111,7 +112,7 @@ impl<S> FirstCore<S> {
         }
     }
 
-    /// Copies the data for a scrape. `shards` is the sum of all cores' counters.
+    /// Copies everything that a metrics scrape needs. `shards` is the sum of all cores' counters.
     pub(super) fn metric_sources(&mut self, shards: ShardCounts) -> MetricSources {
         let SequencerDriver { node, links, disk, .. } = &self.sequencer;
         let view = self.views.enter().load().clone();

@@ -143,13 +143,13 @@ impl HttpRequests {
         send(front, to, now, response);
     }
 
-    /// True if requests are waiting for metrics, and no gathering round is in progress for this core.
+    /// True if requests are waiting for metrics, and this core is not already gathering counters for earlier requests.
     pub(super) fn needs_metrics_round(&self) -> bool {
         self.requested.is_empty() && !self.wanting.is_empty()
     }
 
-    /// Assigns waiting requests to a new gathering round, if one is due. Returns true if so, and
-    /// [`HttpRequests::render`] must then follow.
+    /// Picks the waiting requests that the next gathering of all cores' counters will serve. Returns false if no
+    /// gathering is due. After true, the caller must gather the counters and call [`HttpRequests::render`].
     pub(super) fn begin_metrics_round(&mut self) -> bool {
         let is_due = self.needs_metrics_round();
         if is_due {
@@ -162,7 +162,8 @@ impl HttpRequests {
         is_due
     }
 
-    /// Starts rendering the gathered metrics and variables. They are sent in a later turn.
+    /// Starts rendering the responses to the pending metrics and variables requests. They are sent in a later event
+    /// loop iteration.
     pub(super) fn render(&mut self, sources: Arc<MetricSources>, now: Monotonic) {
         let show_names = self.requested.iter().all(|(requester, _)| requester.from.may_see_usage);
         let forms = self.requested.iter().map(|(_, form)| *form).collect();
@@ -171,7 +172,7 @@ impl HttpRequests {
             Some(PendingScrape::begin(sources, Arc::clone(&self.usage_stats), show_names, forms, waker, now));
     }
 
-    /// The counters of this core.
+    /// This core's request, traffic, watch and health check counters, for the metrics.
     pub(super) fn counts(&self, front: &ClientFrontend) -> ShardCounts {
         let (counters, gauges) = (front.counters(), front.gauges());
         let (received_bytes, sent_bytes) = counters.traffic();

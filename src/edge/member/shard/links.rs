@@ -115,7 +115,8 @@ impl PeerLinks {
         self.names.len() as u64
     }
 
-    /// Accepts the connection of another member.
+    /// Takes an incoming peer connection from the listener with the index `listener`. With TLS, the transport learns of
+    /// it only after the handshake.
     pub(super) fn accept<I: Io>(&mut self, io: &mut I, socket: I::Socket, listener: usize, now: Monotonic) {
         let conn = io.adopt(socket);
         if self.accepted.is_secure(listener) {
@@ -155,7 +156,7 @@ impl PeerLinks {
         }
     }
 
-    /// Records which socket belongs to a connection of `peers`.
+    /// Maps the socket `conn` to the transport's `connection`, and back.
     fn register_socket(&mut self, conn: ConnId, connection: ConnectionId) {
         self.sockets.insert(connection, conn);
         self.names.insert(conn.0, connection);
@@ -211,8 +212,8 @@ impl PeerLinks {
         }
     }
 
-    /// Handles a completed send: sends the next TLS records, closes a connection that has sent its alert, and
-    /// notifies `peers` once its own write is complete.
+    /// Handles a completed send: sends the next TLS records, closes a failed connection once its TLS alert is out, and
+    /// notifies the transport once the data that it queued has been written.
     pub(super) fn handle_sent(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         if self.accepted.has(conn.0) {
             self.accepted.sent(conn.0);
@@ -276,7 +277,7 @@ impl PeerLinks {
         connection
     }
 
-    /// Queues a message of the node, which the next [`PeerLinks::turn`] sends.
+    /// Queues a Raft message for another member. The next [`PeerLinks::turn`] sends it.
     pub(super) fn send(&mut self, message: Message) {
         self.messages.push(message);
     }
@@ -298,12 +299,13 @@ impl PeerLinks {
         self.requested.insert(self.peers.send_request(now, member, query), (member, requester));
     }
 
-    /// Cancels the queries to a previous leader.
+    /// Cancels the in-flight queries to a previous leader.
     pub(super) fn withdraw_queries(&mut self, now: Monotonic) {
         self.peers.withdraw_queries(now);
     }
 
-    /// Handles the result of a connection attempt.
+    /// Handles the result of a connection attempt, and begins the TLS handshake if the URL needs one. `token` is the
+    /// connection's ID.
     pub(super) fn handle_dialled<I: Io>(
         &mut self,
         io: &mut I,
@@ -360,7 +362,7 @@ impl PeerLinks {
         self.snapshots.handle_stored(result, &mut self.peers, node, now)
     }
 
-    /// The per-peer counters.
+    /// The traffic counters of each peer, and whether it is active, for the metrics.
     pub(super) fn counts(&self) -> Vec<PeerMetrics> {
         let peers = self.peers.counts();
         peers
@@ -380,8 +382,8 @@ impl PeerLinks {
         self.peers.set_stream_bytes_max(bytes);
     }
 
-    /// Adds the members that the cluster reported at startup as peers, because a member that joins has no member
-    /// list yet.
+    /// Adds as peers the members that the cluster reported at startup. A joining member needs this, because it has no
+    /// member list of its own yet.
     pub fn add_reported(&mut self, members: &[Member]) {
         members.iter().map(contact).for_each(|reported| self.peers.add_reported(&reported));
     }
@@ -619,6 +621,7 @@ fn send(
     }
 }
 
+/// The member's ID and peer URLs, which are all that the transport needs.
 fn contact(member: &Member) -> MemberContact {
     MemberContact { id: MemberId(member.id), urls: member.peer_urls.clone() }
 }

@@ -23,6 +23,7 @@ impl CoreLoad {
         CoreLoad { usage_stats, reported_at: Monotonic(0), cpu: None, log: LogLoad::default() }
     }
 
+    /// True if the next load report is due: at once for the first, and then every `REPORT_INTERVAL`.
     pub(super) fn is_due(&self, now: Monotonic) -> bool {
         self.cpu.is_none() || now >= self.reported_at + REPORT_INTERVAL
     }

@@ -202,12 +202,12 @@ impl<I: Io> EventLoop<I> {
         &mut self.io
     }
 
-    /// The sequencer. Only for the first core.
+    /// The driver of Raft, the WAL and the store. Panics on any core but the first.
     pub fn sequencer(&mut self) -> &mut SequencerDriver {
         &mut self.role.first().sequencer
     }
 
-    /// The newest view. Only for the first core.
+    /// The reader of the state snapshots that the sequencer publishes. Panics on any core but the first.
     #[cfg(any(test, feature = "internals"))]
     pub fn views(&mut self) -> &mut EpochReader<View> {
         &mut self.role.first().views
@@ -238,8 +238,8 @@ impl<I: Io> EventLoop<I> {
         heap::with_free_lists(|| background::with_loop(turns))
     }
 
-    /// Runs one turn. If `busy` is set, there is more to do, and the turn does not wait for completions.
-    /// Returns the value of `busy` for the next turn.
+    /// Runs one iteration of the event loop. With `busy`, work is left over, so it does not wait for I/O completions.
+    /// Returns the value of `busy` for the next iteration.
     ///
     /// # Errors
     /// Returns the reason if the loop ends.
@@ -355,7 +355,7 @@ impl<I: Io> EventLoop<I> {
         Ok(first.sequencer.has_requests())
     }
 
-    /// Updates the deadlines of the parts that ran in this turn.
+    /// Recomputes the next timeout of the shard and of the sequencer, for whichever of them `agenda` ran in this turn.
     fn update_deadlines(&mut self, agenda: TurnAgenda, now: Monotonic) {
         if agenda.shard {
             let front = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
@@ -454,6 +454,7 @@ impl<I: Io> EventLoop<I> {
         matches!(&self.role, CoreRole::First(first) if first.sequencer.links.as_ref().is_some_and(|links| links.has(conn)))
     }
 
+    /// Calls `act` with the peer connections and the I/O backend. Panics on a core without peer connections.
     fn with_links(&mut self, act: impl FnOnce(&mut PeerLinks, &mut I)) {
         act(self.role.first().sequencer.links(), &mut self.io);
     }
@@ -475,7 +476,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    /// Starts serving a client on this core. With TLS, the front sees the client only after the handshake.
+    /// Starts serving a client on this core. With TLS, the frontend sees the client only after the handshake.
     fn adopt(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
         let conn = self.io.adopt(socket);
         self.serving_shard().adopted += 1;
@@ -550,7 +551,8 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    /// Submits the shard's credential jobs, and sends its requests to the sequencer, which it marks to be woken.
+    /// Submits the shard's pending credential jobs, queues its requests for the sequencer, and marks the sequencer's
+    /// core to be woken.
     fn forward_requests(&mut self) {
         let Some(shard) = &mut self.shard else { return };
         while let Some((token, job)) = shard.front.poll_credential_job() {
@@ -570,7 +572,7 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    /// Runs the sequencer or only its peer links, as the agenda says. Returns true if more work is ready.
+    /// Runs the whole sequencer, or only its peer connections, as `agenda` says. Returns true if more work is ready.
     fn turn_sequencer(&mut self, agenda: TurnAgenda, now: Monotonic) -> bool {
         let CoreRole::First(first) = &mut self.role else { return false };
         if agenda.sequencer {
@@ -580,8 +582,8 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
-    /// Passes the replies and the newest view of the sequencer to the clients. Returns true if there is more
-    /// work to do.
+    /// Delivers the sequencer's replies and newly published state to this core's clients. Returns true if more work is
+    /// ready.
     fn turn_shard(&mut self, now: Monotonic) -> bool {
         let Some(shard) = &mut self.shard else { return false };
         let is_interested = shard.front.needs_every_revision();
@@ -592,8 +594,9 @@ impl<I: Io> EventLoop<I> {
         busy || (!is_interested && shard.front.needs_every_revision())
     }
 
-    /// Announces a commit to the peers after the first client responses have been sent, because each send takes
-    /// tens of microseconds on a CPU that has just woken. Returns true if the sequencer has more work.
+    /// Sends the peers the commit index updates that the sequencer deferred. The first client responses go out before
+    /// them, because each send takes tens of microseconds on a CPU that has just woken. Returns true if the sequencer
+    /// has more work.
     fn announce_commits(&mut self, now: Monotonic) -> bool {
         let CoreRole::First(first) = &mut self.role else { return false };
         if !std::mem::take(&mut first.sequencer.owes_commits) {
@@ -605,8 +608,8 @@ impl<I: Io> EventLoop<I> {
         self.role.first().sequencer.turn_links(&mut self.io, now)
     }
 
-    /// Advances a scrape, which sums the counters of all cores. Other cores request the sum from the first core,
-    /// which collects it and starts rendering if its own clients wait for it.
+    /// Advances a metrics scrape, which needs the summed counters of all cores. Any other core requests the sum from
+    /// the first core. The first core collects it, and starts rendering if its own clients are waiting.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.begin_metrics_round());
         let CoreRole::First(first) = &mut self.role else {
@@ -623,11 +626,13 @@ impl<I: Io> EventLoop<I> {
         }
     }
 
+    /// True if the shard has reads in progress that take more than one turn.
     fn has_long_reads(&self) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.front.is_reading())
     }
 
-    /// Continues long reads after sending the short responses. Returns true if some are unfinished.
+    /// Sends the short responses that are ready, and then advances the reads that take several turns. Returns true if
+    /// some are still unfinished.
     fn continue_long_reads(&mut self) -> bool {
         if !self.has_long_reads() {
             return false;
@@ -639,8 +644,8 @@ impl<I: Io> EventLoop<I> {
         shard.front.is_reading()
     }
 
-    /// Sends short responses, and about `budget` bytes of long ones. Returns true if there is more to send in the
-    /// next turn. Also closes, pauses and resumes connections as the front requests.
+    /// Sends all short responses, and about `budget` bytes of long responses. Returns true if there is more to send in
+    /// the next turn. Also closes, pauses and resumes connections as the frontend requests.
     fn submit_sends(&mut self, budget: usize) -> bool {
         self.submit_some_sends(usize::MAX, budget)
     }
@@ -671,7 +676,7 @@ impl<I: Io> EventLoop<I> {
         shard.front.has_bulk() || self.secure.has_events()
     }
 
-    /// Publishes the shard's connection counts in its slot, from which the first core chooses a shard for new clients.
+    /// Publishes the shard's connection counts, which the first core uses to choose a shard for each new client.
     fn announce_connections(&mut self) {
         if let Some(shard) = &self.shard {
             shard.slot.announce_connections(self.io.connections() as u64, shard.adopted);
@@ -725,8 +730,8 @@ impl<I: Io> EventLoop<I> {
 }
 
 impl Shard {
-    /// Runs `handle` on the frontend with the newest view. It then publishes the oldest revision that unfinished
-    /// reads need, before it leaves the epoch, after which compacted records may be reclaimed.
+    /// Runs `handle` on the frontend with the newest view of the store. Before releasing that view, it publishes the
+    /// oldest revision that unfinished reads need, so that their records are not reclaimed.
     fn with_front<T>(&mut self, handle: impl FnOnce(&mut ClientFrontend, &View) -> T) -> T {
         let views = self.views.enter();
         let result = handle(&mut self.front, views.load());
@@ -740,8 +745,8 @@ impl Shard {
         self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
     }
 
-    /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do. Also
-    /// exports the spans and log lines of requests, and updates the shard's slot.
+    /// Delivers replies and watch events, and handles HTTP requests. Returns true if there is more to do. Also exports
+    /// the requests' spans and log lines, and publishes the shard's pinned revision and watch count.
     fn run_turn(&mut self, now: Monotonic) -> bool {
         let views = self.views.enter();
         let front = &mut self.front;
@@ -802,7 +807,7 @@ impl AsRef<[u8]> for SharedRange {
     }
 }
 
-/// Moves a session's output into the pieces of a send, and leaves `transmit` empty.
+/// Moves a session's output from `transmit` to `pieces`, the buffer list of a vectored send, without copying it.
 fn move_into_pieces(pieces: &mut SendPieces, transmit: &mut Transmit) {
     let (copied, parts) = transmit.take();
     let copied = Bytes::from(copied);

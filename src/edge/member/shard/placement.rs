@@ -46,7 +46,7 @@ impl ShardLoad {
 }
 
 impl ShardPicker {
-    /// Creates a picker for the cores with these slots.
+    /// Creates a picker. `slots` has each core's shared connection counts, and `connections_max` limits their total.
     pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> ShardPicker {
         let load = |slot: &ShardSlot| ShardLoad { slot: slot.clone(), given: 0 };
         let cores = slots.len();

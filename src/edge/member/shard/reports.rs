@@ -99,7 +99,7 @@ impl From<&DataDirectory> for DiskDirectories {
     }
 }
 
-/// Logs the result of a shadow's comparison.
+/// Logs the result of comparing `own`, the hash of a `--shadow` member's data, with the voters' hashes.
 fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
     let HistoryHash { revision, compact_revision, hash } = *own;
     match finding {
@@ -147,7 +147,7 @@ fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
     }
 }
 
-/// Logs a report. `compacting` is the duration of the last compaction so far.
+/// Logs an event that the node has reported. `compacting` is the time since the last compaction began.
 pub(super) fn log_node_report(
     report: &NodeReport,
     own: &WalIdentity,
@@ -513,8 +513,8 @@ pub(super) fn log_warning(warning: &ClientWarning, now: Monotonic) {
     }
 }
 
-/// Logs a WAL write that took more than a second, with the message that etcd operators search for. Returns true if
-/// it did.
+/// Warns if a WAL write took more than a second, with the message that etcd operators search for. Returns true if it
+/// warned.
 pub(super) fn log_slow_sync(took: Duration) -> bool {
     let is_slow = took > Duration::from_secs(1);
     if is_slow {
@@ -540,8 +540,8 @@ pub(super) struct UnexpectedTlsWarning {
 }
 
 impl UnexpectedTlsWarning {
-    /// Logs the number of new such clients, at most every 10 seconds, because they keep retrying. `clients` is the
-    /// total since startup.
+    /// Logs how many clients have sent TLS to a plaintext listener since the last warning, at most every 10 seconds,
+    /// because they keep retrying. `clients` is the total since startup.
     pub(super) fn warn_if_due(&mut self, clients: u64, now: Monotonic) {
         const INTERVAL: Duration = Duration::from_secs(10);
         if clients == self.reported || self.reported_at.is_some_and(|at| now.since(at) < INTERVAL) {

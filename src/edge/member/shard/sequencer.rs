@@ -128,8 +128,9 @@ impl SequencerDriver {
         }
     }
 
-    /// Runs one turn: takes requests, runs the peer links and the node, starts the next WAL write, and reclaims some
-    /// compacted records. Marks the shards that must be woken in `to_wake`. Returns true if more work is ready.
+    /// Runs one event loop iteration: takes requests, runs the peer connections and the node, starts the next WAL
+    /// write, and reclaims some compacted records. Marks the shards that must be woken in `to_wake`. Returns true if
+    /// more work is ready.
     pub fn turn(
         &mut self,
         io: &mut impl Io,
@@ -216,8 +217,8 @@ impl SequencerDriver {
         })
     }
 
-    /// Wakes the shards that a new view affects. A new revision affects only those with watchers; see
-    /// [`ShardSlot::announce_interest`].
+    /// Marks in `to_wake` the shards that the newly published state affects. A new revision alone affects only shards
+    /// with watchers; see [`ShardSlot::announce_interest`].
     fn wake_shards(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
         let (new, old) = (self.published, std::mem::replace(&mut self.announced, self.published));
         // A shard whose clients have all stalled would otherwise never check what they pin.
@@ -231,7 +232,8 @@ impl SequencerDriver {
         }
     }
 
-    /// Carries out the effects of the node. Returns true if replies were among them.
+    /// Executes the node's queued effects, such as file jobs, peer messages and publishing new state. Returns true if
+    /// they included replies to shards.
     fn run_node_effects(&mut self, io: &mut impl Io, to_wake: &mut [bool]) -> bool {
         let mut has_replied = false;
         while let Some(effect) = self.node.poll_effect() {
@@ -365,7 +367,8 @@ impl SequencerDriver {
         self.node.handle_log_written(token, buffer.len(), now);
     }
 
-    /// Notifies the node of a failed WAL write, and returns the error that ends the loop.
+    /// Notifies the node of a failed WAL write. Returns the error that ends the event loop, if the node cannot
+    /// continue.
     pub(super) fn handle_log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), LoopExit> {
         self.node.handle_log_failed(token).map_err(|_| LoopExit::LogFailed(error))
     }
@@ -413,8 +416,8 @@ impl SequencerDriver {
         self.requests.iter().any(|mailbox| !mailbox.is_empty())
     }
 
-    /// When the next turn is due, ignoring the links. Shards do not report leaving an epoch or unpinning a
-    /// revision, so the sequencer polls for that.
+    /// When the next turn is due, ignoring the peer connections. Shards send no notification when they release an old
+    /// view or unpin a revision, so this includes the polls for that.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
         let waits_for_epoch = self.publisher.retired_count() > 0
@@ -435,6 +438,7 @@ struct BufferLender<'a, I> {
 }
 
 impl<I: Io> BatchBuffer for BufferLender<'_, I> {
+    /// Takes a pooled buffer of `bytes` bytes for the next WAL batch, and keeps it for the write that follows.
     fn lend(&mut self, bytes: usize) -> &mut [u8] {
         let mut buffer = self.io.log_buffer(bytes);
         buffer.resize_for_overwrite(bytes);

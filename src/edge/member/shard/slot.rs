@@ -41,7 +41,8 @@ impl ShardSlot {
         self.0.oldest_pinned.store(pinned.unwrap_or(Revision::MAX), Ordering::Release);
     }
 
-    /// The last announced pinned revision. Cleaning keeps everything that reads at or above it need.
+    /// The lowest revision that the shard's reads still need, as last published. Records needed at or above it are not
+    /// reclaimed.
     pub fn oldest_pinned(&self) -> Option<Revision> {
         Some(self.0.oldest_pinned.load(Ordering::Acquire)).filter(|pinned| *pinned != Revision::MAX)
     }
@@ -74,7 +75,7 @@ impl ShardSlot {
     }
 }
 
-/// Marks the shards that a new view has to wake. This has to be called after the view was published.
+/// Sets `to_wake` for each shard that has asked to be woken by every new view. Call it after the view is published.
 pub(super) fn mark_interested(slots: &[ShardSlot], to_wake: &mut [bool]) {
     fence(Ordering::SeqCst);
     for (slot, wake) in slots.iter().zip(to_wake) {

@@ -46,6 +46,7 @@ pub(super) struct SnapshotTransfers {
 }
 
 impl SnapshotTransfers {
+    /// `outputs` is where the install jobs leave the new WAL writer and the new state.
     pub(super) fn new(outputs: SharedOutputs) -> SnapshotTransfers {
         SnapshotTransfers { outputs, ..SnapshotTransfers::default() }
     }
@@ -100,12 +101,14 @@ impl SnapshotTransfers {
         self.receiver.accept(&self.install_mark(identity, hard_state));
     }
 
-    /// The marker that is stored with the incoming snapshot.
+    /// The contents of the marker file that is stored with the incoming snapshot, from which its install can be
+    /// resumed.
     fn install_mark(&self, identity: WalIdentity, HardState { term, vote, .. }: HardState) -> InstallMark {
         InstallMark { identity, term, vote, message: self.described.clone(), keeps_wal: false }
     }
 
-    /// Starts the requested outgoing snapshots, and advances each by one slice. Returns true if more work is ready.
+    /// Starts the requested outgoing snapshots, and does a bounded amount of work on each. Returns true if more work is
+    /// ready.
     pub(super) fn turn(
         &mut self,
         io: &mut impl FileIo,
@@ -194,9 +197,9 @@ impl SnapshotTransfers {
         Ok(())
     }
 
-    /// Starts receiving a snapshot. An incomplete earlier one is abandoned, because its sender is no longer the
-    /// leader, or has lost its connection. The new one is rejected while another is being saved or installed.
-    /// `store` is the encoded v2 store.
+    /// Starts receiving a snapshot, unless another is being saved or installed. An earlier snapshot that is still
+    /// arriving is abandoned, because its sender is no longer the leader or has lost its connection. `store` is the
+    /// encoded v2 store.
     fn begin_incoming(
         &mut self,
         peers: &mut PeerTransport,
@@ -246,6 +249,7 @@ struct OutgoingSnapshot {
 }
 
 impl OutgoingSnapshot {
+    /// Prepares a snapshot of `view`, to be sent with the Raft `message`.
     fn new(message: Message, view: &View) -> OutgoingSnapshot {
         let version = view.cluster_version.as_deref().unwrap_or_default();
         let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
@@ -259,7 +263,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// True if the snapshot still has to be measured or the connection can take a part, and no disk read is pending.
+    /// True if no disk read is pending, and either the snapshot's size is still to be computed or the connection can
+    /// take another part.
     fn has_work(&self) -> bool {
         (self.is_wanted || self.head.is_some()) && self.wait.is_over()
     }

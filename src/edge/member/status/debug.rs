@@ -126,6 +126,7 @@ pub fn render(process: Option<&ProcessStats>, raft: &RaftStatus) -> String {
     format!("{{\n{}\n}}\n", lines.join(",\n"))
 }
 
+/// The `raft.status` variable as JSON, with etcd's field names.
 fn raft_status(raft: &RaftStatus) -> Value {
     let id = |id: u64| format!("{id:x}");
     let progress: Map<String, Value> = raft
@@ -174,7 +175,7 @@ fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
         .collect()
 }
 
-/// Replaces `user:password` in each URL of a list.
+/// Replaces `user:password` with `[hidden]` in each URL of a comma-separated list.
 fn without_logins(text: &str) -> String {
     let urls = text.split(',').map(|url| {
         let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };

@@ -226,7 +226,7 @@ fn redirect_page(location: &str) -> String {
     format!("<a href=\"{link}\">Temporary Redirect</a>.\n\n")
 }
 
-/// etcd's text for a host that `--host-whitelist` does not contain.
+/// etcd's error text for a host that `--host-whitelist` does not contain.
 fn unknown_host(host: &str) -> String {
     format!(
         "\netcd received your request, but the Host header was unrecognized.\n\n\
@@ -308,8 +308,8 @@ fn health_response(bad: Option<String>) -> EndpointResponse {
     response
 }
 
-/// Runs the named checks of `kind`, which is `livez` or `readyz`. It first requests a linearizable read if a check
-/// needs one, except during a repair, when that check fails at once.
+/// Runs the named checks of `kind`, which is `livez` or `readyz`. If a check needs a linearizable read, returns a step
+/// that requests it. During a repair, that check fails at once instead.
 fn run_checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
     let verbose = has_parameter(query, "verbose");
     if status.is_repairing {
@@ -403,7 +403,7 @@ impl EndpointResponse {
         }
     }
 
-    /// The response to a method that the path does not support.
+    /// The 405 response for an unsupported method. `allowed` is the value of its `Allow` header.
     pub(super) fn not_allowed(allowed: &'static str) -> EndpointResponse {
         let mut response = error_response(405, "Method Not Allowed");
         response.headers.insert(0, ("Allow", allowed));
@@ -477,7 +477,7 @@ impl HealthCounters {
         }
     }
 
-    /// Counts the results in a response.
+    /// Counts the health check results that a response carries.
     pub fn record(&mut self, response: &EndpointResponse) {
         match response.health {
             Some(true) => self.good += 1,

@@ -173,6 +173,7 @@ fn url(target: &str, is_secure: bool) -> String {
 pub(super) mod tests {
     use super::*;
 
+    /// Builds the settings from these environment variables, named without `OTEL_` and `EXPORTER_OTLP_`.
     pub(crate) fn read(variables: &[(&str, &str)]) -> (ExporterSettings, Vec<String>) {
         let config = TraceConfig {
             address: "c:1".into(),
@@ -187,6 +188,7 @@ pub(super) mod tests {
         ExporterSettings::new(&config, &find)
     }
 
+    /// Formats the pairs as `key=value,key=value`.
     fn joined<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
         pairs.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
     }

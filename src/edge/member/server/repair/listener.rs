@@ -64,7 +64,7 @@ impl PeerListener {
         })
     }
 
-    /// Listens for a while, and adds the members of this cluster that connect to `peers`.
+    /// Listens for the duration `time`, and adds to `peers` each member of this cluster that sends a request.
     pub(super) fn collect(&mut self, cluster_id: u64, time: Duration, peers: &mut Vec<Member>) {
         let until = Clock.now() + time;
         while Clock.now() < until {
@@ -138,7 +138,7 @@ impl PeerListener {
     }
 }
 
-/// The member that has sent a request, if it belongs to this cluster.
+/// Identifies the member that sent `request` from its headers. `None` if they are missing or name another cluster.
 fn sender(request: &Request, cluster_id: u64) -> Option<Member> {
     let text = |name| std::str::from_utf8(request.field(name)?).ok();
     let id = |name| u64::from_str_radix(text(name)?, 16).ok();

@@ -87,7 +87,8 @@ pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
 }
 
-/// Writes the repair marker for a member that stopped because it detected corrupt data.
+/// Writes the repair marker, so that the next startup replaces the data from the peers. Called after the member has
+/// stopped because it detected corrupt data.
 ///
 /// # Errors
 /// The repair must not begin.
@@ -246,8 +247,8 @@ impl RepairWaiter<'_> {
         Ok(RepairDecision::Recheck)
     }
 
-    /// Tries to get the repair confirmed by the member lists at the marker's peer URLs, except this member's own.
-    /// See [`RepairMarker::confirm`].
+    /// Fetches the member lists from the marker's peer URLs, except this member's own, and checks that they permit the
+    /// repair. See [`RepairMarker::confirm`].
     fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, RepairBlocker> {
         marker.confirm(|url| {
             if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {
@@ -259,7 +260,7 @@ impl RepairWaiter<'_> {
         })
     }
 
-    /// Decides to repair. A new repair must first pass [`check_disk`].
+    /// Returns the decision to repair with `marker`. A new repair must first pass [`check_disk`].
     fn begin(&mut self, marker: RepairMarker) -> Result<RepairDecision, StartError> {
         if marker.stage == RepairStage::MovingData {
             check_disk(self.config, self.data, &marker)?;

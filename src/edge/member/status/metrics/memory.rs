@@ -5,6 +5,7 @@ use prometheus::proto::MetricType;
 use super::{MetricFamilies, MetricSources, gauge, number};
 use etchd_platform::reactor::fetches::fetch_seconds;
 
+/// Adds the metrics about the memory budget, and about values that are read from disk.
 pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     if let Some(budget) = now.counters.memory_budget {
         families.gauge(

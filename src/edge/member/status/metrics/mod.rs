@@ -138,7 +138,7 @@ impl Default for DiskCounts {
     }
 }
 
-/// The buckets for fsyncs and commits, from 1 ms to 8.192 s.
+/// An empty histogram for fsync and commit latencies, with buckets from 1 ms to 8.192 s.
 fn disk_histogram() -> Histogram {
     Histogram::doubling(0.001, 14)
 }
@@ -148,6 +148,7 @@ pub fn render(now: &MetricSources, process: Option<&ProcessStats>) -> String {
     collect(now, process).encode()
 }
 
+/// Builds all metric families from `now`. `process` is `None` if `/proc` cannot be read.
 fn collect(now: &MetricSources, process: Option<&ProcessStats>) -> MetricFamilies {
     let mut families = MetricFamilies::default();
     add_server_metrics(&mut families, now);
@@ -677,6 +678,7 @@ fn labelled(labels: &[(&str, &str)]) -> Metric {
     )
 }
 
+/// A counter series with these labels.
 fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
     counter_value(labels, number(value))
 }
@@ -690,6 +692,7 @@ fn counter_value(labels: &[(&str, &str)], value: f64) -> Metric {
     metric
 }
 
+/// A gauge series with these labels.
 fn gauge(labels: &[(&str, &str)], value: f64) -> Metric {
     let mut metric = labelled(labels);
     let mut gauge = Gauge::default();
@@ -698,6 +701,7 @@ fn gauge(labels: &[(&str, &str)], value: f64) -> Metric {
     metric
 }
 
+/// A histogram series with these labels.
 fn histogram(labels: &[(&str, &str)], values: &Histogram) -> Metric {
     let mut metric = labelled(labels);
     let mut histogram = prometheus::proto::Histogram::default();
@@ -718,10 +722,12 @@ fn histogram(labels: &[(&str, &str)], values: &Histogram) -> Metric {
 struct MetricFamilies(Vec<MetricFamily>);
 
 impl MetricFamilies {
+    /// Adds a family with one unlabelled counter.
     fn counter(&mut self, name: &str, help: &str, value: u64) {
         self.add(name, help, MetricType::COUNTER, std::iter::once(counter(&[], value)));
     }
 
+    /// Adds a family with one unlabelled gauge.
     fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.labelled_gauge(name, help, &[], value);
     }
@@ -730,6 +736,7 @@ impl MetricFamilies {
         self.add(name, help, MetricType::GAUGE, std::iter::once(gauge(labels, value)));
     }
 
+    /// Adds a family with one unlabelled histogram.
     fn histogram(&mut self, name: &str, help: &str, values: &Histogram) {
         self.add(name, help, MetricType::HISTOGRAM, std::iter::once(histogram(&[], values)));
     }

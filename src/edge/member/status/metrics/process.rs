@@ -59,7 +59,8 @@ impl ProcessStats {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc format"))
     }
 
-    /// The Prometheus text during startup: only the process metrics, that no leader is known, and `is_repairing`.
+    /// The `/metrics` text during startup. It has only the process metrics, a gauge saying that there is no leader, and
+    /// a gauge for `is_repairing`.
     pub fn text_at_start(is_repairing: bool) -> String {
         let mut families = MetricFamilies::default();
         super::add_has_leader(&mut families, false);
@@ -120,6 +121,7 @@ impl ProcessStats {
     }
 }
 
+/// Adds the process's CPU, memory, network, file descriptor and thread metrics.
 pub(super) fn add(families: &mut MetricFamilies, process: &ProcessStats) {
     families.add(
         "process_cpu_seconds_total",

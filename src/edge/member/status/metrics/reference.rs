@@ -15,7 +15,8 @@ use etchd_stdx::generated_docs::{assert_current, cell};
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::time::Monotonic;
 
-/// The families of a member that uses every feature, by name. Each needs a series, which gives its labels.
+/// Every metric family by name, from a fake member that uses every feature. Each family must have a series, from which
+/// the documentation takes its label names.
 fn all_families() -> BTreeMap<String, MetricFamily> {
     let seconds = Histogram::doubling(1.0, 1);
     let mut now = tests::sources();

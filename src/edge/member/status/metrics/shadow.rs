@@ -4,6 +4,7 @@ use prometheus::proto::MetricType;
 
 use super::{MetricFamilies, MetricSources, counter, number};
 
+/// Adds the results of a `--shadow` member's data comparisons with the voters. Adds nothing for other members.
 pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
     let Some(verdict) = &now.view.verdict else { return };
     let results = [("equal", verdict.equal), ("different", verdict.different), ("unknown", verdict.unknown)];
