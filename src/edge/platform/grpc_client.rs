@@ -111,8 +111,8 @@ impl TransportStream {
         }
     }
 
-    /// Converts an I/O error from before the server's first bytes into an open error, which says so if the TLS
-    /// settings seem not to match.
+    /// Converts an I/O error that occurred before the server's first bytes arrived. The result is `OpenError::Tls` if
+    /// client and server seem to disagree about TLS.
     fn explain(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
             TransportStream::Plain(_) => {
@@ -234,7 +234,7 @@ impl AuthenticatedConnection {
         self.metadata.iter().find(|(name, _)| name == TOKEN).map(|(_, token)| &token[..])
     }
 
-    /// The `google.rpc.Status` message of the last error response; empty if there was none.
+    /// The encoded `google.rpc.Status` of the last error response; empty if there was none.
     pub fn details(&self) -> Vec<u8> {
         self.client.details()
     }
@@ -314,8 +314,8 @@ impl AuthenticatedConnection {
         self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
     }
 
-    /// Starts a server-streaming call with an empty request, and waits for the first response. It pings the server
-    /// after each `quiet` period, as [`AuthenticatedConnection::next_message`] does.
+    /// Starts a server-streaming call with an empty request, and waits for the first response. Pings the server
+    /// whenever nothing has arrived for the time `quiet`, as [`AuthenticatedConnection::next_message`] does.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -335,8 +335,8 @@ impl AuthenticatedConnection {
         }
     }
 
-    /// Waits for the stream's next response for as long as the server is alive. After each `quiet` period without
-    /// one, it pings the server, which must react within the request timeout.
+    /// Waits for the stream's next response for as long as the server is alive. Whenever no response has arrived for
+    /// the time `quiet`, pings the server, which must react within the request timeout.
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
@@ -360,8 +360,8 @@ impl AuthenticatedConnection {
         }
     }
 
-    /// Records this connection's address as failed, so that the next connection tries others first. A partitioned
-    /// member still accepts connections.
+    /// Records this connection's address as failed, so that the next connection tries other addresses first. Connecting
+    /// would not reveal the failure, because a partitioned member still accepts connections.
     fn note_failure(&self) {
         self.address.into_iter().for_each(addresses::note_failure);
     }

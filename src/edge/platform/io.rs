@@ -225,9 +225,9 @@ pub trait WakeBackend: Send + Sync {
     /// Makes the current wait, or else the next one, return with [`Completion::Woken`].
     fn wake(&self);
 
-    /// Wakes the loop for a caller that has an io_uring. If the loop sleeps in an io_uring too, this only returns
-    /// that ring's descriptor, and the caller must send it a `MSG_RING` message now. `None` means that nothing is
-    /// left to do.
+    /// Begins a wakeup for a caller that has an io_uring. If the loop sleeps in an io_uring too, returns that ring's
+    /// descriptor, and the caller must send it a `MSG_RING` message now. Otherwise does the whole wakeup and returns
+    /// `None`.
     fn wake_by_message(&self) -> Option<i32> {
         self.wake();
         None
@@ -334,12 +334,12 @@ pub trait WalIo {
     /// Their completions arrive in call order.
     fn log_write(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer);
 
-    /// Returns how long an inline WAL write blocked the loop in the last turn.
+    /// How long the last loop iteration was blocked in a synchronous WAL write.
     fn blocked(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Injects a bug for tests (M1): the next [`WalIo::log_write`] completes without having been synced.
+    /// Injects a bug, which tests must detect (M1): the next [`WalIo::log_write`] completes without having been synced.
     #[cfg(any(test, feature = "testing"))]
     fn log_skip_sync(&mut self) {}
 }
@@ -350,8 +350,8 @@ pub trait FileIo {
     /// any order.
     fn file_job(&mut self, token: JobToken, job: FileJob);
 
-    /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has
-    /// ended, the current [`Io::wait`] or else the next one returns [`Completion::Woken`].
+    /// Reads records that are not in memory from their files, outside of the loop. Any loop may call this. When the
+    /// read has ended, the current [`Io::wait`] or else the next one returns [`Completion::Woken`].
     fn fetch(&mut self, fetch: Fetch);
 }
 
@@ -394,7 +394,7 @@ pub trait Io: SocketIo + WalIo + FileIo + CredentialIo {
     /// Returns the waker with which other threads wake this loop.
     fn waker(&self) -> Waker;
 
-    /// Wakes another loop. If both have rings, this happens with the next submission.
+    /// Wakes another loop. If both loops use io_uring, the wakeup is sent with the next submission.
     fn wake(&mut self, target: &Waker);
 }
 

@@ -77,7 +77,7 @@ impl BulkFile {
         Ok(times)
     }
 
-    /// Appends parts of any size. Small ones are coalesced, so that each does not wait for the disk.
+    /// Appends parts of any size. Small parts are coalesced, to avoid one wait for the disk per part.
     pub(super) fn append_parts(&mut self, parts: &[Bytes], throttle: &JobThrottle) -> io::Result<()> {
         let mut joined = Vec::new();
         for piece in parts.iter().flat_map(|part| part.chunks(TAIL_BYTES_MAX)) {

@@ -182,8 +182,9 @@ impl Error for DiskError {
     }
 }
 
-/// True if a server has run with this directory, and the placeholder at `member/snap/db` was deleted since. The
-/// operator may have meant to delete the data, because with etcd, deleting `snap` and `wal` does that.
+/// True if a server has run with this directory, and `member/snap/db` (etchd's placeholder, which stops etcd from
+/// starting) was deleted since. The operator may have meant to delete the data, as deleting `snap` and `wal` does with
+/// etcd.
 pub fn is_placeholder_deleted_after_serving(data_dir: &Path) -> bool {
     placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
@@ -296,7 +297,7 @@ impl DataDirectory {
         self.default_log_if_never_served().filter(|inner| imported_log::needs_move(inner, &self.log))
     }
 
-    /// Fails if the data was just imported, but the WAL directory in use holds another WAL than the import wrote.
+    /// Fails if the data was just imported, but the WAL directory holds a WAL that the import did not write.
     ///
     /// # Errors
     /// [`DiskError::OutdatedLog`].
@@ -315,7 +316,7 @@ impl DataDirectory {
         Ok(())
     }
 
-    /// Records that an import has written this WAL, for [`DataDirectory::reject_outdated_log`].
+    /// Durably records the path of the WAL that an import has written, for [`DataDirectory::reject_outdated_log`].
     ///
     /// # Errors
     /// The disk is full or has failed.
@@ -333,7 +334,7 @@ impl DataDirectory {
         write_file(note, format!("{}\n", path.display())).map_err(failed)
     }
 
-    /// Builds the paths below `home`, without creating or locking anything.
+    /// Builds the value without creating or locking anything. `home` is the parent of the `etchd` directory.
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
         let own = home.join(OWN);
         let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
@@ -398,7 +399,7 @@ impl DataDirectory {
         self.log_note.with_file_name(MEMBERS_NOTE).exists()
     }
 
-    /// Records that the member list has the correct voters.
+    /// Durably records that the member list has the correct voters.
     pub fn note_checked_members(&self) -> Result<(), DiskError> {
         let path = self.log_note.with_file_name(MEMBERS_NOTE);
         write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
@@ -417,7 +418,8 @@ impl DataDirectory {
         NoteFile(self.log_note.with_file_name(RESTORED_NOTE))
     }
 
-    /// Writes [`DataDirectory::restored_note`].
+    /// Creates the marker file [`DataDirectory::restored_note`]: this data comes from a restore, a recovery or a forced
+    /// start.
     pub fn note_restored(&self) -> Result<(), DiskError> {
         let NoteFile(path) = self.restored_note();
         write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
@@ -433,7 +435,7 @@ impl DataDirectory {
         &self.files
     }
 
-    /// Returns the preserved corrupt data and the repair marker.
+    /// Returns a handle to the corrupt files that are preserved for the operator, and to the marker file of a repair.
     pub fn evidence(&self) -> CorruptionEvidence {
         let home = self.log_note.ancestors().nth(2).expect("it is in etchd's own directory");
         CorruptionEvidence::new(home, self.files.path(), self.log.path())
@@ -444,7 +446,7 @@ impl DataDirectory {
         &self.received
     }
 
-    /// Returns the same directory for another thread, without the locks.
+    /// Returns a handle to the same directory for another thread, without the locks, the installer and the WAL mirror.
     pub fn share(&self) -> DataDirectory {
         DataDirectory {
             locks: Vec::new(),
@@ -484,7 +486,7 @@ impl DataDirectory {
         self.mirror = Some(mirror);
     }
 
-    /// Writes a batch to the mirror, if there is one, before it is written to the WAL.
+    /// Writes a WAL batch to the mirror (a second copy of the WAL), if one is set. Call it before the WAL write.
     pub(super) fn write_to_mirror(&mut self, batch: &[u8]) -> io::Result<()> {
         self.mirror.as_mut().map_or(Ok(()), |mirror| mirror.write(batch))
     }

@@ -30,7 +30,7 @@ impl TrashDir {
         self.move_in(directory).or_else(|_| remove_if_there(directory))
     }
 
-    /// Renames `directory` to the first unused number in the trash directory, which it creates if needed.
+    /// Moves `directory` into the trash, named by the first unused number. Creates the trash directory if needed.
     fn move_in(&self, directory: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let is_free = |place: &PathBuf| !place.exists();

@@ -115,7 +115,7 @@ impl CorruptionEvidence {
         })
     }
 
-    /// Frees the space reserved for a full disk. The member reserves it again once it serves.
+    /// Deletes the file that reserves space for when the disk is full. The member recreates it once it serves.
     pub fn free_reserve(&self) -> io::Result<()> {
         remove_if_there(&self.sources[0].join(RESERVE))
     }
@@ -125,7 +125,7 @@ impl CorruptionEvidence {
         self.numbered().into_iter().map(|(_, path)| path).collect()
     }
 
-    /// The evidence directories with their numbers, in ascending order.
+    /// The `corrupt.N` directories, each with its N, in ascending order.
     fn numbered(&self) -> Vec<(u64, PathBuf)> {
         let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok();
         let all = entries(&self.home, |name| name.starts_with(PREFIX)).into_iter();
@@ -218,8 +218,8 @@ impl CorruptionEvidence {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "records")).collect()
     }
 
-    /// Deletes the evidence of finished repairs if `directory` has fewer free bytes than are needed. Evidence of a
-    /// hash mismatch is kept.
+    /// Deletes the `corrupt.N` directories if the file system of `directory` has fewer than `needed` bytes free. Keeps
+    /// those of a hash mismatch, and does nothing during a repair.
     pub(super) fn make_space(&self, directory: &Path, needed: u64) {
         let available =
             File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));

@@ -114,9 +114,9 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Reads a record segment into the store's memory, or maps it if `mapped_scan_buffer` is given and mapping is
-    /// possible. Reads `bytes` bytes, or one more if the file is longer. `scan` sees each chunk while it is still
-    /// in the CPU cache.
+    /// Reads a record segment into the store's memory. If `mapped_scan_buffer` is given and mmap is possible, maps the
+    /// file instead, and scans it through that buffer. `bytes` is the expected size; one more byte is read if the file
+    /// is longer. `scan` sees each chunk while it is still in the CPU cache.
     fn load_segment(
         &self,
         name: FileName,
@@ -206,7 +206,7 @@ impl DataFiles {
         if has_space().map_err(classify_file_error)? { Ok(()) } else { Err(FileError::NoSpace) }
     }
 
-    /// Creates the file that reserves disk space, unless it exists.
+    /// Creates a file of `bytes` preallocated bytes, which can be deleted to free space when the disk is full.
     pub(super) fn make_reserve(&self, bytes: u64) -> Result<(), FileError> {
         let path = self.path.join(RESERVE);
         let make = || {

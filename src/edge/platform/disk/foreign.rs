@@ -24,7 +24,7 @@ pub(super) fn is_of_etcd(name: &str) -> bool {
         || ["0.tmp", "1.tmp"].contains(&name)
 }
 
-/// True if `member/snap/db` exists and is not the placeholder.
+/// True if `member/snap/db` exists and is not the placeholder that etchd puts there to stop etcd from starting.
 pub fn has_database_of_etcd(data_dir: &Path) -> bool {
     let database = snap_dir(data_dir).join(DATABASE);
     is_there(&database) && !is_placeholder(&database)
@@ -61,7 +61,7 @@ pub fn wals_of_etcd(layout: &DataDirLayout) -> Vec<PathBuf> {
 }
 
 /// Waits for the lock that keeps other processes from converting this directory's etcd data, and holds it until the
-/// result is dropped. The locks in etchd's own directories can't do that, because a takeover moves them. Returns
+/// result is dropped. The lock files in etchd's own directories can't serve, because the conversion moves them. Returns
 /// `None` if the directory can't be locked.
 pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
     lock_member(data_dir, Duration::MAX).ok()?

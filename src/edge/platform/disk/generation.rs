@@ -18,7 +18,7 @@ use super::placeholder::has_legacy_marker;
 
 pub(super) const FILE: &str = "generation";
 
-/// The `generation-NUMBER` files in the directory, with their numbers.
+/// The `generation-NUMBER` files in `own` (etchd's own directory), each with its number.
 fn numbered_files(own: &Path) -> Vec<(u64, PathBuf)> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok();
     entries(own, |_| true).into_iter().filter_map(|path| Some((number(&path)?, path))).collect()

@@ -33,8 +33,8 @@ struct MoveDestination {
     to: PathBuf,
 }
 
-/// Where a takeover moves etcd's files: the first entry is for `member/snap`, and the others are for its WAL
-/// directories.
+/// Where etcd's files are moved after their in-place conversion. The first entry is for `member/snap`, and the others
+/// are for etcd's WAL directories.
 fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     let outside = data_dir.join(IMPORTED);
@@ -54,9 +54,9 @@ fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     std::iter::once((snap_dir(data_dir), "snap")).chain(wals).map(destination).collect()
 }
 
-/// Moves etcd's files into `imported` directories, where etcd does not find them, and returns the one with the
-/// database. Those of an earlier takeover are renamed first. `is_expendable` allows deleting the files later; it is
-/// false if they may contain v2 keys that the operator has not agreed to discard.
+/// Moves etcd's files into `imported` directories, where etcd does not find them, and returns the directory that holds
+/// the database. Existing `imported` directories are renamed first. `is_expendable` allows deleting the files later; it
+/// is false if they may contain v2 keys that the operator has not agreed to discard.
 ///
 /// # Errors
 /// The disk has failed. Calling this again resumes the move.
@@ -121,8 +121,8 @@ pub struct OldCopy {
 }
 
 impl OldCopy {
-    /// Finds the copies left by takeovers, and by rollbacks before them. Symlinks, mount points and directories
-    /// that merely have a matching name belong to the operator, and are skipped.
+    /// Finds the old data that conversions from etcd, and earlier rollbacks to etcd, have left. Symlinks, mount points
+    /// and directories that merely have a matching name belong to the operator, and are skipped.
     pub fn find(layout: &DataDirLayout) -> Vec<OldCopy> {
         let is_named = |name: &str, stem: &str| {
             let suffix = name.strip_prefix(stem).map(|suffix| suffix.strip_suffix(".part").unwrap_or(suffix));

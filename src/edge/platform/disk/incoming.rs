@@ -68,8 +68,8 @@ impl TransientDatabase {
 
 /// The steps that turn a received database into the member's state. `mark` is the text that the job carries.
 pub trait SnapshotInstall: Send + Sync {
-    /// Validates a database without converting it, for one that is converted only after Raft has accepted it. By
-    /// then the old WAL is gone, so corruption has to be found now.
+    /// Validates a database without converting it. It is used when conversion must wait until Raft has accepted the
+    /// snapshot: by then the old WAL is gone, so corruption has to be found now.
     ///
     /// # Errors
     /// The database is corrupt.
@@ -151,6 +151,7 @@ impl ReceiveRunner {
         done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(classify_file_error)
     }
 
+    /// Drops the snapshot received so far: its buffer, its converted state and its files.
     fn discard(&mut self) -> io::Result<()> {
         self.buffer = ReceiveBuffer::Empty;
         self.installer.discard();
@@ -254,8 +255,8 @@ impl ReceiveRunner {
         Ok(Some(TransientDatabase::File(database, file)))
     }
 
-    /// Rejects a database that is unreadable, or with which every startup would be OOM-killed. One that would only
-    /// leave the member low on memory is accepted.
+    /// Rejects a database that is unreadable, or so large that every startup would be OOM-killed. A database that would
+    /// only leave the member low on memory is accepted.
     fn check_fits_in_memory(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
         let source = EtcdSource::of_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;

@@ -93,8 +93,8 @@ impl Drop for FileThreads {
     }
 }
 
-/// Runs a job, and puts the durations of its durable checkpoint writes into `writes`. A job that needs disk space
-/// first deletes old evidence of corruption if the disk is nearly full.
+/// Runs a job, and puts the durations of its durable checkpoint writes into `writes`. If the disk is nearly full, a job
+/// that needs space first deletes the corrupt files preserved by earlier repairs.
 fn run_job(
     job: FileJob,
     throttle: &JobThrottle,
@@ -162,7 +162,8 @@ fn run_job(
     }
 }
 
-/// Verifies a file, and classifies a failure as a missing file, corruption, or another I/O error.
+/// Verifies a file, and classifies a failure as a missing file, corruption, or another I/O error. `bytes` is a
+/// checkpoint file's size if it is known, or a WAL segment's durable length.
 fn check_file(
     data: &DataDirectory,
     file: StoredFile,
@@ -179,7 +180,8 @@ fn check_file(
     })
 }
 
-/// Fails with the files that are missing. If a directory cannot be listed, the next write reports that.
+/// Fails with a list of the missing `files`. Succeeds if a directory cannot be listed, because the next write reports
+/// that.
 fn check_files_exist(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
     let (Ok(names), Ok(segments)) = (data.files().names(), data.log().segments()) else { return Ok(()) };
     let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));

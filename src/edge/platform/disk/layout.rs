@@ -91,8 +91,8 @@ impl DataDirLayout {
         std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
     }
 
-    /// The path of `member/snap/db` if it is a symlink or a mount point, and otherwise `None`. A takeover could not
-    /// permanently replace such a file with the placeholder.
+    /// The path of `member/snap/db` if it is a symlink or a mount point. Converting etcd's data in place could not
+    /// permanently replace such a file with the placeholder that stops etcd from starting.
     pub fn detached_database(&self) -> Option<PathBuf> {
         let snap = snap_dir(&self.data_dir);
         Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))

@@ -27,8 +27,8 @@ pub fn is_in_use(data_dir: &Path) -> bool {
     is_locked(own_directory(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
-/// Takes a shared lock, or returns false if a server holds the lock. It retries, because a server that has just
-/// exited holds it a moment longer.
+/// Takes a shared lock, or returns false if a server holds the lock. Retries briefly, because the lock of a server that
+/// has just exited is released a moment later.
 pub fn share_lock(lock: &File) -> io::Result<bool> {
     retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
 }
@@ -47,8 +47,8 @@ fn retry(timeout: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Resul
     Ok(true)
 }
 
-/// Locks the directory `member` against takeovers and rollbacks, which move the usual lock file. Returns `None`
-/// if it does not exist, or if its file system cannot lock directories.
+/// Locks the directory `member` against conversions from and to etcd, which move the usual lock file. Returns `None` if
+/// the directory does not exist, or if its file system cannot lock directories.
 pub(super) fn lock_member(data_dir: &Path, timeout: Duration) -> Result<Option<File>, DiskError> {
     let path = data_dir.join(MEMBER);
     let Ok(member) = File::open(&path) else { return Ok(None) };

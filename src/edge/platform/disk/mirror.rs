@@ -50,7 +50,7 @@ pub fn is_mirrored(data_dir: &Path) -> bool {
 }
 
 impl WalMirror {
-    /// Continues the mirror of a WAL that ends with entry `last`, or begins a new one.
+    /// Opens the existing mirror, or creates one. `last` is the index of the last entry in the real WAL.
     ///
     /// # Errors
     /// The WAL has entries that were never mirrored, or the files can't be read or written.
@@ -98,7 +98,7 @@ impl WalMirror {
     }
 }
 
-/// Creates the mirror's WAL file with its header, and the note that marks it as a mirror.
+/// Creates the mirror's WAL file with its header, and the file `etchd-mirror` that marks it as a mirror.
 fn begin(path: &Path, identity: WalIdentity) -> io::Result<(File, EtcdWalWriter)> {
     let directory = path.parent().expect("it is in a folder");
     let member = directory.parent().expect("and that in another");

@@ -37,8 +37,8 @@ fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
     Some((file.metadata().ok()?.dev(), system::field(&info, "mnt_id:")))
 }
 
-/// True if `path` is a dangling symlink, resolves to somewhere outside `directory`, or is on another mount. Either
-/// may then outlive the other, and a rename between them may fail.
+/// True if `path` is a dangling symlink, resolves to somewhere outside `directory`, or is on another mount. One of the
+/// two may then outlive the other, and a rename between them may fail.
 pub(super) fn is_apart(path: &Path, directory: &Path) -> bool {
     path.is_symlink() && !path.exists()
         || !is_inside(path, directory)
@@ -51,7 +51,7 @@ pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
     mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
 }
 
-/// The entries of a directory whose names match. A directory that cannot be read has none. The paths are sorted.
+/// The sorted paths of the directory's entries whose names match. Empty if the directory cannot be read.
 pub(super) fn entries(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> =

@@ -83,8 +83,8 @@ pub(super) fn has_legacy_marker(data_dir: &Path) -> bool {
     text.is_ok_and(|text| text.starts_with("No data of etcd"))
 }
 
-/// True if the placeholder is gone although `member/etchd-mirror` shows that it was written. That file proves
-/// nothing if it is from a release up to 0.6.0, which wrote it even after failing to write the placeholder.
+/// True if the placeholder is gone although the marker `member/etchd-mirror` shows that it was written. Markers of
+/// releases up to 0.6.0 are ignored, because those wrote one even after failing to write the placeholder.
 pub(super) fn is_deleted(data_dir: &Path) -> bool {
     is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
         && !is_mirrored(data_dir)

@@ -50,8 +50,8 @@ impl ReceivedFiles {
         sync_directory(&self.directory)
     }
 
-    /// Replaces the member's checkpoints with the one converted from the snapshot. Its `manifest` file leaves the
-    /// snapshot's directory last, so it shows that the replacement is incomplete.
+    /// Replaces the member's checkpoints with the checkpoint converted from the snapshot. The `manifest` file is the
+    /// last to leave the snapshot's directory, so finding it there means that the replacement is incomplete.
     pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
         let [converted, own] = [&self.directory, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
         if !is_apart(&own, self.home()) {
@@ -94,6 +94,7 @@ impl ReceivedFiles {
         Ok(())
     }
 
+    /// The parent directory, which also contains `etchd`. It is normally `member`.
     fn home(&self) -> &Path {
         self.directory.parent().expect("the folder is in a directory")
     }
@@ -141,8 +142,8 @@ impl ReceivedFiles {
         )
     }
 
-    /// The bytes that deleting these files would free here. Those on another file system or with further hard links
-    /// do not count.
+    /// The bytes that deleting `files` would free on the snapshot's file system. Files on another file system or with
+    /// further hard links do not count.
     fn bytes_freed_by_deleting(&self, files: Vec<PathBuf>) -> u64 {
         let device = fs::metadata(&self.directory).map(|directory| directory.dev()).ok();
         let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
@@ -159,7 +160,7 @@ impl ReceivedFiles {
         read_note(&self.directory.join(MARK))
     }
 
-    /// Durably removes the marker, so that the database is ignored from then on.
+    /// Durably removes the file that marks the snapshot as complete, so that its database is ignored from then on.
     pub fn unmark(&self) -> io::Result<()> {
         fs::remove_file(self.directory.join(MARK))?;
         sync_directory(&self.directory)

@@ -64,8 +64,8 @@ pub struct Relocation {
 type OnStep<'a> = &'a mut dyn FnMut(&'static str);
 
 impl Relocation {
-    /// Locks a directory whose data must move below `member`, or returns `None` if it need not. Also clears the
-    /// destination of an earlier copy or of outdated data.
+    /// Locks a directory whose data must move below `member`, or returns `None` if no move is needed. Also removes an
+    /// earlier copy from the destination, or renames outdated data there.
     ///
     /// # Errors
     /// A server is using the directory, or it has two different states (see [`has_two_states`]).
@@ -117,8 +117,8 @@ impl Relocation {
     }
 
     /// Clears `member/etchd`: deletes it if it is an identical copy, or renames it if a release up to 0.3 has run
-    /// since. Any other data there is an error. This must precede rewriting the placeholder, whose text shows which
-    /// release ran last.
+    /// since. Any other data there is an error. Call this before rewriting the placeholder `member/snap/db`, whose text
+    /// shows which release ran last.
     fn clear_destination(&self) -> Result<(), DiskError> {
         if !is_there(&self.to) {
             return Ok(());
@@ -158,8 +158,8 @@ impl Relocation {
         remove_if_there(&unfinished)
     }
 
-    /// Rewrites the placeholder, moves `imported` out of etchd's directory, and removes leftovers. Fails first if
-    /// the data is behind a symlink or a mount point.
+    /// Rewrites the placeholder `member/snap/db`, moves `imported` out of etchd's directory, and removes leftovers.
+    /// Fails without a change if the data is behind a symlink or a mount point.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
@@ -220,9 +220,9 @@ impl Relocation {
     }
 }
 
-/// True if `etchd` and `member/etchd` hold different data, and it is unknown which is current. That happens only if
-/// one was put there by hand. It is known if the placeholder is from a release up to 0.3: that release ran last,
-/// and uses only `etchd`.
+/// True if `etchd` and `member/etchd` hold different data, and it is unknown which is current. That happens only if one
+/// was put there by hand. False if `member/snap/db` shows that a release up to 0.3 ran last, because such a release
+/// uses only `etchd`.
 pub fn has_two_states(data_dir: &Path) -> bool {
     let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
     has_former_layout(data_dir)

@@ -145,8 +145,8 @@ impl RollbackDirectory {
         Ok(())
     }
 
-    /// Durably writes etcd's files to the staging directories, the database last. It first renames earlier backups,
-    /// and writes the placeholder if that is missing.
+    /// Durably writes etcd's files to the staging directories, the database last. Before that, it renames earlier
+    /// `rolled-back` directories, and makes sure that the placeholder `snap/db` stops etcd from starting.
     fn stage(&self, files: EtcdFiles<'_>) -> io::Result<()> {
         // Next to an earlier backup, a partly staged database would look like a complete one.
         for earlier in self.backups() {
@@ -208,7 +208,7 @@ impl RollbackDirectory {
         move_files(&staged, &self.wal, |_| true)
     }
 
-    /// Removes etchd's marker, notes, temporary directories and symlink from the data directory.
+    /// Removes etchd's small state files, temporary directories and symlink from the data directory.
     fn remove_markers(&self) -> io::Result<()> {
         let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
         for home in home_candidates(&self.data_dir) {
@@ -296,6 +296,7 @@ fn move_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::R
     sync_directory(from)
 }
 
+/// Returns a `map_err` closure that reports a failure to do `action` on `path`.
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
     let path = path.to_owned();
     move |error| DiskError::Failed { action, path, error }

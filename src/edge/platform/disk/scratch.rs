@@ -10,19 +10,19 @@ use crate::os::clock::Clock;
 pub struct ScratchDir(pub PathBuf);
 
 impl ScratchDir {
-    /// Creates one in the system's temporary directory.
+    /// Creates a directory with `name` in its file name, in the system's temporary directory.
     pub fn new(name: &str) -> ScratchDir {
         ScratchDir::below(&std::env::temp_dir(), name)
     }
 
-    /// Creates one in `directory`.
+    /// Like `new`, but inside `directory`.
     pub fn below(directory: &Path, name: &str) -> ScratchDir {
         let path = directory.join(format!("etchd-test-{name}-{:016x}", Clock.entropy_u64()));
         fs::create_dir(&path).expect("makes a scratch directory");
         ScratchDir(path)
     }
 
-    /// The options for a data directory in it.
+    /// The options for a data directory called `data` inside this directory.
     pub fn options(&self) -> DiskOptions {
         DiskOptions { data_dir: self.0.join("data"), wal_dir: None, syncs: SyncPolicy::On }
     }

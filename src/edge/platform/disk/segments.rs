@@ -42,7 +42,7 @@ pub(crate) struct SegmentFile {
     pub(crate) keeps_flag: bool,
 }
 
-/// Appends zeros up to this size.
+/// Appends zeros until the segment is `bytes` bytes long.
 fn fill_with_zeros(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -> io::Result<()> {
     let mut zeros = AlignedBuffer::new(WRITE_BYTES_MAX);
     zeros.whole_capacity_mut().fill(0);
@@ -64,8 +64,8 @@ impl LogFiles {
         self.syncs
     }
 
-    /// Returns the numbers and sizes of all segments, in the order of their numbers. The repair marker does not
-    /// count as one.
+    /// The number and the size in bytes of each segment, sorted by number. Omits the file that marks a repair in
+    /// progress, which is named like segment 0.
     pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         let failed = |error| self.failed("list the WAL directory", error);
         let mut segments = Vec::new();

@@ -67,7 +67,8 @@ impl JobThrottle {
         Ok(took)
     }
 
-    /// Runs one read of the scrubber, and then pauses.
+    /// Runs `read` for the scrubber (the background check for corrupt files), and then sleeps as the pacing requires.
+    /// Fails once the jobs are cancelled.
     pub(super) fn scrub_step<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let begun = Clock.now();
         let result = read()?;
@@ -82,7 +83,7 @@ impl JobThrottle {
         }
     }
 
-    /// The latest pacing, unless the jobs were cancelled.
+    /// The pacing state that the event loop published last. Fails with `ECANCELED` once the jobs are cancelled.
     fn pacing(&self) -> io::Result<WritePacing> {
         if self.shared.is_cancelled.load(Ordering::Relaxed) {
             return Err(io::Error::from_raw_os_error(libc::ECANCELED));

@@ -149,9 +149,9 @@ impl LogWrites {
         self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
     }
 
-    /// Begins a loop iteration, and returns whether a write that was held back is now written inline or submitted
-    /// normally. If the loop has other work (`may_sleep` is false) while a write is queued, inline writes are
-    /// suspended.
+    /// Begins a loop iteration. If a write is waiting to be written inline (by a blocking call on the loop's thread),
+    /// returns whether to do that now or to submit it normally. If the loop has other work (`may_sleep` is false) while
+    /// a write is queued, inline writes are suspended.
     pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> HeldWriteAction {
         self.was_writing = !self.writes.is_empty();
         self.blocked = Duration::ZERO;
@@ -168,7 +168,8 @@ impl LogWrites {
         HeldWriteAction::ToOthers
     }
 
-    /// Copies a write to the mirror, opens its segment, and queues it. A failure becomes the write's result.
+    /// Queues a write, after copying it to the `--mirror-wal` file (if any) and opening its segment. A failure of
+    /// either becomes the write's result.
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
@@ -224,8 +225,8 @@ impl LogWrites {
         self.writes.iter().any(|write| matches!(write.state, WriteState::InFlight(..)))
     }
 
-    /// Returns true if the only queued write should be written inline, with [`LogWrites::write_inline`] (see
-    /// `inline_writes`).
+    /// True if exactly one write is queued, and the loop should make it with a blocking call
+    /// ([`LogWrites::write_inline`]) because it has had nothing else to do during recent writes.
     pub(crate) fn should_write_inline(&self) -> bool {
         let is_only = self.writes.len() == 1 && matches!(self.writes[0].state, WriteState::Waiting);
         is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_allowed()
@@ -261,7 +262,7 @@ impl LogWrites {
         self.inline_writes = InlineWrites::assumed();
     }
 
-    /// Returns how long an inline write blocked the loop in this turn.
+    /// How long this loop iteration was blocked in a synchronous WAL write.
     pub(crate) fn blocked(&self) -> Duration {
         self.blocked
     }
@@ -286,7 +287,8 @@ impl LogWrites {
         }
     }
 
-    /// Marks the write at `index` as in flight. It is timed if `is_alone`, which means that no other is in flight.
+    /// Marks the write at `index` as in flight. Its latency is measured only if no other write is in flight
+    /// (`is_alone`).
     fn start(&mut self, index: usize, durability: DurabilityMethod, is_alone: bool) -> WriteSubmission<'_> {
         let write = &mut self.writes[index];
         write.state = WriteState::InFlight(durability, is_alone.then(|| Clock.now()));
@@ -440,7 +442,7 @@ impl LogWrites {
         Ok(())
     }
 
-    /// Closes all segments but the newest once no write is pending, because they are not written to again.
+    /// Once no write is pending, closes all segments except the newest, because they are not written to again.
     fn close_old_segments(&mut self) {
         if self.writes.is_empty() && self.segments.len() > 1 {
             self.segments.drain(..self.segments.len() - 1);

@@ -156,6 +156,7 @@ pub fn set_level(level: LogLevel) {
 /// Selects the events that are written.
 type LogFilter = FilterFn<fn(&Metadata<'_>) -> bool>;
 
+/// Builds the filter that passes events of `level` or a more important level.
 fn filter(level: LogLevel) -> LogFilter {
     let (most, passes): (_, fn(&Metadata<'_>) -> bool) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, |metadata| *metadata.level() <= Level::DEBUG),
@@ -206,7 +207,7 @@ fn level_name(metadata: &Metadata<'_>) -> &'static str {
     }
 }
 
-/// The directory, file and line of an event, such as `server/mod.rs:42`.
+/// The last directory, the file and the line of the code that logged an event, such as `server/mod.rs:42`.
 fn caller(metadata: &Metadata<'_>) -> String {
     let file = metadata.file().unwrap_or_default();
     let start = file.rmatch_indices('/').nth(1).map_or(0, |(position, _)| position + 1);

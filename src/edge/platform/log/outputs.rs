@@ -103,7 +103,7 @@ impl LogOutput {
     }
 }
 
-/// Duplicates standard output or standard error to bypass the standard library's lock, which a thread would hold
+/// Duplicates the descriptor of stdout or stderr. This bypasses the standard library's lock, which a thread would hold
 /// while it blocks on the output.
 fn duplicate(stream: &impl AsFd) -> Result<OpenOutput, String> {
     let duplicate = stream.as_fd().try_clone_to_owned();

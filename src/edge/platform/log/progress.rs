@@ -127,8 +127,8 @@ impl ProgressDisplay {
         }
     }
 
-    /// True if `every` has passed since the last update, or [`SILENT`] before the first. If `what` has changed, it
-    /// first ends the old display and restarts the measurement from `done`.
+    /// True if the display should be updated: `every` has passed since the last update, or [`SILENT`] before the first.
+    /// If the phase `what` has changed, first ends the old display and restarts the measurement at the count `done`.
     fn is_due(&mut self, what: &'static str, done: u64, now: Monotonic, every: Duration) -> bool {
         if what != self.what {
             self.end();
@@ -147,6 +147,7 @@ impl ProgressDisplay {
     }
 }
 
+/// Notifies systemd that startup is still progressing, with `what` as the current phase. A failure is only logged.
 fn notify_systemd(what: &str) {
     if let Err(error) = systemd::notify_starting(what) {
         tracing::debug!(%error, "failed to notify systemd of startup progress");

@@ -23,8 +23,8 @@ impl RepeatedWarnings {
         RepeatedWarnings(Mutex::new(BTreeMap::new()))
     }
 
-    /// Decides whether to log a warning with this reason. `None` means to suppress it, and `Some(n)` to log it
-    /// after `n` suppressed ones.
+    /// Decides whether to log a warning with this reason. Returns `None` to suppress it. Otherwise returns how many
+    /// warnings with this reason were suppressed since the last logged one.
     pub fn admit(&self, reason: String, now: Monotonic) -> Option<u64> {
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((logged, left_out)) = reasons.get_mut(&reason) {

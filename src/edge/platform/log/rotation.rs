@@ -98,8 +98,8 @@ impl RotatedFile {
         self.file.write_all(line)
     }
 
-    /// Renames the file with a timestamp, opens a new one, and starts a thread that prunes and compresses the old
-    /// ones.
+    /// Renames the file with the timestamp `now` (milliseconds since 1970), opens a new file, and starts a thread that
+    /// prunes and compresses the old files.
     fn rotate(&mut self, now: u64) -> io::Result<()> {
         match fs::rename(&self.path, rotated_path(&self.path, now)) {
             // The file is missing if it was deleted, or if the previous rotation could not open a new one.
@@ -136,7 +136,8 @@ fn stamp(unix_milliseconds: u64) -> String {
     timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime(STAMP_FORMAT).to_string()
 }
 
-/// Removes surplus and expired files, and compresses the others if `compress` is set.
+/// Removes the rotated copies of `path` that exceed the count or age limit, and compresses the rest if `rotation` says
+/// so. `now` is in milliseconds since 1970.
 fn prune_and_compress(path: &Path, rotation: LogRotation, now: u64) -> io::Result<()> {
     const COMPRESSED: &str = ".gz";
     let (before, behind) = rotated_name_affixes(path);

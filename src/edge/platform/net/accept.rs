@@ -59,7 +59,7 @@ impl Acceptors {
         self.0[index].stopped
     }
 
-    /// True if an io_uring accept is in flight, or if clients may be waiting.
+    /// True if an io_uring accept is in flight or, with epoll, if connections may be waiting in the backlog.
     pub(crate) fn is_busy(&self, index: usize) -> bool {
         self.0[index].busy
     }
@@ -135,7 +135,7 @@ impl Acceptors {
         kept.filter_map(|acceptor| acceptor.listener.take()).collect()
     }
 
-    /// Closes the listener, which frees its address, unless it is kept.
+    /// Closes the listener, which frees its address. Does nothing if it is kept open for a restart in this process.
     pub(crate) fn close(&mut self, index: usize) {
         let acceptor = &mut self.0[index];
         acceptor.listener.take_if(|_| !acceptor.is_kept);

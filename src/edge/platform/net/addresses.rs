@@ -21,7 +21,7 @@ pub(crate) fn resolve(authority: &str) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Makes `address` the last one that is tried for its name.
+/// Records that `address` has failed, so that `resolve` returns it after the other addresses of its name.
 pub(crate) fn note_failure(address: SocketAddr) {
     let mut failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
     failed.retain(|other| *other != address);

@@ -64,8 +64,8 @@ impl Write for DeadlineStream {
         self.write_vectored(&[IoSlice::new(bytes)])
     }
 
-    /// Sends the records of a TLS handshake together. If the server rejects the first and closes, a second write
-    /// would fail before its alert is read.
+    /// Sends all parts in one system call, which matters for the records of a TLS handshake. If the server rejects the
+    /// first record and closes, a second write would fail before the server's alert is read.
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         self.end.wait(|rest| {
             self.stream.set_write_timeout(Some(rest))?;

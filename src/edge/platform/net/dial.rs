@@ -74,14 +74,15 @@ pub(crate) struct Dialler {
 }
 
 impl Dialler {
-    /// Creates the handle without starting a thread.
+    /// Creates the handle without starting a thread. `nudger` wakes the event loop when an attempt has finished.
     pub(crate) fn new(nudger: Waker) -> Dialler {
         let (report, done) = channel();
         let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter);
         Dialler { orders: None, report, done, nudger, look_up }
     }
 
-    /// Implements [`crate::io::SocketIo::dial`].
+    /// Starts connecting to `url` on the connecting thread, as [`crate::io::SocketIo::dial`] requires. The result is
+    /// reported with `token`.
     pub(crate) fn dial(&mut self, token: u64, url: &str) {
         match self.orders.take().map_or_else(|| self.start(), Ok) {
             Ok(orders) => self.orders.insert(orders).send(DialCommand::Dial(token, url.to_owned())),
@@ -93,7 +94,7 @@ impl Dialler {
         }
     }
 
-    /// Implements [`crate::io::SocketIo::cancel_dial`].
+    /// Cancels the connection attempt with this token, as [`crate::io::SocketIo::cancel_dial`] requires.
     pub(crate) fn cancel(&self, token: u64) {
         self.orders.iter().for_each(|orders| orders.send(DialCommand::Cancel(token)));
     }
@@ -187,8 +188,8 @@ impl DialThread {
         }
     }
 
-    /// Starts an attempt. A unix socket is connected at once. A host name is first resolved, in a lookup that
-    /// attempts for the same name share.
+    /// Starts a connection attempt. A unix socket is connected at once. A host name is resolved first; concurrent
+    /// attempts for the same name share one lookup.
     fn begin(&mut self, token: u64, url: &str) {
         let Ok(url) = urls::parse(url) else {
             return self
@@ -241,7 +242,8 @@ impl DialAttempt {
         DialAttempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure: None }
     }
 
-    /// Checks the sockets, and tries further addresses that are due. Returns the result once there is one.
+    /// Checks the connecting sockets, and tries further addresses that are due. Returns the connected socket or the
+    /// final error, or `None` while the attempt is still in progress.
     fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialError>> {
         for (address, mut stream) in std::mem::take(&mut self.connecting) {
             match stream.take_error().unwrap_or_else(Some) {

@@ -195,8 +195,8 @@ impl Drop for Listener {
     }
 }
 
-/// How many clients may be connected under the open file `limit`, if the server itself needs `reserved`
-/// descriptors. `None` if that leaves none.
+/// How many clients may be connected under the open file `limit`, if the server itself needs `reserved` descriptors.
+/// `None` if no descriptor is left for clients.
 pub fn connections_max(limit: u64, reserved: u64) -> Option<u64> {
     let left = limit.saturating_sub(reserved).min(CONNECTIONS_MAX);
     (left > 0).then_some(left)
@@ -289,6 +289,7 @@ pub fn is_local(socket: BorrowedFd<'_>) -> bool {
     }
 }
 
+/// Ignores the result of removing a file that may already be gone.
 fn ignore_absent_file(_result: io::Result<()>) {}
 
 #[cfg(test)]

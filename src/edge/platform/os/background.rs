@@ -25,7 +25,8 @@ thread_local! {
     static IS_LOOP: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Starts the thread, which inherits the caller's CPU affinity. Without it, loops do such work themselves.
+/// Starts the background thread, which inherits the caller's CPU affinity. Until then, event loops run their slow jobs
+/// themselves.
 ///
 /// # Errors
 /// No thread can be started.
@@ -65,7 +66,7 @@ pub fn run(job: impl FnOnce() + Send + 'static) {
 pub struct DeferredDrop<T: Send + 'static>(Option<T>);
 
 impl<T: Send> DeferredDrop<T> {
-    /// Keeps a value until this is dropped.
+    /// Wraps a value, so that dropping the wrapper on an event loop moves the value's drop to the background thread.
     pub fn new(value: T) -> DeferredDrop<T> {
         DeferredDrop(Some(value))
     }

@@ -213,7 +213,7 @@ impl AlignedBuffer {
         self.length = length;
     }
 
-    /// Returns the number in the pool.
+    /// The buffer's index in its pool, or `None` if it belongs to no pool.
     #[cfg(test)]
     pub(crate) fn pool_number(&self) -> Option<u16> {
         self.home.as_ref().map(|home| home.1)

@@ -126,7 +126,7 @@ impl ThreadFreeLists {
         Some(block)
     }
 
-    /// Caches a freed block, or frees it if the lists are full or not in use.
+    /// Caches a freed block of this size class, or frees it if the free lists are full or disabled on this thread.
     ///
     /// # Safety
     /// The block came from the system allocator with this class's layout, and is no longer in use.
@@ -141,8 +141,8 @@ impl ThreadFreeLists {
         unsafe { block.cast::<*mut u8>().write(self.first[class].replace(block)) };
     }
 
-    /// Frees a block for which the lists have no space, and evicts some others. It is not inlined, so that the fast
-    /// path saves no registers.
+    /// Frees a block for which the free lists have no space, and evicts some cached blocks. It is not inlined, so that
+    /// the fast path saves no registers.
     ///
     /// # Safety
     /// As for [`ThreadFreeLists::keep`].

@@ -166,9 +166,9 @@ fn whole_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(system::page_bytes())
 }
 
-/// Maps zeroed, page-aligned memory for the store, or returns `None` if there is no memory. It uses huge pages
-/// while a checkpoint is loaded. A large store uses them too, unless a recent huge page fault was slow or none is
-/// prefaulted yet.
+/// Maps zeroed, page-aligned memory for the store, or returns `None` if there is no memory. Uses huge pages while a
+/// checkpoint is loaded. Also uses them once the store is large, unless a recent huge page fault was slow or no huge
+/// page is prefaulted yet.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
@@ -249,8 +249,8 @@ pub(super) fn pending_unmap_bytes() -> u64 {
     LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
 
-/// Shrinks a mapping of `bytes` bytes to the pages that hold its first `used` bytes, and returns its new size. As
-/// part of a huge page, the rest would take memory although nothing was written to it.
+/// Shrinks a mapping of `bytes` bytes to the pages that hold its first `used` bytes, and returns its new size. Inside a
+/// huge page, the unused tail would take memory although nothing was written to it.
 ///
 /// # Safety
 /// The caller owns the mapping, and never accesses more than its first `used` bytes again.

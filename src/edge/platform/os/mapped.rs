@@ -50,7 +50,7 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
 static MAY_CALL_MINCORE: LazyLock<bool> =
     LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
 
-/// Probes whether `mincore` is allowed. That may fork, which is cheap only while this process is small.
+/// Probes whether `mincore` is allowed. Call this early: the probe may fork, which is cheap only in a small process.
 pub fn prepare() {
     LazyLock::force(&MAY_CALL_MINCORE);
 }
@@ -99,6 +99,7 @@ fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_vo
 }
 
 impl FileBacking for MappedSegment {
+    /// True if `mincore` finds all pages of `bytes` in memory. False if the sandbox forbids that call.
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
         *MAY_CALL_MINCORE
@@ -111,6 +112,7 @@ impl FileBacking for MappedSegment {
             })
     }
 
+    /// Starts read-ahead of the pages that contain `bytes` (`MADV_WILLNEED`), without waiting for it.
     fn announce(&self, bytes: &[u8]) {
         for (start, length) in runs(bytes, ANNOUNCED_BYTES_MAX) {
             // SAFETY: the call changes no content.
@@ -118,6 +120,7 @@ impl FileBacking for MappedSegment {
         }
     }
 
+    /// Touches each page of `bytes`, and so blocks until all of them have been read from the file.
     fn load(&self, bytes: &[u8]) {
         for byte in bytes.iter().step_by(system::page_bytes()).chain(bytes.last()) {
             // SAFETY: the pointer comes from a reference.
@@ -125,6 +128,7 @@ impl FileBacking for MappedSegment {
         }
     }
 
+    /// Reports a corrupt record at `offset` of the mapped `buffer`, and restarts the process for a repair, or exits.
     fn abort_on_corruption(&self, buffer: &[u8], offset: usize) -> ! {
         let file = file_mapped_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
         restart_or_exit(&format!(
@@ -178,7 +182,8 @@ fn catch_unreadable_pages() {
     unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
 }
 
-/// Maps the first bytes of a file at a new address.
+/// Maps the first `bytes` bytes of a file read-only, at an address that the kernel chooses. The first call also
+/// installs the `SIGBUS` handler.
 fn map_anywhere(file: &File, bytes: usize) -> io::Result<NonNull<u8>> {
     static HANDLER: Once = Once::new();
     HANDLER.call_once(catch_unreadable_pages);

@@ -36,8 +36,8 @@ struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`. The budget shrinks to what
-    /// other processes leave.
+    /// Reads the limits of the machine and the cgroups, and applies `--memory-bytes`. The budget (the memory to stay
+    /// within by evicting records to their files) is lowered if other processes leave less than that.
     fn read() -> MemoryLimits {
         let (root, chosen) = (Path::new("/"), CHOSEN.get().copied());
         let MemoryLimits { hard, soft, budget } = limits_in(root);
@@ -52,8 +52,8 @@ impl MemoryLimits {
         }
     }
 
-    /// Combines the limits with the bytes in use. The budget is `None` unless segment files can be mapped, because
-    /// all records must then stay in memory.
+    /// Combines the limits with the bytes in use. The result has no budget if segment files cannot be mapped, because
+    /// no record can then be evicted from memory.
     fn with_usage(self, used: u64) -> MemoryUse {
         let budget = mapped::is_possible().then_some(self.budget);
         MemoryUse { hard_limit: self.hard, ..MemoryUse::within(self.soft, used, budget) }
@@ -70,9 +70,9 @@ pub struct MemoryGauge {
 }
 
 impl MemoryGauge {
-    /// Measures the memory. If it is low, or if the member `is_rejecting` writes, this first releases the
-    /// allocator's cached memory, unless it has just done so. Accepting writes again takes more free memory than
-    /// the usual margin.
+    /// Measures memory use. If memory is low or the member is rejecting writes, first releases the allocator's cached
+    /// memory, unless that was just done. `is_rejecting` counts separately, because resuming writes needs more free
+    /// memory than it takes to not be low.
     pub fn measure(&mut self, is_rejecting: bool, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (MemoryLimits::read(), now)));
@@ -90,9 +90,9 @@ impl MemoryGauge {
         memory
     }
 
-    /// True if the allocator's cached memory may be released again: [`REFRESH`] has passed since the last time, or
-    /// usage has grown by an eighth of the margin. That is slow, but growth cannot wait: the heap keeps the memory
-    /// of a finished list request, and the records of a new write cannot reuse it.
+    /// True if the allocator's cached memory may be released again: [`REFRESH`] has passed since the last release, or
+    /// usage has grown by an eighth of the bytes that are kept free. Releasing is slow, but cannot wait after growth:
+    /// the heap keeps the memory of a finished list request, and the records of a new write cannot reuse it.
     fn may_trim(&self, memory: MemoryUse, now: Monotonic) -> bool {
         self.trimmed
             .is_none_or(|(used, at)| now.since(at) >= REFRESH || memory.used >= used + memory.margin() / 8)
@@ -111,7 +111,7 @@ impl MemoryGauge {
     }
 }
 
-/// The limit that the machine and the cgroups impose, regardless of `--memory-bytes`.
+/// The memory limit in bytes that the machine and the cgroups impose, regardless of `--memory-bytes`.
 pub fn system_limit() -> u64 {
     limits_in(Path::new("/")).soft
 }
@@ -127,12 +127,13 @@ pub fn available() -> u64 {
     available_in(Path::new("/"))
 }
 
-/// The free bytes, including swap, before the kernel OOM-kills a process, if this process may share its memory
-/// limit with a running server. `None` if the other processes under that limit use too little to be one.
+/// The bytes (including swap) that can still be used before the kernel OOM-kills a process. Returns `None` if a running
+/// server cannot be sharing this process's memory limit, because the other processes use too little.
 pub fn free_if_shared() -> Option<u64> {
     free_if_shared_in(Path::new("/"))
 }
 
+/// Like `free_if_shared`, but reads `proc` and `sys` below `root`.
 fn free_if_shared_in(root: &Path) -> Option<u64> {
     let (limits, available) = (limits_in(root), available_in(root));
     let swap = limits.soft.saturating_sub(limits.budget);
@@ -170,8 +171,8 @@ fn groups(root: &Path) -> Vec<Cgroup> {
     groups
 }
 
-/// Reads the lowest limits of the machine and the cgroups. `hard` is where the kernel OOM-kills, and `soft` also
-/// respects `memory.high`. Both include usable swap space, and `budget` is `soft` without it.
+/// Reads the lowest limits of the machine and the cgroups from `proc` and `sys` below `root`. `hard` is where the
+/// kernel OOM-kills, and `soft` also respects `memory.high`. Both include usable swap; `budget` is `soft` without swap.
 fn limits_in(root: &Path) -> MemoryLimits {
     let machine = read_or_empty(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);

@@ -47,7 +47,8 @@ pub fn for_repair(what: &str) {
     tracing::error!(%error, "failed to restart");
 }
 
-/// Replaces the process with a new run that has the same arguments. Returns only the error if that fails.
+/// Re-executes the program with the same arguments, the process name `name` and the CPU affinity `cpus`. Returns only
+/// if that fails.
 fn execute(name: &str, cpus: &[usize]) -> io::Error {
     // The new run inherits the CPUs of this thread.
     drop(system::run_thread_on(cpus));

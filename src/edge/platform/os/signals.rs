@@ -193,7 +193,8 @@ extern "C" fn handle_stop_signal(signal: libc::c_int) {
     unsafe { libc::raise(signal) };
 }
 
-/// Exits with etcd's code for SIGQUIT. The logger is not safe in a handler, and may be what hangs.
+/// The SIGQUIT handler: exits with code 2, as etcd does. It writes to stderr directly, because the logger is not
+/// async-signal-safe and may be what hangs.
 extern "C" fn quit(_: libc::c_int) {
     const TEXT: &str = "SIGQUIT: quit, exiting without a graceful shutdown\n";
     // SAFETY: the buffer is static, and _exit runs no code of this process.

@@ -84,7 +84,7 @@ impl MappingSizes {
         MappingSizes { bytes, spare }
     }
 
-    /// Returns how many bytes to unmap in front of the kept part if the mapping begins at `start`.
+    /// How many bytes to unmap at the front of a mapping that begins at `start`, to align the rest to a huge page.
     fn before(&self, start: usize) -> usize {
         if self.spare == 0 {
             return 0;
@@ -165,8 +165,8 @@ pub fn run_queue_waits() -> RunQueueWaits {
     RunQueueWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
 }
 
-/// Pins the allocator's mmap threshold. Otherwise glibc raises it whenever a large block is freed, and then keeps
-/// up to 64 MiB per thread that [`return_freed_memory`] cannot release.
+/// Fixes the size from which glibc allocates with `mmap`. Otherwise glibc raises that threshold whenever a large block
+/// is freed, and then keeps up to 64 MiB per thread that [`return_freed_memory`] cannot release.
 pub fn set_mmap_threshold(bytes: i32) {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
@@ -389,8 +389,8 @@ fn may_schedule() -> bool {
     })
 }
 
-/// Whether the process would survive these system calls, or `None` if that is unknown. A seccomp filter kills
-/// without leaving a log message, so if there is one, a child process tries the calls first. Each call must have no
+/// Whether the process would survive these system calls, or `None` if that is unknown. A seccomp filter may kill a
+/// process without a log message, so under a filter a child process tries the calls first. Each call must have no
 /// effect if all its arguments are 0.
 pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
     if field(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), "Seccomp:") == Some(0) {
@@ -519,7 +519,7 @@ pub fn lock_memory() -> io::Result<()> {
 /// The capability that exempts a process from the locked memory limit (`linux/capability.h`).
 const CAP_IPC_LOCK: u32 = 14;
 
-/// Whether this process has a capability, as the kernel lists them in `/proc`.
+/// True if this process has the Linux capability with this number (a `CAP_*` constant) in its effective set.
 fn has_capability(number: u32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let held = status.lines().find_map(|line| line.strip_prefix("CapEff:"));

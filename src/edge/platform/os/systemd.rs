@@ -31,7 +31,7 @@ pub fn notify_ready() -> io::Result<()> {
     notify(&path, &format!("READY=1{status}"))
 }
 
-/// Reports the startup status to systemd, and extends the startup timeout, which is otherwise 90 s.
+/// Reports `what` to systemd as the startup status, and extends the startup timeout, which is otherwise 90 s.
 ///
 /// # Errors
 /// Sending failed. The server can continue, but systemd may kill it.
@@ -52,7 +52,8 @@ pub fn has_fd_store() -> bool {
         && env::var("FDSTORE").is_ok_and(|space| space.parse::<u32>().is_ok_and(|space| space > 0))
 }
 
-/// Passes a socket to systemd for the next start. systemd closes it if no start follows.
+/// Puts a socket into systemd's descriptor store, so that it stays open for the next start. systemd closes it if no
+/// start follows.
 ///
 /// # Errors
 /// Sending failed.
@@ -84,8 +85,8 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Takes the sockets that systemd has held, and removes them from its store, so that a crash or a failed
-/// start closes them. Only the first call returns any.
+/// Takes the sockets that the previous run left in systemd's descriptor store, and removes them from the store, so that
+/// a crash or a failed start closes them. Only the first call returns any.
 pub fn take_held() -> Vec<OwnedFd> {
     /// The first descriptor that systemd passes on.
     const FIRST: libc::c_int = 3;

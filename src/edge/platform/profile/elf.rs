@@ -95,7 +95,7 @@ impl ElfFile {
         Some(start.wrapping_sub(address.wrapping_add(position).wrapping_sub(*offset)))
     }
 
-    /// A section and its content.
+    /// The header and the content of the section with this name, or `None` if it is missing, too large or unreadable.
     pub(crate) fn section(&self, name: &str) -> Option<(&ElfSection, Vec<u8>)> {
         let section = self.sections.iter().find(|section| section.name == name.as_bytes())?;
         Some((section, self.content(section)?))

@@ -19,6 +19,7 @@ struct StringTable {
 }
 
 impl StringTable {
+    /// Returns the index of `text` in the table, and adds it first if it is new.
     fn intern(&mut self, text: &str) -> u64 {
         if let Some(number) = self.numbers.get(text) {
             return *number;
@@ -31,7 +32,7 @@ impl StringTable {
 }
 
 /// Encodes samples that were taken once per `period` of a thread's CPU time. `begun` is the profile's start in Unix
-/// time.
+/// time, and `took` is its duration.
 pub(super) fn encode(stacks: &ProfileStacks, period: Duration, begun: Duration, took: Duration) -> Vec<u8> {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut texts = StringTable { numbers: HashMap::new(), all: Vec::new() };

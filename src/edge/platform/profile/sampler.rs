@@ -168,6 +168,7 @@ impl Drop for Sampler {
     }
 }
 
+/// The index in the ring buffer of the sample with this sequence number.
 fn slot_of(number: u64) -> usize {
     usize::try_from(number % SLOTS_COUNT as u64).expect("less than the number of slots")
 }

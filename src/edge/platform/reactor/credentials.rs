@@ -63,13 +63,15 @@ static QUEUE: OnceLock<Arc<CredentialQueue>> = OnceLock::new();
 static STARTING: Mutex<()> = Mutex::new(());
 
 impl CredentialJobs {
-    /// Creates a handle without starting any threads. Call this before the loop's thread is pinned to a CPU.
+    /// Creates a handle without starting any threads. `nudger` wakes the loop when a job has finished. Call this before
+    /// the loop's thread is pinned to a CPU.
     pub(crate) fn new(nudger: Waker) -> CredentialJobs {
         let (response, responses) = channel();
         CredentialJobs { cpus: system::allowed_cpus(), response, responses, nudger }
     }
 
-    /// Queues a job.
+    /// Queues a password or token job, whose result is reported with `token`. The job is rejected if the threads cannot
+    /// be started.
     pub(crate) fn submit(&self, token: u64, job: CredentialJob) {
         let requester =
             CredentialRequester { token, response: self.response.clone(), nudger: self.nudger.clone() };
@@ -94,6 +96,7 @@ impl CredentialJobs {
 }
 
 impl CredentialRequester {
+    /// Sends the result to the loop that requested the job, and wakes that loop.
     fn notify(self, result: CredentialResult) {
         // A loop that has ended needs no result.
         if self.response.send((self.token, result)).is_ok() {
@@ -115,7 +118,7 @@ impl CredentialQueue {
         })
     }
 
-    /// Queues a job, and signals the first thread if it is idle, or else the lower-priority threads.
+    /// Queues a job. Signals the one normal-priority thread if it is idle, and otherwise the lower-priority threads.
     fn push(&self, requested: CredentialRequest) {
         self.sender.send(requested).expect("the queue has its receiver");
         let mut semaphore =
@@ -138,7 +141,7 @@ impl CredentialQueue {
         requester.notify(job.carry_out(random));
     }
 
-    /// Runs the jobs that are signalled to the lower-priority threads.
+    /// The loop of a lower-priority thread: runs the jobs that are signalled on the `nicer` semaphore, forever.
     fn work(&self) -> ! {
         loop {
             self.run_next_job(&self.nicer);
@@ -146,8 +149,8 @@ impl CredentialQueue {
     }
 }
 
-/// The process-wide job queue. The first call starts its threads on `cpus`: one with the loops' priority, and one
-/// with a lower priority for each CPU.
+/// The process-wide job queue. The first call starts its threads on `cpus`: one thread with the event loops' priority,
+/// plus one lower-priority thread per CPU.
 fn queue(cpus: &[usize]) -> io::Result<&'static CredentialQueue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue);

@@ -39,7 +39,7 @@ fn queue() -> MutexGuard<'static, FetchQueue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The time from the start of each fetch to its end, in seconds.
+/// A histogram of the seconds that paging in records from mapped files took, including the time in the queue.
 pub fn fetch_seconds() -> Histogram {
     queue().seconds.clone()
 }

@@ -83,7 +83,7 @@ impl OptionalFaultHook {
         self.0.as_mut().map_or(result, |hook| hook(operation, result))
     }
 
-    /// Like [`OptionalFaultHook::rewrite`], for an [`io::Result`]. `WouldBlock` bypasses the hook.
+    /// Lets a test's hook, if there is one, change an operation's [`io::Result`]. `WouldBlock` bypasses the hook.
     pub(crate) fn pass(&mut self, operation: IoOperation, result: io::Result<usize>) -> io::Result<usize> {
         if self.0.is_none() {
             return result;
@@ -116,7 +116,8 @@ pub trait HostIo: Io<Socket = OwnedFd> + Sized {
     /// Adds listeners to accept from. They get the next indexes in the table of listeners.
     fn listen(&mut self, listeners: Vec<Listener>);
 
-    /// Returns the listeners that [`keep_listeners`](crate::io::SocketIo::keep_listeners) has kept.
+    /// Removes and returns the listeners that [`keep_listeners`](crate::io::SocketIo::keep_listeners) has left open for
+    /// a restart in this process.
     fn take_listeners(&mut self) -> Vec<Listener>;
 
     /// Returns the names of optional kernel features, and whether each is in use. They are logged at startup.

@@ -76,7 +76,7 @@ impl LoopWake {
         WakeReasons { called: notices & CALLED != 0, nudged: notices & NUDGED != 0 }
     }
 
-    /// Notes that the ring is gone, so that it is sent no more messages.
+    /// Records that the loop's io_uring is closed, so that other loops stop sending it `MSG_RING` wakeups.
     pub(crate) fn ring_closed(&self) {
         self.ring.store(NO_RING, Ordering::Release);
     }
@@ -94,10 +94,13 @@ impl WakeBackend for LoopWake {
         }
     }
 
+    /// Writes to the eventfd whether or not the loop sleeps, because a `MSG_RING` wakeup was not delivered.
     fn wake_now(&self) {
         self.signal_eventfd();
     }
 
+    /// Records the wakeup. If the loop sleeps in a ring that accepts `MSG_RING`, returns that ring's descriptor, to
+    /// which the caller must send a message. Otherwise returns `None`, after signalling the eventfd if the loop sleeps.
     fn wake_by_message(&self) -> Option<RawFd> {
         if !self.sleep.notify(CALLED) {
             return None;
@@ -117,6 +120,7 @@ impl WakeBackend for InternalWaker {
         }
     }
 
+    /// Writes to the eventfd whether or not the loop sleeps.
     fn wake_now(&self) {
         self.0.signal_eventfd();
     }

@@ -7,7 +7,7 @@ use super::certificate;
 use super::error_text::quoted;
 use crate::net::dns;
 
-/// True if [`check`] needs DNS lookups.
+/// True if [`check`] needs DNS lookups: the certificate (DER) lists DNS names, but not `address` itself.
 pub(super) fn needs_lookup(certificate: &[u8], address: IpAddr) -> bool {
     let (addresses, names) = certificate::hosts(certificate);
     !names.is_empty() && !addresses.contains(&address.to_canonical())

@@ -68,7 +68,7 @@ pub fn is_own_ca_for(file: &Path, host: IpAddr) -> bool {
     })
 }
 
-/// The serial numbers in a CRL file.
+/// Parses a CRL file, and returns the serial numbers of the revoked certificates.
 ///
 /// # Errors
 /// The file contains no CRL, or an incomplete one.

@@ -82,8 +82,9 @@ impl TlsClient {
         Ok(TlsClient { settings: settings.clone(), builder, identity, first, trust: OnceLock::new() })
     }
 
-    /// Builds the connector. Unless every server is trusted, it trusts the CAs read at startup, and follows changes
-    /// to the CA file or, without one, to the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+    /// Builds the TLS connector with its trusted CAs. Unless every server is trusted, these are the CAs read at
+    /// startup, plus later changes to the CA file or, if there is none, to the files in `SSL_CERT_FILE` and
+    /// `SSL_CERT_DIR`.
     fn set_up_trust(&self) -> TrustStore<TlsConnector> {
         let builder = self.builder.clone();
         let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
@@ -123,6 +124,7 @@ fn non_empty_env_var(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
+/// The files in the directories of `SSL_CERT_DIR`, followed by `SSL_CERT_FILE`.
 fn ca_files_from_env() -> Vec<PathBuf> {
     let directories = non_empty_env_var(CERT_DIR).unwrap_or_default();
     let entries = env::split_paths(&directories).flat_map(fs::read_dir).flatten().flatten();

@@ -18,8 +18,8 @@ pub struct TlsFailure {
 }
 
 impl TlsFailure {
-    /// Describes a TLS error on a peer connection, with advice if the allowed names may be the cause. `own` has the
-    /// certificate that this member presented.
+    /// Describes a TLS error on a peer connection, with advice if `--peer-cert-allowed-cn` or a similar flag may be the
+    /// cause. `own` holds the certificate that this member presented.
     pub(super) fn of_member(error: &Error, own: &ReloadingIdentity) -> TlsFailure {
         let advice = match error {
             // The alert does not say which of the peer's checks failed. Suggest the list of allowed names, because
@@ -47,7 +47,7 @@ impl From<String> for TlsFailure {
     }
 }
 
-/// The text of an error for the log.
+/// Formats a rustls error for the log, in the words of Go's TLS library where it has the same error.
 pub(super) fn of(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
@@ -99,7 +99,7 @@ pub fn of_certificate(error: &CertificateError) -> String {
     format!("tls: failed to verify certificate: {reason}")
 }
 
-/// Formats a list of texts as Go does.
+/// Formats a list of strings like Go's `%q`: `["a" "b"]`.
 pub fn quoted(items: &[String]) -> String {
     format!("[{}]", items.iter().map(|item| format!("{item:?}")).collect::<Vec<_>>().join(" "))
 }

@@ -84,7 +84,7 @@ impl CertificateEnds {
         ends.filter(|(_, end)| *end > 0)
     }
 
-    /// Starts monitoring these files.
+    /// Starts a thread that monitors the expiry of the certificate files in `used`, until the result is dropped.
     pub fn watch<'a>(used: impl Iterator<Item = CertificatesInUse<'a>>) -> Arc<CertificateEnds> {
         let mut files: Vec<WatchedFile> = used.flat_map(files_to_watch).collect();
         let ends = files.iter().map(|file| (file.flag.clone(), AtomicU64::new(0))).collect();
@@ -172,7 +172,8 @@ impl WatchedFile {
         WatchedFile { flag, path, kind, files, validity, warned: None }
     }
 
-    /// Reloads the file if it has changed, and returns the event to log, if any.
+    /// Reloads the file if it has changed. Returns the renewal or expiry warning that is due at `now` (Unix seconds),
+    /// if any.
     fn poll_event(&mut self, now: u64) -> Option<ExpiryEvent> {
         // The server does not use a file that is currently unreadable, so keep the last validity.
         if let Ok(found) = self.files.get().0
@@ -216,7 +217,7 @@ fn is_in_warning_period(validity: &ValidityPeriod, now: u64) -> bool {
     validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
 }
 
-/// The validity of the certificate in a PEM file that expires first. Expired CAs are ignored unless all have
+/// The validity period of the first certificate to expire in a PEM file. Expired CAs are ignored unless all have
 /// expired, because they may be left over from the last rotation.
 fn validity(contents: &[u8], kind: CertificateFileKind) -> Result<ValidityPeriod, String> {
     let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);

@@ -33,7 +33,7 @@ struct LastLoad<T> {
 }
 
 impl<T> ReloadedFiles<T> {
-    /// Reads the files for the first time.
+    /// Reads the files for the first time. `make` builds the value from their contents, now and after each change.
     pub(super) fn new(
         paths: Vec<PathBuf>,
         make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync + 'static,
@@ -52,7 +52,8 @@ impl<T> ReloadedFiles<T> {
         self.get_with(|path| fs::read(path))
     }
 
-    /// Implements `get`, with a `read` function that tests can replace.
+    /// Like `get`, but tests can replace `read`. The `bool` is true if the files have changed or become readable since
+    /// the last call.
     fn get_with(&self, read: FileReader) -> (Result<Arc<T>, String>, bool) {
         // Read the metadata first, so that the next call notices a file that changes during the read.
         let stamps: Vec<_> = self.paths.iter().map(|path| stamp(path)).collect();

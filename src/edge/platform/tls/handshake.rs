@@ -59,6 +59,8 @@ impl Handshake {
         HandshakeStep { output, state }
     }
 
+    /// Feeds the buffered input to rustls, creating the connection on first use, and appends the records to send to
+    /// `output`.
     fn try_advance(&mut self, server: &TlsServer, output: &mut Vec<u8>) -> Result<HandshakeState, Error> {
         let connection = match &mut self.connection {
             Some(connection) => connection,

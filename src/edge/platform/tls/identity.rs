@@ -172,6 +172,7 @@ fn missing_key_error(contents: &[u8]) -> String {
     )
 }
 
+/// The end of Go's error text that lists the labels of the PEM blocks which were skipped.
 fn skipped_blocks_suffix(labels: &[String]) -> String {
     format!(" after skipping PEM blocks of the following types: [{}]", labels.join(" "))
 }

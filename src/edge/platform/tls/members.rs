@@ -163,8 +163,8 @@ impl PeerTunnel {
         self.is_open
     }
 
-    /// Takes the session's pending records, and returns those to send now. `None` if there are none, or if they are
-    /// queued behind a send in flight. With `is_awaited`, [`PeerTunnel::sent`] reports when they have been sent.
+    /// Takes the session's pending TLS records, and returns those to send now. `None` if there are none, or if they are
+    /// queued behind a send in flight. If `is_awaited`, [`PeerTunnel::sent`] returns true for their send.
     pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
         let mut records = Vec::new();
         while self.session.wants_write() {

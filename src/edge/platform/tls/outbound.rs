@@ -84,8 +84,8 @@ impl ServerVerifier {
         ServerVerifier::with(Some(TrustRoots::new(trusted)), None)
     }
 
-    /// Creates a verifier that accepts every certificate if `roots` is `None`. Otherwise the certificate must chain
-    /// to one of them, match the host, and pass the `allowed` names if there are any.
+    /// Creates a verifier that accepts every certificate if `roots` is `None`. Otherwise the certificate must chain to
+    /// a root, match the host and, if `allowed` is given, have one of the allowed names.
     pub(super) fn with(roots: Option<TrustRoots>, allowed: Option<AllowedNames>) -> ServerVerifier {
         let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
         ServerVerifier { roots: roots.map(Arc::new), allowed, host: None, algorithms }

@@ -15,8 +15,8 @@ pub(super) struct EncryptedOutbox {
 }
 
 impl EncryptedOutbox {
-    /// Returns encrypted `bytes` for sending now, or queues them and returns `None` if a send is in flight. Empty
-    /// input also yields `None`. With `is_awaited`, `sent` reports when they have been sent.
+    /// Returns encrypted `bytes` for sending now, or queues them and returns `None` if a send is in flight. Empty input
+    /// also yields `None`. `is_awaited` means that the caller wants to learn from `sent` when they have been sent.
     pub(super) fn push(&mut self, bytes: Vec<u8>, is_awaited: bool) -> Option<Vec<u8>> {
         if bytes.is_empty() {
             return None;

@@ -23,7 +23,7 @@ pub fn check_crl(settings: &TlsSettings) -> Result<(), String> {
     revoked(settings).map(drop)
 }
 
-/// The serial numbers in the CRL file. It is empty without a CRL, or if no client certificate is required.
+/// The revoked serial numbers in the CRL file. Empty without a CRL, or if no client certificate is required.
 fn revoked(settings: &TlsSettings) -> Result<BTreeSet<Vec<u8>>, String> {
     let Some(path) = settings.revoked.as_ref().filter(|_| settings.requires_client_cert()) else {
         return Ok(BTreeSet::new());

@@ -35,8 +35,8 @@ pub(super) struct RecordOutcome {
     pub(super) error: Option<Error>,
 }
 
-/// Lets rustls process as much of `input` as possible. Appends decrypted data to `plain`, and bytes that have
-/// to be sent to `out`.
+/// Lets rustls process as many TLS records of `input` as possible. Appends decrypted data to `plain`, and bytes that
+/// have to be sent to `out`.
 pub(super) fn run(
     connection: &mut UnbufferedServerConnection,
     input: &mut [u8],
@@ -192,8 +192,8 @@ impl EstablishedConnection {
     }
 }
 
-/// Encrypts `plain` as one record, and appends it to `out`. The space is zeroed only now, so that it is still in
-/// the CPU cache when it is filled.
+/// Encrypts `plain` as one record, and appends it to `out`. `pending` is the unconsumed input, which rustls needs in
+/// every call. `out` grows one record at a time, so that the zeroed space is still in the CPU cache when it is filled.
 fn seal_record(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
@@ -215,7 +215,7 @@ fn seal_record(
     })
 }
 
-/// Appends close_notify.
+/// Appends a close_notify alert to `out`. `pending` is the unconsumed input, which rustls needs in every call.
 pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [u8], out: &mut Vec<u8>) {
     // If the connection can no longer encrypt this message, it is closed without it.
     let _ = with_traffic(connection, pending, out, |traffic, out| {
@@ -231,8 +231,9 @@ pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [
 
 type TrafficWriter<'a> = WriteTraffic<'a, ServerConnectionData>;
 
-/// Appends pending protocol messages to `out`, and then calls `write`. Fails if the connection can no longer
-/// encrypt. `pending` is what [`run`] left unconsumed. It holds no new record, so nothing is consumed here.
+/// Appends queued protocol messages to `out`, and then calls `write` with rustls's writer for application data. Fails
+/// if the connection can no longer encrypt. `pending` is the input that [`run`] left unconsumed; it holds no new
+/// record, so nothing is consumed here.
 fn with_traffic(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
@@ -260,8 +261,8 @@ fn encode(data: &mut EncodeTlsData<'_, ServerConnectionData>, out: &mut Vec<u8>)
     });
 }
 
-/// Appends what `write` writes to `out`. `write` returns its length, `Err(Some(size))` to be called again with that
-/// much space, or `Err(None)` if it has nothing to write.
+/// Lets `write` fill new space at the end of `out`. It returns the number of bytes written, `Err(Some(size))` to be
+/// called again with `size` bytes of space, or `Err(None)` if it has nothing to write.
 fn append(
     out: &mut Vec<u8>,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,

@@ -140,14 +140,14 @@ impl TlsClients {
         self.listeners.get(listener).copied().unwrap_or_default() != ListenerSecurity::Plain
     }
 
-    /// True if this connection is handled here.
+    /// True if this connection is tracked here, because it uses TLS or has not yet shown whether it does.
     pub fn has(&self, key: SlabKey) -> bool {
         self.clients
             .get(key.slot())
             .is_some_and(|client| client.as_ref().is_some_and(|client| client.key == key))
     }
 
-    /// Handles a new client of a listener that accepts TLS.
+    /// Starts tracking a new connection of a listener that accepts TLS. `client` is its remote address, if it has one.
     pub fn accept(&mut self, key: SlabKey, listener: usize, client: Option<SocketAddr>, now: Monotonic) {
         if self.clients.len() <= key.slot() {
             self.clients.resize_with(key.slot() + 1, || None);
@@ -168,8 +168,8 @@ impl TlsClients {
         self.evict_silent_clients(now);
     }
 
-    /// Closes the oldest clients that have not sent a whole record, while they are too many or buffer too many
-    /// bytes. Those that have just connected are spared, unless the byte limit is exceeded.
+    /// Closes the oldest clients that have not yet sent a whole TLS record, while there are too many such clients or
+    /// they buffer too many bytes. A client that has just connected is closed only because of the byte limit.
     fn evict_silent_clients(&mut self, now: Monotonic) {
         while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
             let Some((since, key)) = self.silent.front().copied() else { return };
@@ -273,7 +273,7 @@ impl TlsClients {
         self.end(key);
     }
 
-    /// Passes a handshake to the threads, or queues it if they have too many.
+    /// Passes a connection's handshake to the handshake threads, or queues it here if they are at their limit.
     fn submit_handshake(&mut self, key: SlabKey) {
         let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
         let Some(client) = find(&mut self.clients, key) else {
@@ -291,8 +291,8 @@ impl TlsClients {
         }
     }
 
-    /// Collects the threads' results, and closes connections that have timed out. Call this once per turn. It also
-    /// submits queued handshakes.
+    /// Collects the results of the handshake threads, submits queued handshakes, and closes connections that have timed
+    /// out. Call this once per event loop iteration.
     pub fn turn(&mut self, now: Monotonic) {
         self.now = now;
         while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
@@ -409,7 +409,8 @@ impl TlsClients {
         }
     }
 
-    /// Handles the completion of the in-flight send.
+    /// Handles the completion of the connection's in-flight send: sends the queued records or finishes a graceful
+    /// close, and emits `TlsEvent::Sent` if application data was sent.
     pub fn sent(&mut self, key: SlabKey) {
         let Some(client) = find(&mut self.clients, key) else { return };
         let (next, is_for_session) = client.outbox.sent();
@@ -507,6 +508,7 @@ impl TlsClients {
         }
     }
 
+    /// True if the client has not yet sent a whole TLS record.
     fn is_silent(&self, key: SlabKey) -> bool {
         matches!(self.get(key), Some(TlsConnection { stage: TlsStage::Silent(..), .. }))
     }
@@ -556,8 +558,8 @@ const RECORD_HEAD_BYTES: usize = 5;
 /// The largest record that the protocol allows, in bytes.
 const RECORD_BYTES_MAX: usize = 16_384 + 2_048;
 
-/// True if there is a whole record, so that a thread has something to do, or if the record is too long to be
-/// valid.
+/// True if `input` begins with a whole TLS record, or with the header of one that is too long to be valid. Either way,
+/// a handshake thread can make progress.
 fn has_record(input: &[u8]) -> bool {
     let Some(&[_, _, _, high, low]) = input.first_chunk::<RECORD_HEAD_BYTES>() else { return false };
     let length = usize::from(u16::from_be_bytes([high, low]));

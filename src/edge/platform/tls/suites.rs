@@ -79,7 +79,7 @@ fn of(names: &[String]) -> Result<Vec<SupportedCipherSuite>, String> {
     Ok(PREFERENCE.into_iter().filter(is_on).collect())
 }
 
-/// The crypto provider with these suites.
+/// A crypto provider with the cipher suites in `names` plus those of TLS 1.3, or with all suites if `names` is empty.
 ///
 /// # Errors
 /// As for [`of`].
@@ -108,7 +108,7 @@ pub(super) fn aes_is_fast() -> bool {
     false
 }
 
-/// Returns the names whose suites are not supported here.
+/// The cipher suites in `names` that etcd accepts, but etchd does not support.
 ///
 /// # Errors
 /// The error text for the first name that etcd does not know.

@@ -28,6 +28,7 @@ impl SessionTickets {
         }
     }
 
+    /// The ticket encrypter with the current keys.
     fn current(&self) -> Arc<dyn ProducesTickets> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }

@@ -235,8 +235,8 @@ impl<T: Send + Sync + 'static> TrustStore<T> {
 }
 
 impl<T> TrustReloader<T> {
-    /// Reads the CA files, adds the new CAs, and starts or cancels the removal delay of those added earlier.
-    /// Returns true if it added one.
+    /// Reads the CA files, and trusts the new CAs. For each CA added since startup, starts its removal delay if the
+    /// files now lack it, or else cancels the delay. Returns true if a CA was added.
     fn sync_with_files(&self, state: &mut ReloaderState, now: Monotonic) -> bool {
         let bundle = (self.read)();
         if Arc::ptr_eq(&bundle, &state.last_read) {
@@ -265,8 +265,8 @@ impl<T> TrustReloader<T> {
         state.added.len() > before
     }
 
-    /// Stops trusting the CAs whose removal delay has passed, and returns true if there were any. One that the
-    /// member's own certificate depends on gets a new deadline instead.
+    /// Stops trusting the CAs that were removed from their file and whose grace period has passed. Returns true if it
+    /// dropped any. A CA on which the member's own certificate depends gets a new deadline instead.
     fn drop_removed(&self, added: &mut Vec<AddedCa>, now: Monotonic) -> bool {
         let before = added.len();
         while let Some(index) =
@@ -294,8 +294,7 @@ impl<T> TrustReloader<T> {
     }
 
     /// True if one of the member's certificates is valid with `ca`, but not with only the startup CAs and `others`.
-    /// The files of a rotation reach the members at different times, so its peers may still have such certificates
-    /// too.
+    /// Peers may then depend on `ca` too, because a rotation's files reach the members at different times.
     fn is_needed(&self, ca: &AddedCa, others: &[AddedCa]) -> bool {
         let (with, without) = (self.roots(others.iter().chain([ca])), self.roots(others.iter()));
         self.own.iter().map(|identity| identity.reload_and_get()).any(|own| {
@@ -306,11 +305,13 @@ impl<T> TrustReloader<T> {
         })
     }
 
+    /// The trust roots made of the startup CAs and `added`.
     fn roots<'a>(&'a self, added: impl Iterator<Item = &'a AddedCa>) -> TrustRoots {
         TrustRoots::new(self.initial.iter().chain(added.map(|added| &added.der)))
     }
 }
 
+/// Logs the result of reloading the CA file, with a warning if it is unreadable, incomplete or empty.
 fn log_reload(path: &Path, bundle: Result<&CaBundle, &String>) {
     let file = path.display();
     let error = match bundle {

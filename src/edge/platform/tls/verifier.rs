@@ -44,6 +44,7 @@ pub(super) struct AllowedNames {
 }
 
 impl AllowedNames {
+    /// The allowed common names and hosts in `settings`. `callers` selects the flag that a rejection's log line names.
     pub(super) fn new(settings: &TlsSettings, callers: ListenerKind) -> AllowedNames {
         AllowedNames { names: settings.allowed_names.clone(), hosts: settings.allowed_hosts.clone(), callers }
     }

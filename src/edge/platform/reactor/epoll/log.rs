@@ -82,21 +82,23 @@ impl LogThread {
         &mut self.writes
     }
 
-    /// How long an inline write blocked the loop in this iteration.
+    /// How long this loop iteration was blocked in a synchronous WAL write.
     pub(super) fn blocked(&self) -> Duration {
         self.writes.blocked()
     }
 
+    /// True if writes to the newest WAL segment use O_DIRECT.
     pub(super) fn is_direct(&self) -> bool {
         self.writes.is_direct()
     }
 
+    /// An empty buffer of at least `capacity` bytes for a WAL write.
     pub(super) fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
         self.writes.buffer(capacity)
     }
 
-    /// Queues a write, and submits it unless it is held back to be written inline. An immediate failure goes to
-    /// `out`.
+    /// Queues a write, and passes it to the WAL thread, unless the loop may write it itself in `begin_turn`. An
+    /// immediate failure is appended to `out`.
     pub(super) fn write(
         &mut self,
         token: u64,
@@ -112,8 +114,8 @@ impl LogThread {
         self.writes.take_completed_writes(out);
     }
 
-    /// Begins a loop iteration. If a write was held back to be written inline, this performs it, or passes it to
-    /// the WAL thread if the loop has other work (`may_sleep` is false).
+    /// Begins a loop iteration. If a write was left for the loop to make with a blocking call, makes it now, or passes
+    /// it to the WAL thread if the loop has other work (`may_sleep` is false). Tests inject faults through `fault`.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,

@@ -116,6 +116,7 @@ impl HostIo for EpollReactor {
         self.sockets.take_listeners()
     }
 
+    /// Reports every io_uring feature as unused and, if this loop owns the WAL, whether the WAL uses O_DIRECT.
     fn fast_paths(&self) -> Vec<(&'static str, bool)> {
         let ring_only = ["multishot receive", "buffer rings", "MSG_RING", "deferred task work"];
         let mut paths = ring_only.map(|name| (name, false)).to_vec();
@@ -236,6 +237,7 @@ impl SocketIo for EpollReactor {
         net::peer_address(self.sockets.socket(conn)?)
     }
 
+    /// Sets `TCP_USER_TIMEOUT`, so that the connection fails if sent bytes stay unacknowledged for `time`.
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
         if let Some(socket) = self.sockets.socket(conn) {
             net::limit_unacknowledged(socket, time);
@@ -250,6 +252,7 @@ impl SocketIo for EpollReactor {
         net::local_address(self.sockets.socket(conn)?)
     }
 
+    /// The number of open connections.
     fn connections(&self) -> usize {
         self.sockets.connections()
     }
@@ -258,12 +261,14 @@ impl SocketIo for EpollReactor {
         self.sockets.stop_accepting(Acceptors::stop);
     }
 
+    /// Stops accepting, but leaves the listening sockets open for a restart in this process.
     fn keep_listeners(&mut self) {
         self.sockets.stop_accepting(Acceptors::keep);
     }
 }
 
 impl WalIo for EpollReactor {
+    /// How long the last loop iteration was blocked in a synchronous WAL write.
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogThread::blocked)
     }
@@ -282,6 +287,7 @@ impl WalIo for EpollReactor {
 }
 
 impl FileIo for EpollReactor {
+    /// Has a background thread page in records from their mapped files, and wake this loop afterwards.
     fn fetch(&mut self, fetch: Fetch) {
         self.fetches.submit(fetch);
     }
@@ -293,6 +299,7 @@ impl FileIo for EpollReactor {
 }
 
 impl CredentialIo for EpollReactor {
+    /// Queues a password or token job for the shared worker threads. Its completion carries `token`.
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         self.credentials.submit(token, job);
     }

@@ -43,6 +43,7 @@ pub(super) enum EventSource {
 const LISTENER_BIT: u64 = 1 << 63;
 
 impl EventSource {
+    /// Encodes this source as the 64 bits of user data in an epoll event.
     pub(super) fn token(self) -> u64 {
         match self {
             EventSource::Wake => u64::MAX,
@@ -51,6 +52,7 @@ impl EventSource {
         }
     }
 
+    /// Decodes the user data of an epoll event, which `token` has encoded.
     pub(super) fn of(token: u64) -> EventSource {
         match token {
             u64::MAX => EventSource::Wake,
@@ -113,6 +115,7 @@ impl EpollSockets {
         }
     }
 
+    /// The number of open connections.
     pub(super) fn connections(&self) -> usize {
         self.connections.len()
     }
@@ -121,7 +124,7 @@ impl EpollSockets {
         Some(self.connections.get(conn.0)?.socket.as_fd())
     }
 
-    /// Returns false if the completion names a connection that does not exist any more.
+    /// False if the completion is for a connection that has been closed since, and must therefore be dropped.
     pub(super) fn is_current(&self, completion: &Completion<OwnedFd>) -> bool {
         match completion {
             Completion::Received { conn, .. }
@@ -191,12 +194,13 @@ impl EpollSockets {
         self.listeners.take_kept()
     }
 
+    /// True if connections may be waiting on this listener, and it is neither paused nor stopped.
     fn may_accept(&self, index: usize) -> bool {
         let listeners = &self.listeners;
         listeners.is_busy(index) && !listeners.is_paused(index) && !listeners.is_stopped(index)
     }
 
-    /// Accepts up to [`ACCEPTS_PER_TURN`] connections from each listener that may have some.
+    /// Accepts up to [`ACCEPTS_PER_TURN`] connections from each listener that is ready, and appends them to `out`.
     fn accept(&mut self, now: Monotonic, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         for index in 0..self.listeners.len() {
             for _ in 0..ACCEPTS_PER_TURN {
@@ -396,6 +400,7 @@ impl EpollSockets {
 }
 
 impl EpollConnection {
+    /// True if the socket may have input, receiving is not paused, and the stream has not ended.
     fn is_receivable(&self) -> bool {
         self.may_receive && self.wanted && !self.ended
     }
@@ -408,6 +413,7 @@ impl EpollConnection {
         system::epoll_control(epoll, control, self.socket.as_fd(), events, token)
     }
 
+    /// Sends the remaining bytes of the current send, until all are sent, the socket is full, or an error occurs.
     fn send_rest(&mut self, fault: &mut OptionalFaultHook) -> SendResult {
         loop {
             let (first, others) = self.send.rest();

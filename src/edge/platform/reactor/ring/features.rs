@@ -92,7 +92,7 @@ impl RingFeatures {
         Ok(features)
     }
 
-    /// Checks whether these features are enough for a ring.
+    /// Fails unless the features that the io_uring reactor needs are present: buffer rings and multishot receive.
     ///
     /// # Errors
     /// The feature that is missing.

@@ -25,6 +25,8 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
+    /// Registers the data directory's lock files with the ring, and starts the file I/O threads, which wake the loop
+    /// with `nudger`.
     pub(super) fn new(
         data: DataDirectory,
         queue: &RingQueue,
@@ -42,17 +44,18 @@ impl LogWriter {
         &mut self.writes
     }
 
-    /// How long an inline write blocked the loop in this iteration.
+    /// How long this loop iteration was blocked in a synchronous WAL write.
     pub(super) fn blocked(&self) -> Duration {
         self.writes.blocked()
     }
 
+    /// True if writes to the newest WAL segment use O_DIRECT.
     pub(super) fn is_direct(&self) -> bool {
         self.writes.is_direct()
     }
 
-    /// Queues a write, and submits it unless it is held back to be written inline. An immediate failure goes to
-    /// `out`.
+    /// Queues a write, and passes it to the ring, unless the loop may write it itself in `begin_turn`. An immediate
+    /// failure is appended to `out`.
     pub(super) fn write(
         &mut self,
         token: u64,
@@ -69,9 +72,9 @@ impl LogWriter {
         self.writes.take_completed_writes(out);
     }
 
-    /// Begins a loop iteration. If a write was held back to be written inline, this submits the ring's queued
-    /// operations and then performs it. If the loop has other work (`may_sleep` is false), the write goes to the
-    /// ring instead.
+    /// Begins a loop iteration. If a write was left for the loop to make with a blocking call, submits the ring's
+    /// queued operations and then makes the write. If the loop has other work (`may_sleep` is false), the write goes to
+    /// the ring instead.
     pub(super) fn begin_turn(
         &mut self,
         may_sleep: bool,
@@ -128,6 +131,7 @@ impl LogWriter {
         self.writes.take_completed_writes(out);
     }
 
+    /// Queues an io_uring write for each waiting WAL write that may start now.
     fn submit(&mut self, queue: &mut RingQueue) {
         while let Some(next) = self.writes.submit() {
             let file = types::Fd(next.file.as_raw_fd());

@@ -180,6 +180,7 @@ impl HostIo for RingReactor {
         self.sockets.take_listeners()
     }
 
+    /// The names of the optional kernel features, each with whether it is in use, for the startup log.
     fn fast_paths(&self) -> Vec<(&'static str, bool)> {
         let mut paths = vec![
             ("multishot receive", true),
@@ -279,6 +280,7 @@ impl Io for RingReactor {
         self.wake.waker()
     }
 
+    /// Wakes another loop: with a `MSG_RING` message if both rings support that, and otherwise through its eventfd.
     fn wake(&mut self, target: &Waker) {
         if !self.features.messages {
             target.wake();
@@ -328,6 +330,7 @@ impl SocketIo for RingReactor {
         net::peer_address(self.sockets.socket(conn)?)
     }
 
+    /// Sets `TCP_USER_TIMEOUT`, so that the connection fails if sent bytes stay unacknowledged for `time`.
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
         if let Some(socket) = self.sockets.socket(conn) {
             net::limit_unacknowledged(socket, time);
@@ -342,6 +345,7 @@ impl SocketIo for RingReactor {
         net::local_address(self.sockets.socket(conn)?)
     }
 
+    /// The number of connections that are open or still being closed.
     fn connections(&self) -> usize {
         self.sockets.connection_count()
     }
@@ -350,12 +354,14 @@ impl SocketIo for RingReactor {
         self.sockets.stop_accepting(&mut self.queue, Acceptors::stop);
     }
 
+    /// Stops accepting, but leaves the listening sockets open for a restart in this process.
     fn keep_listeners(&mut self) {
         self.sockets.stop_accepting(&mut self.queue, Acceptors::keep);
     }
 }
 
 impl WalIo for RingReactor {
+    /// How long the last loop iteration was blocked in a synchronous WAL write.
     fn blocked(&self) -> Duration {
         self.log.as_ref().map_or(Duration::ZERO, LogWriter::blocked)
     }
@@ -374,6 +380,7 @@ impl WalIo for RingReactor {
 }
 
 impl FileIo for RingReactor {
+    /// Has a background thread page in records from their mapped files, and wake this loop afterwards.
     fn fetch(&mut self, fetch: Fetch) {
         self.fetches.submit(fetch);
     }
@@ -385,6 +392,7 @@ impl FileIo for RingReactor {
 }
 
 impl CredentialIo for RingReactor {
+    /// Queues a password or token job for the shared worker threads. Its completion carries `token`.
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         self.credentials.submit(token, job);
     }

@@ -95,6 +95,7 @@ impl RingQueue {
         })
     }
 
+    /// Sets or removes the hook with which tests change the results of operations.
     pub(super) fn set_fault(&mut self, hook: Option<FaultHook>) {
         self.fault = OptionalFaultHook::new(hook);
     }
@@ -252,7 +253,7 @@ impl RingQueue {
         Some(reaped)
     }
 
-    /// Moves all completions from the kernel's queue to the backlog.
+    /// Makes space in the kernel's completion queue by moving all its entries to `backlog`.
     fn make_space(&mut self) {
         self.backlog.extend(self.ring.completion().map(ReapedCompletion::of));
     }

@@ -328,8 +328,8 @@ impl RingSockets {
         self.close_or_rearm(conn, queue);
     }
 
-    /// Removes a closing connection once none of its operations is in flight. For an open one, it re-arms the
-    /// receive if that has stopped and more input is wanted.
+    /// Removes a closing connection once none of its operations is in flight. For an open connection, restarts the
+    /// multishot receive if it has stopped and more input is wanted.
     fn close_or_rearm(&mut self, conn: ConnId, queue: &mut RingQueue) {
         let Some(connection) = self.connections.get(conn.0) else { return };
         let is_busy = connection.sending || connection.receive == ReceiveState::Armed;

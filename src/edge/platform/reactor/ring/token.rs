@@ -21,18 +21,20 @@ pub(super) struct OperationToken {
 }
 
 impl OperationToken {
+    /// Creates a token. `number` must fit in 56 bits, and distinguishes concurrent operations of the same kind.
     pub(super) fn of(operation: IoOperation, number: u64) -> OperationToken {
         assert!(number < 1 << 56);
         OperationToken { operation, number }
     }
 
+    /// The token for an operation on `conn`. Its number packs the connection's generation and slot.
     pub(super) fn of_connection(operation: IoOperation, conn: ConnId) -> OperationToken {
         let (generation, slot) = (conn.0.to_u64() >> 32, conn.0.slot() as u64);
         assert!(slot < 1 << SLOT_BITS, "more connections than descriptors can be");
         OperationToken::of(operation, generation << SLOT_BITS | slot)
     }
 
-    /// Reverses [`OperationToken::of_connection`].
+    /// The connection that [`OperationToken::of_connection`] has packed into this token.
     pub(super) fn connection(self) -> ConnId {
         let (generation, slot) = (self.number >> SLOT_BITS, self.number & ((1 << SLOT_BITS) - 1));
         ConnId(SlabKey::from_u64(generation << 32 | slot))

@@ -38,6 +38,8 @@ pub(crate) struct CertificateFields<'a> {
 }
 
 impl<'a> CertificateFields<'a> {
+    /// Splits a DER certificate into its top-level fields, without validating their contents. `None` if it is
+    /// malformed.
     pub(crate) fn parse(der: &'a [u8]) -> Option<CertificateFields<'a>> {
         let mut input = DerReader(der);
         let mut outer = input.enter(SEQUENCE).filter(|_| input.is_empty())?;
@@ -71,8 +73,8 @@ impl<'a> CertificateFields<'a> {
         der::magnitude(self.serial)
     }
 
-    /// A reader of the extensions, or `None` if they are malformed. It is empty before version 3, whatever follows
-    /// the key.
+    /// A reader of the extensions, or `None` if they are malformed. For X.509 versions before 3 it is empty, even if
+    /// data follows the public key.
     fn extensions(&self) -> Option<DerReader<'a>> {
         let mut rest = self.rest;
         if self.version >= 1 {
@@ -162,6 +164,7 @@ fn common_name(name: &[u8]) -> Option<Cow<'_, str>> {
     Some(found)
 }
 
+/// Decodes an ASN.1 string of the type `tag`. `None` for any other tag, or for characters that the type forbids.
 fn decode_string(tag: u8, bytes: &[u8]) -> Option<Cow<'_, str>> {
     const UTF8: u8 = 12;
     const NUMERIC: u8 = 18;

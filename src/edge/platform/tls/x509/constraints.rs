@@ -78,6 +78,7 @@ struct NameSubtrees {
 }
 
 impl NameSubtrees {
+    /// Parses a list of GeneralSubtrees (RFC 5280), or returns `None` if one is malformed.
     fn parse(list: DerReader<'_>) -> Option<NameSubtrees> {
         let mut subtrees = NameSubtrees::default();
         for (tag, base) in list.list(|list| list.enter(SEQUENCE)?.any())? {
@@ -104,6 +105,7 @@ impl NameSubtrees {
         Some(subtrees)
     }
 
+    /// True if one of the IP subtrees contains `address`.
     fn has_address(&self, address: IpAddr) -> bool {
         let bits = if address.is_ipv4() { 32 } else { 128 };
         !self.networks.is_empty()
@@ -121,6 +123,7 @@ struct IpPrefix {
 }
 
 impl IpPrefix {
+    /// The prefix made of the first `length` bits of `address`.
     fn new(address: IpAddr, length: u32) -> IpPrefix {
         let prefix = left_aligned(address).checked_shr(128 - length).unwrap_or(0);
         IpPrefix { is_v4: address.is_ipv4(), is_mapped: address != address.to_canonical(), length, prefix }
@@ -165,7 +168,7 @@ impl DomainConstraints {
         ["", &name].into_iter().chain(suffixes).any(|suffix| self.all.contains(suffix))
     }
 
-    /// True if the name is covered, or is a wildcard that could stand for a covered name.
+    /// True if a constraint covers the name, or if the name is a wildcard that could stand for a covered name.
     fn overlap(&self, name: &str) -> bool {
         self.covers(name)
             || name.starts_with('*')

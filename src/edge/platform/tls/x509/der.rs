@@ -37,7 +37,7 @@ impl<'a> DerReader<'a> {
         self.0.first() == Some(&tag)
     }
 
-    /// The tag and the contents of the next element.
+    /// Consumes the next element, whatever its tag, and returns the tag and the contents.
     pub(super) fn any(&mut self) -> Option<(u8, &'a [u8])> {
         let (&[tag, first], rest) = self.0.split_first_chunk()?;
         let (length, rest) = match first {
@@ -67,7 +67,7 @@ impl<'a> DerReader<'a> {
         self.read(tag).map(DerReader)
     }
 
-    /// The next element with its header.
+    /// Consumes the next element, and returns its bytes including the tag and the length.
     pub(super) fn whole(&mut self) -> Option<&'a [u8]> {
         let before = self.0;
         self.any()?;
@@ -103,37 +103,39 @@ impl<'a> DerReader<'a> {
         }
     }
 
-    /// An integer of any size, in two's complement. It is never empty. An encoding with a redundant leading byte is
-    /// rejected.
+    /// Reads an integer of any size with this tag, as big-endian two's complement bytes, which are never empty. Rejects
+    /// an encoding with a redundant leading byte.
     pub(super) fn integer(&mut self, tag: u8) -> Option<&'a [u8]> {
         self.read(tag).filter(|bytes| !matches!(bytes, [] | [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..]))
     }
 
+    /// Reads an integer with this tag, or returns `None` if it does not fit in an `i64`.
     pub(super) fn int64(&mut self, tag: u8) -> Option<i64> {
         let bytes = self.integer(tag).filter(|bytes| bytes.len() <= 8)?;
         let sign = if is_negative(bytes) { -1 } else { 0 };
         Some(bytes.iter().fold(sign, |number, byte| number << 8 | i64::from(*byte)))
     }
 
-    /// An object identifier with arcs of any size.
+    /// Reads an object identifier with arcs of any size, and returns its encoded contents.
     pub(super) fn long_oid(&mut self) -> Option<&'a [u8]> {
         // The last arc must be complete, and none may begin with a zero digit.
         self.read(OID).filter(|oid| matches!(oid, [.., 0..0x80]) && arcs(oid).all(|arc| arc[0] != 0x80))
     }
 
-    /// An object identifier whose arcs fit in 31 bits, which Go requires everywhere but in policies.
+    /// Reads an object identifier whose arcs fit in 31 bits, as Go requires everywhere except in certificate policies.
     pub(super) fn oid(&mut self) -> Option<&'a [u8]> {
         self.long_oid().filter(|oid| arcs(oid).all(|arc| arc.len() < 5 || arc.len() == 5 && arc[0] < 0x88))
     }
 
-    /// The bytes of a BIT STRING, and the number of unused bits in the last one. Those bits must be zero.
+    /// Reads a BIT STRING. Returns its bytes and the number of unused bits in the last byte, which must be zero bits.
     pub(super) fn bits(&mut self) -> Option<(&'a [u8], u8)> {
         let (&unused, bytes) = self.read(BIT_STRING)?.split_first()?;
         let zeros = bytes.last().map_or(0, |last| last.trailing_zeros().min(7));
         (u32::from(unused) <= zeros).then_some((bytes, unused))
     }
 
-    /// A time in seconds since 1970. Like Go, this accepts zone offsets, and a UTCTime without seconds.
+    /// Reads a UTCTime or GeneralizedTime, as seconds since 1970. Like Go, it accepts zone offsets, and a UTCTime
+    /// without seconds.
     pub(super) fn time(&mut self) -> Option<i64> {
         let (tag, text) = self.any()?;
         let (digits, zone) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
@@ -160,7 +162,8 @@ impl<'a> DerReader<'a> {
         Some(local.duration_since(date(1970, 1, 1).into()).as_secs() - offset_minutes * 60)
     }
 
-    /// An AlgorithmIdentifier: its OID, and its whole parameters element, which is empty if there is none.
+    /// Reads an AlgorithmIdentifier. Returns its OID and its parameters element with the header, which is empty if
+    /// absent.
     pub(super) fn algorithm(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let mut inner = self.enter(SEQUENCE)?;
         let oid = inner.oid()?;

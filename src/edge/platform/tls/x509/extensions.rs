@@ -134,6 +134,7 @@ impl<'a> CertificateExtensions<'a> {
     }
 }
 
+/// The error text for a malformed extension with the OID 2.5.29.`arc`.
 fn malformed_extension_text(arc: u8) -> &'static str {
     match arc {
         SUBJECT_KEY_ID | AUTHORITY_KEY_ID => "x509: invalid key identifier",
@@ -147,6 +148,7 @@ fn malformed_extension_text(arc: u8) -> &'static str {
     }
 }
 
+/// Consumes one CRL distribution point, and returns `None` if it is malformed.
 fn validate_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     if let Some(mut name) = list.enter(SEQUENCE)?.optional(constructed(0), DerReader::enter)? {
         let mut full_name = name.enter(constructed(0))?;
@@ -155,6 +157,7 @@ fn validate_distribution_point(list: &mut DerReader<'_>) -> Option<()> {
     Some(())
 }
 
+/// Returns `None` if this value of an authority information access extension is malformed.
 fn validate_info_access(mut value: DerReader<'_>) -> Option<()> {
     let descriptions = value.enter(SEQUENCE)?.list(|list| {
         let mut description = list.enter(SEQUENCE)?;

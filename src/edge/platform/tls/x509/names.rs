@@ -20,6 +20,7 @@ pub(super) struct AltNames<'a> {
 }
 
 impl<'a> AltNames<'a> {
+    /// Parses the value of a subjectAltName extension, skipping unknown forms of names. `None` if it is malformed.
     pub(super) fn parse(mut value: DerReader<'a>) -> Option<AltNames<'a>> {
         let mut names = AltNames::default();
         for (tag, name) in value.enter(SEQUENCE)?.list(DerReader::any)? {
@@ -52,13 +53,14 @@ pub(super) fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// True if name constraints can apply to a domain: it is empty, or has non-empty labels of visible characters.
+/// True if `name` is empty, or consists of non-empty labels of visible ASCII characters. Only such domains can be
+/// compared with name constraints.
 pub(super) fn is_domain(name: &str) -> bool {
     let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
     name.is_empty() || name.split('.').all(is_label)
 }
 
-/// True if one of the names covers a host. The common name never does.
+/// True if a subject alternative name matches `host`, a DNS name or an IP address. The common name is never used.
 pub(super) fn covers_host(names: &AltNames<'_>, host: &str) -> bool {
     let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     if let Ok(address) = unbracketed.parse::<IpAddr>() {
@@ -150,6 +152,7 @@ fn uri_host(uri: &str) -> Option<&str> {
     is_valid.then_some(host)
 }
 
+/// True if every `%` is followed by two hexadecimal digits.
 fn has_valid_escapes(text: &str) -> bool {
     text.split('%')
         .skip(1)

@@ -22,6 +22,7 @@ pub(crate) enum CertificatePurpose {
 }
 
 impl CertificatePurpose {
+    /// True if the certificate's extended key usages allow this purpose. A certificate without any allows all purposes.
     pub(crate) fn is_allowed_by(self, certificate: &Certificate<'_>) -> bool {
         let oid: &[u8] = match self {
             CertificatePurpose::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
@@ -97,7 +98,7 @@ struct TrustRoot {
 }
 
 impl TrustRoots {
-    /// Skips duplicates, and certificates that Go cannot parse.
+    /// Trusts these DER certificates, except for duplicates and those that Go cannot parse.
     pub(crate) fn new(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> TrustRoots {
         let mut roots: Vec<TrustRoot> = Vec::new();
         for der in certificates {
@@ -178,7 +179,8 @@ impl TrustRoots {
     }
 }
 
-/// Parses a possible issuer's certificate and loads its public key, which is `None` if it could verify no signature.
+/// Parses a possible issuer's certificate and loads its public key. The key is `None` if its type or size is
+/// unsupported.
 fn load(der: &[u8]) -> Result<(Certificate<'_>, Option<PublicKey>), &'static str> {
     let certificate = Certificate::parse(der)?;
     let key = match certificate.key_type {
