@@ -134,17 +134,21 @@ fn keep_all(_start: NonNull<u8>, bytes: usize, _used: usize) -> usize {
     bytes
 }
 
+/// The page-aligned layout for a heap buffer of `bytes` bytes.
 fn page_layout(bytes: usize) -> Layout {
     // The model checker tracks each byte, so its buffers have to be small.
     let align = if cfg!(etchd_loom) { 1 } else { PageSource::PAGE_BYTES };
     Layout::from_size_align(bytes.max(1), align).expect("a buffer is smaller than half the address space")
 }
 
+/// Allocates zeroed, page-aligned heap memory. `None` if out of memory.
 fn heap_pages(bytes: usize) -> Option<NonNull<u8>> {
     // SAFETY: the layout has at least one byte.
     NonNull::new(unsafe { alloc_zeroed(page_layout(bytes)) })
 }
 
+/// Frees page-aligned heap memory.
+///
 /// # Safety
 /// The memory came from [`heap_pages`] with this size, and is never used again.
 unsafe fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
@@ -244,18 +248,18 @@ impl AppendBuf {
         self.span.get()
     }
 
-    /// Sets the span of a complete buffer, unless it is already set.
+    /// Records the range of record positions in a complete buffer, unless it is already set.
     pub fn note_span(&self, span: PositionSpan) {
         self.span.get_or_init(|| span);
     }
 
-    /// Marks the buffer as an orphan, which only readers keep alive. `orphans` counts `bytes` for it until it is
-    /// freed.
+    /// Marks the buffer as an orphan: its owner has let go of it, and only readers keep it alive. The `orphans`
+    /// registry counts `bytes` for it until it is freed.
     pub fn disown(&self, orphans: &Arc<OrphanRegistry>, bytes: usize) {
         self.orphan.get_or_init(|| orphans.add(bytes as u64, self.is_in_file()));
     }
 
-    /// The buffer's entry among the orphans, if [`AppendBuf::disown`] was called.
+    /// The buffer's entry in the registry of buffers that only readers keep alive. `None` before [`AppendBuf::disown`].
     #[inline]
     pub fn orphan(&self) -> Option<&Orphan> {
         self.orphan.get()
@@ -403,8 +407,8 @@ impl BufAppender {
         offset
     }
 
-    /// Lets `fill` write into the part that no reader sees yet, which has zeros or what an earlier call left
-    /// there. `fill` returns how many of its bytes become visible to readers.
+    /// Lets `fill` write into the spare capacity, which holds zeros or leftovers of an earlier call. `fill` returns how
+    /// many bytes it has appended, and those become visible to readers.
     ///
     /// # Errors
     /// Those of `fill`. Nothing becomes visible then.
@@ -441,13 +445,14 @@ impl<T: Send + Sync> Default for SlotDirectory<T> {
 }
 
 impl<T> SlotDirectory<T> {
-    /// The block of a number, and its index there.
+    /// The block that has the slot `number`, and the slot's index in that block.
     fn locate(number: u32) -> (usize, usize) {
         let from_one = number as usize + FIRST_BLOCK;
         let block = (from_one.ilog2() - FIRST_BLOCK.ilog2()) as usize;
         (block, from_one - (FIRST_BLOCK << block))
     }
 
+    /// The slot with this number, or `None` if its block is not allocated.
     fn slot_of(&self, number: u32) -> Option<&AtomicPtr<T>> {
         let (block, index) = SlotDirectory::<T>::locate(number);
         self.blocks.get(block)?.get()?.get(index)

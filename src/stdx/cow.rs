@@ -398,7 +398,8 @@ fn insert<K: Ord + Clone, V: Clone + Weighted>(
     }
 }
 
-/// Changes the last value below `node` whose key satisfies `before`. There has to be one.
+/// Applies `change` to the last value below `node` whose key satisfies `before`, which must exist. Returns the
+/// closure's result, and the change in the totals.
 fn change_last<K: Clone, V: Clone + Weighted, R>(
     node: &mut Arc<CowNode<K, V>>,
     before: &impl Fn(&K) -> bool,

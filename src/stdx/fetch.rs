@@ -51,7 +51,8 @@ impl Fetch {
         FetchWait(Arc::downgrade(&self.is_in_flight))
     }
 
-    /// Reads the bytes from disk on the calling thread. The requesting loop has to be woken afterwards.
+    /// Reads the bytes from disk on the calling thread, which ends the wait. The caller must then wake the event loop
+    /// that requested the fetch.
     pub fn carry_out(self) {
         load(&self.extents);
     }
@@ -151,11 +152,13 @@ pub mod cold {
     }
 
     impl File {
+        /// For each page that `bytes` touches, the eviction count until which it is resident.
         fn pages(&self, bytes: &[u8]) -> &[AtomicUsize] {
             let offset = bytes.as_ptr().addr().saturating_sub(self.start);
             &self.until[offset / PAGE_BYTES..(offset + bytes.len()).div_ceil(PAGE_BYTES)]
         }
 
+        /// True if the cache is bypassed, or no page of `bytes` had been evicted by the eviction count `time`.
         fn was_resident_at(&self, bytes: &[u8], time: &AtomicUsize) -> bool {
             self.cache.is_bypassed.load(Relaxed)
                 || self.pages(bytes).iter().all(|until| until.load(Relaxed) > time.load(Relaxed))
@@ -169,6 +172,7 @@ pub mod cold {
 
         fn announce(&self, _: &[u8]) {}
 
+        /// Makes the pages of `bytes` resident until the next eviction.
         fn load(&self, bytes: &[u8]) {
             self.cache.loads.fetch_add(1, Relaxed);
             self.pages(bytes).iter().for_each(|until| until.store(self.cache.now.load(Relaxed) + 1, Relaxed));

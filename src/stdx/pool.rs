@@ -85,8 +85,8 @@ impl MemoryPool {
     }
 
     /// Allocates zeroed memory. A small object gets its slot from `take`, which receives the size rounded up to a
-    /// multiple of [`STEP`]. A large one, or any in a pool without pages, comes from the global allocator with
-    /// offset 0.
+    /// multiple of [`STEP`]. Large objects, and all objects of a heap-backed pool, come from the global allocator and
+    /// have offset 0.
     #[inline]
     fn alloc_with(
         &self,
@@ -283,6 +283,7 @@ impl Drop for MemoryPool {
     }
 }
 
+/// Locks the blocks for objects of `size` bytes, which must be a multiple of `STEP`.
 #[inline]
 fn lock_size_class(shared: &PoolState, size: usize) -> MutexGuard<'_, SizeClass> {
     shared.sizes[size / STEP - 1].lock().unwrap_or_else(PoisonError::into_inner)
@@ -301,6 +302,7 @@ impl SizeClass {
         self.first = head;
     }
 
+    /// Removes a block from the list of blocks that have a free slot.
     fn unlink(&mut self, head: &mut BlockHeader) {
         // SAFETY: the blocks in the list are mapped, and the caller holds their lock. The neighbours of a
         // block are other blocks.
@@ -318,6 +320,7 @@ impl SizeClass {
 }
 
 impl BlockHeader {
+    /// True if the block has a freed or never used slot.
     fn has_space(&self) -> bool {
         self.freed != 0 || self.unused as usize + self.size as usize <= BLOCK_BYTES
     }

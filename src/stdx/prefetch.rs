@@ -5,13 +5,13 @@
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Prefetches a value that is aligned to a cache line.
+/// Prefetches all cache lines of a value, which is assumed to start at a line boundary.
 #[inline]
 pub fn whole<T>(value: &T) {
     lines(value, size_of::<T>());
 }
 
-/// Prefetches the cache line at every 64th byte of the `bytes` bytes at `start`.
+/// Prefetches the `bytes` bytes at `start` into the L1 cache, with one hint per 64 bytes.
 #[inline]
 pub fn lines<T>(start: *const T, bytes: usize) {
     (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<false>(start.wrapping_byte_add(offset).cast()));

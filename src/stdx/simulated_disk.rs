@@ -142,6 +142,7 @@ enum NameChange {
 }
 
 impl NameChange {
+    /// Applies this change to a directory's map from names to file ids.
     fn apply(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             NameChange::Link(name, file) => {

@@ -84,8 +84,7 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// Frees the memory of an empty slab if it is more than [`SLOTS_KEPT`] slots. Old handles still find
-    /// nothing afterwards.
+    /// Frees the memory of an empty slab that has more than [`SLOTS_KEPT`] slots. Old handles stay invalid.
     pub fn trim(&mut self) {
         if !self.is_empty() || self.slots.len() <= SLOTS_KEPT {
             return;

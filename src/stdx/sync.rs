@@ -13,7 +13,7 @@ pub use std::sync::atomic::{
     AtomicBool, AtomicI64, AtomicPtr, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
 };
 
-/// Reads the pointer in an atomic that no other thread can reach.
+/// Reads an atomic pointer without synchronization, because `&mut` proves exclusive access.
 pub fn owned<T>(pointer: &mut AtomicPtr<T>) -> *mut T {
     #[cfg(not(etchd_loom))]
     return *pointer.get_mut();
@@ -21,7 +21,7 @@ pub fn owned<T>(pointer: &mut AtomicPtr<T>) -> *mut T {
     return pointer.with_mut(|pointer| *pointer);
 }
 
-/// Reads the number in an atomic that no other thread can reach.
+/// Reads an atomic number without synchronization, because `&mut` proves exclusive access.
 pub fn load_exclusive_usize(number: &mut AtomicUsize) -> usize {
     #[cfg(not(etchd_loom))]
     return *number.get_mut();
@@ -73,7 +73,7 @@ pub struct AccessTracker {
 unsafe impl Sync for AccessTracker {}
 
 impl AccessTracker {
-    /// Starts with memory that is in use.
+    /// A tracker for memory that has just been allocated.
     #[allow(clippy::new_without_default, reason = "a life begins in one place")]
     pub fn new() -> AccessTracker {
         AccessTracker {
@@ -126,7 +126,7 @@ pub struct ByteAccessTrackers {
 }
 
 impl ByteAccessTrackers {
-    /// Starts with a buffer of `bytes` bytes that is in use.
+    /// Trackers for a newly allocated buffer of `bytes` bytes.
     #[cfg_attr(not(etchd_loom), expect(unused_variables, reason = "nothing to keep"))]
     pub fn new(bytes: usize) -> ByteAccessTrackers {
         ByteAccessTrackers {

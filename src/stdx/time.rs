@@ -25,7 +25,7 @@ impl Add<Duration> for Monotonic {
     }
 }
 
-/// The instant at this time since 1970, which formats as UTC. Later times than the year 9999 are clamped.
+/// Converts a duration since the Unix epoch to a timestamp, which formats as UTC. Clamps it to the year 9999.
 pub fn timestamp(unix_time: Duration) -> Timestamp {
     Timestamp::UNIX_EPOCH.checked_add(unix_time).unwrap_or(Timestamp::MAX)
 }

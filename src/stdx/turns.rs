@@ -49,7 +49,7 @@ impl<K, Q> Default for RoundRobinQueue<K, Q> {
 }
 
 impl<K: Ord + Clone, Q: Dequeue> RoundRobinQueue<K, Q> {
-    /// The queue of an owner, to which the caller adds a value. A new owner gets its turn after all others.
+    /// The queue of `owner`, created if necessary, for the caller to push to. A new owner gets its turn last.
     pub fn of(&mut self, owner: K) -> &mut Q {
         if !self.queues.contains_key(&owner) {
             self.order.push_back(owner.clone());

@@ -87,7 +87,7 @@ impl WorkBudget {
         self.left == 0
     }
 
-    /// The units that were charged so far. Only those for a fetch may exceed the budget.
+    /// The units charged so far. The result exceeds the budget only if a fetch from disk was charged.
     pub fn used(&self) -> u32 {
         self.granted - self.left
     }

@@ -26,7 +26,7 @@ impl Workers {
         Workers { threads, run }
     }
 
-    /// Real threads for tests.
+    /// Workers that spawn `threads` scoped threads for each computation, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub fn spawned(threads: usize) -> Workers {
         Workers::new(threads, |threads, work| {

@@ -57,7 +57,7 @@ pub fn mailbox<T>(capacity: usize) -> (MailboxSender<T>, MailboxReceiver<T>) {
 }
 
 impl<T> MailboxRing<T> {
-    /// Returns the slot with this number, and advances the number to the next slot.
+    /// Returns the slot at the index `*number`, and advances that index, wrapping around at the end of the ring.
     fn advance(&self, number: &mut usize) -> &SyncCell<MaybeUninit<T>> {
         let slot = &self.slots[*number];
         // In a large ring, a slot is evicted from the CPU cache before it is used again.

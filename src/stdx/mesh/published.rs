@@ -52,7 +52,7 @@ pub struct EpochGuard<'a, T> {
 // SAFETY: the publisher owns the values behind its pointers, and moving it moves this ownership.
 unsafe impl<T: Send + Sync, G: Send> Send for Publisher<T, G> {}
 
-/// Publishes `first` and creates this many readers.
+/// Creates a shared value that starts as `first`. Returns its publisher, and `readers` reader handles.
 pub fn published<T: Send + Sync, G>(first: T, readers: usize) -> (Publisher<T, G>, Vec<EpochReader<T>>) {
     let slots = (0..readers).map(|_| EpochSlot(AtomicU64::new(OFFLINE))).collect();
     let current = AtomicPtr::new(Box::into_raw(Box::new(first)));
@@ -73,6 +73,7 @@ impl<T, G> Publisher<T, G> {
         self.retire_at_new_epoch(RetiredValue::Other(garbage));
     }
 
+    /// Advances the epoch, and keeps `garbage` until every reader has left the epoch that has just ended.
     fn retire_at_new_epoch(&mut self, garbage: RetiredValue<T, G>) {
         let epoch = self.shared.epoch.fetch_add(1, Ordering::AcqRel);
         self.retired.push_back((epoch, garbage));
@@ -115,6 +116,7 @@ impl<T, G> Publisher<T, G> {
 }
 
 impl<T, G> RetiredValue<T, G> {
+    /// Drops the value. No reader may still be using it.
     fn free(self) {
         match self {
             // SAFETY: the pointer was made by `Box::into_raw` and is no longer published. No reader that

@@ -36,14 +36,14 @@ impl SleepState {
         self.0.compare_exchange(0, SLEEPING, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Marks the loop as awake, and returns the notices since the last call. Everything that was sent to the loop
-    /// before these notices is visible from now on.
+    /// Marks the loop as awake, and takes the notice bits that were set since the last call. Everything that was sent
+    /// to the loop before those notices is visible from now on.
     pub fn awake(&self) -> u8 {
         self.0.swap(0, Ordering::AcqRel) & !SLEEPING
     }
 
-    /// Gives the loop a notice. True if the caller has to wake it, which holds only for the first notice of a
-    /// sleep.
+    /// Sets a notice bit for the loop. Returns true if the caller must wake the loop, because it is asleep and this is
+    /// its first notice since it fell asleep.
     #[must_use]
     pub fn notify(&self, notice: u8) -> bool {
         self.0.fetch_or(notice, Ordering::AcqRel) == SLEEPING

@@ -139,7 +139,7 @@ impl FrontConfig {
 }
 
 impl ListenerRole {
-    /// Derives this listener's session configuration from the common one.
+    /// Adapts the common session configuration `all` to a connection from `peer` on this listener.
     pub fn session(self, mut all: session::SessionConfig, peer: &RemotePeer) -> session::SessionConfig {
         let protocols = match self {
             ListenerRole::Clients => AcceptedProtocols::Both,

@@ -106,8 +106,8 @@ pub enum LockBug {
 }
 
 impl ShardContext {
-    /// Takes the next call that is queued to resume, if the sequencer has credit. Withdrawals ahead of it in the
-    /// queue are proposed instead of returned.
+    /// Takes the next call that is queued to resume, if the sequencer accepts more requests. Queued deletions of
+    /// abandoned lock keys (withdrawals) that are ahead of it are proposed instead of returned.
     pub(super) fn take_resumable_call(&mut self, view: &View) -> Option<Call> {
         while self.sequencer.has_credit() {
             let key = self.steps.pop_front()?;
@@ -162,8 +162,8 @@ impl ShardContext {
         self.scheduler.note_request(call.origin.client, call.in_flight);
     }
 
-    /// Starts the ReadIndex that early reads wait for, unless one is in flight. It is charged to the client of
-    /// `origin`.
+    /// Starts the ReadIndex shared by serializable reads of a revision that is not applied yet, unless one is in
+    /// flight. It is charged to the client of `origin`.
     pub(super) fn start_shared_read_index(&mut self, origin: CallOrigin) {
         if self.early_reads.poll_read_index() {
             let call = self.calls.insert(Call::new(origin, CallState::CatchUp));
@@ -171,7 +171,8 @@ impl ShardContext {
         }
     }
 
-    /// True while the turn has work budget for this connection's requests, and its client has credits.
+    /// True while this event loop turn has work budget for the connection, and its client may send more requests to the
+    /// sequencer.
     #[inline]
     pub(super) fn may_work(&self, connection: &ClientConnection) -> bool {
         self.scheduler.may_work(connection.client, &self.sequencer)
@@ -228,8 +229,8 @@ impl ShardContext {
         self.cancel(connection, key);
     }
 
-    /// Cancels a call after its client has cancelled it or its deadline has passed. While a sequencer reply is
-    /// pending, the metrics count its end only when that reply arrives, except for a contender.
+    /// Ends a call that its client has cancelled or whose deadline has passed. If a sequencer reply is pending, the
+    /// metrics count the end only when that reply arrives, except for a Lock or Campaign call.
     pub(super) fn give_up_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
@@ -257,8 +258,8 @@ impl ShardContext {
         }
     }
 
-    /// Removes a cancelled call. If the sequencer's reply is pending, the call is kept until it arrives. This also
-    /// closes its watches, and starts the withdrawal of a contender's key.
+    /// Removes a cancelled call, closes its watches, and queues the deletion of its lock or election key. If the
+    /// sequencer's reply is pending, the call is kept until the reply arrives.
     fn cancel(&mut self, connection: &mut ClientConnection, key: SlabKey) {
         let Some(call) = self.calls.get_mut(key) else { return };
         if let Some(hub_stream) = call.hub_stream() {
@@ -282,15 +283,15 @@ impl ShardContext {
         }
     }
 
-    /// Removes a contender whose call is ending from its waiting line.
+    /// Removes an ending Lock or Campaign call from the queue of clients that wait for its lock or election.
     pub(super) fn leave_line(&mut self, contender: &mut LockContender) {
         if std::mem::take(&mut contender.has_rivals) {
             self.waiting_lines.leave(&contender.name);
         }
     }
 
-    /// Cleans up after a contender whose request has failed or whose client has left: removes it from its waiting
-    /// line, and queues the deletion of its key. The key stays if another call may have succeeded with it.
+    /// Cleans up after a Lock or Campaign call that has failed or whose client has left: removes it from the lock's
+    /// queue, and schedules the deletion of its key. The key stays if another call may have succeeded with it.
     pub(super) fn withdraw(&mut self, origin: CallOrigin, contender: &mut LockContender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
@@ -308,15 +309,15 @@ impl ShardContext {
         self.steps.push_back(call);
     }
 
-    /// The time after which a withdrawal that starts now is no longer retried. The period grows with election
+    /// Until when the deletion of an abandoned lock key is retried if it starts now. The period grows with election
     /// timeouts above a second.
     fn withdrawal_deadline(&self) -> Monotonic {
         let election_timeout = self.config.leaderless_max / LEADERLESS_ELECTIONS_MAX;
         self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS
     }
 
-    /// Proposes the withdrawal that a cancellation has just queued, if the sequencer has credit. It then precedes a
-    /// retry by the client, so the retry creates a key of its own, which it can withdraw in turn.
+    /// Proposes the deletion of a lock key that a cancellation has just queued, if the sequencer accepts more requests.
+    /// The deletion then precedes the client's retry, so the retry creates, and can delete, its own key.
     pub(super) fn propose_withdrawal_now(&mut self, view: &View) {
         let is_withdrawal = |key: &SlabKey| {
             matches!(self.calls.get(*key), Some(Call { state: CallState::Withdrawal(_), .. }))
@@ -329,8 +330,8 @@ impl ShardContext {
         }
     }
 
-    /// Proposes to delete a key that a client has left behind. If the members' lock rules allow no deletion, the
-    /// withdrawal's call is removed instead.
+    /// Proposes to delete a lock or election key that a client has left behind. `key` identifies the call that does so.
+    /// If the members' lock rules allow no deletion, that call is removed instead.
     pub(super) fn propose_withdrawal(&mut self, key: SlabKey, view: &View) {
         let Some(Call { state: CallState::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
         let txn = withdrawal.txn(view.lock_rules);
@@ -370,8 +371,8 @@ impl ShardContext {
         self.send_request(key, SequencerRequest::Propose(proposal));
     }
 
-    /// Handles the reply for an abandoned contender, a withdrawal, or the ReadIndex that early reads share. No
-    /// client waits for these. Returns false, and does nothing, for any other call.
+    /// Handles a sequencer reply that no client waits for: to an abandoned Lock or Campaign call, to the deletion of
+    /// its key, or to a shared ReadIndex. Returns false, and does nothing, for any other call.
     pub(super) fn handle_clientless_reply(&mut self, call: &mut Call, reply: &SequencerReply) -> bool {
         match &mut call.state {
             CallState::Contender(contender) if contender.is_abandoned => {

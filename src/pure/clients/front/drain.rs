@@ -24,7 +24,7 @@ pub(super) struct DrainState {
 }
 
 impl DrainState {
-    /// A member that `is_alone` in its cluster uses a short timeout, and scans for frozen clients.
+    /// Starts the shutdown. A cluster's only member (`is_alone`) uses a short timeout, and scans for frozen clients.
     pub(crate) fn new(is_alone: bool, now: Monotonic) -> DrainState {
         let timeout = if is_alone {
             Duration::from_millis(DRAIN_IDLE_MILLISECONDS)
@@ -34,7 +34,7 @@ impl DrainState {
         DrainState { timeout, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
-    /// True if a scan for frozen clients is due. In that case it schedules the next one.
+    /// True if it is time to scan for clients that have stopped sending and reading. Also schedules the next scan.
     pub(crate) fn poll_scan_due(&mut self, now: Monotonic) -> bool {
         let due = self.check_at.as_mut().filter(|at| **at <= now);
         due.map(|at| *at = now + CHECK_INTERVAL).is_some()

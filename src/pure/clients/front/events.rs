@@ -22,8 +22,8 @@ use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
-/// Handles as many events as the client's share allows, and then a few urgent ones. It first resumes the
-/// connection's waiting calls. If events remain, the connection is queued for a later turn.
+/// Handles a connection's session events until its client's share of the work budget is used up, and then a few urgent
+/// ones. Waiting calls resume first. If events remain, the connection is queued for a later turn.
 pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let owner = scope.connection.client;
     scope.context.scheduler.begin_connection_work(owner);
@@ -76,8 +76,7 @@ fn handle_overtaking_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
 }
 
-/// The work units that an event costs beyond what its handler charges. Its message is scanned, and may have been
-/// decompressed.
+/// The work units for scanning, and perhaps decompressing, an event's message. Its handler charges its own work.
 fn cost_of(event: &SessionEvent) -> u32 {
     let bytes = match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
@@ -88,6 +87,7 @@ fn cost_of(event: &SessionEvent) -> u32 {
     limits::slice::EVENT_UNITS + (bytes / limits::response::BYTES_PER_UNIT) as u32
 }
 
+/// Passes one session event, such as a request, a stream message or a cancellation, to its handler.
 #[inline(always)]
 fn dispatch_event(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
     match event {

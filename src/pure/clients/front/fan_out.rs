@@ -47,7 +47,7 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    /// Queues a call whose stream has messages.
+    /// Queues a call whose watch stream has messages, and puts its connection in `lane` unless it is already there.
     pub(super) fn add(&mut self, connection: &mut ClientConnection, call: SlabKey, lane: FanOutLane) {
         connection.ready_calls.push_back(call);
         if !std::mem::replace(&mut connection.is_in_lane[lane as usize], true) {
@@ -55,9 +55,9 @@ impl FanOut {
         }
     }
 
-    /// Sets each lane's send budget for a turn: `sends`, plus more for the work spent on requests and for the
-    /// revisions that the hub is `behind`, so that neither readers nor writers starve the watchers. Under overload,
-    /// the urgent lane has no limit.
+    /// Sets each lane's send budget for an event loop turn: `sends`, plus extra sends for the work spent on requests
+    /// (`request_units`) and for the revisions that the watch hub is `behind`. So neither readers nor writers starve
+    /// the watchers. Under overload, the urgent lane has no limit.
     pub(super) fn begin_turn(&mut self, sends: usize, request_units: u32, behind: usize, now: Monotonic) {
         self.behind_since = (behind > 0).then(|| self.behind_since.unwrap_or(now));
         self.is_overloaded = self.behind_since.is_some_and(|since| since + BEHIND_MAX <= now);
@@ -89,6 +89,7 @@ impl FanOut {
         None
     }
 
+    /// True if a connection is waiting in the urgent lane.
     pub(super) fn has_urgent(&self) -> bool {
         !self.lanes[FanOutLane::Urgent as usize].is_empty()
     }

@@ -35,8 +35,8 @@ struct PreviousStore {
 }
 
 impl StoreGenerations {
-    /// True if the view's store or install phase has changed, so [`StoreGenerations::follow`] must be called before
-    /// the view is used.
+    /// True if `view` has another store or snapshot install phase than the last one seen. [`StoreGenerations::follow`]
+    /// must then be called before the view is used.
     #[inline]
     pub(super) fn is_behind(&self, view: &View) -> bool {
         self.seen != (view.generation, view.install)
@@ -57,6 +57,7 @@ impl StoreGenerations {
             .map(|previous| Arc::clone(&previous.view))
     }
 
+    /// When to check again whether the previous store can be dropped.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.previous.as_ref().map(|previous| previous.check_at)
     }
@@ -100,8 +101,8 @@ impl StoreGenerations {
     }
 }
 
-/// Marks a call as begun in the previous store. Returns true for a searching contender or observer, whose search is
-/// reset and must be queued again. A contender also records whether its key is missing from the new store.
+/// Marks a call as begun in the previous store. Returns true if it is a lock or election call whose key search was
+/// reset and must be queued again. A Lock or Campaign call also records whether the new store lacks its key.
 fn detach_from_previous_store(call: &mut Call, view: &View) -> bool {
     call.began_in_previous_store = true;
     match &mut call.state {

@@ -91,7 +91,7 @@ impl HttpAccessPolicy {
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
 
-    /// Classifies the web page that a request comes from.
+    /// How far to trust the web page in a request's `Origin` header. A request without the header is trusted.
     pub fn origin_trust(&self, request: &HttpRequest) -> OriginTrust {
         let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else {
             return OriginTrust::Trusted;

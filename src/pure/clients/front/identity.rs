@@ -97,7 +97,7 @@ impl StreamUser {
         Some(StreamUser { name: Arc::clone(&user.name), password: Some(user.password.clone()) })
     }
 
-    /// False once the user has been deleted, or the password has changed since the login.
+    /// True while the user exists and its password has not changed since the login.
     pub(super) fn is_current(&self, auth: &AuthState) -> bool {
         let user = auth.user(&self.name);
         user.is_some_and(|user| self.password.as_ref().is_none_or(|password| *password == user.password))
@@ -152,6 +152,7 @@ impl Authenticator {
         Authenticator { jwt, unix_seconds: 0, tokens_used: Vec::new() }
     }
 
+    /// Sets the wall-clock time against which signed tokens expire.
     pub(super) fn set_unix_seconds(&mut self, seconds: u64) {
         self.unix_seconds = seconds;
     }

@@ -41,14 +41,14 @@ impl LeaderlessState {
         if let LeaderlessState::Electing(at) | LeaderlessState::Until(at) = self { Some(at) } else { None }
     }
 
-    /// True if requests that require a leader are rejected instead of waiting for one.
+    /// True if requests that require a leader are rejected now, because the grace period for an election is over.
     pub(super) fn rejects(self) -> bool {
         matches!(self, LeaderlessState::Until(_) | LeaderlessState::Ended(_))
     }
 
-    /// Advances the timeouts that run while the member has no leader or is left behind. Returns the calls that must
-    /// end now, and their status: requests waiting for a leader after one election timeout, and streams after
-    /// `wait`. A superseded member ends its streams immediately.
+    /// Advances the timeouts that run while the member has no leader or receives no updates. Returns the calls that
+    /// must end now, and their status: requests waiting for a leader after one election timeout, and streams after
+    /// `wait`. A sole voter that hears from its cluster's real leader ends its streams immediately.
     #[inline]
     pub(super) fn turn(
         &mut self,

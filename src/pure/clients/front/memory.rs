@@ -55,7 +55,7 @@ impl MemoryLedger {
         MemoryLedger { budgets: MemoryBudgets::default(), held_bytes: 0, held_bytes_max }
     }
 
-    /// Derives the budgets from a view.
+    /// Recomputes the memory budgets from the free memory and the client limits in `view`.
     #[inline]
     pub(super) fn update_budgets(&mut self, view: &View, config: &FrontConfig) {
         let (of_member, of_shard) = (view.request_budget as u64, view.request_budget / config.shards);
@@ -69,11 +69,12 @@ impl MemoryLedger {
         };
     }
 
+    /// The bytes of memory that all of the shard's connections hold.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Updates the totals with what a connection holds now.
+    /// Updates the shard's and the client's totals with the memory that a connection holds now.
     #[inline]
     pub(super) fn record(&mut self, connection: &mut ClientConnection) {
         let held = connection.session.held_bytes() + connection.oversized_send;
@@ -87,8 +88,9 @@ impl MemoryLedger {
         self.held_bytes -= connection.held_bytes;
     }
 
-    /// A connection's memory allowance in bytes while the shard is under memory pressure, and `None` otherwise.
-    /// Clients share half the limit equally, so the connections that are still served add at most that much on top.
+    /// A connection's memory allowance in bytes while the shard is over its limit, and `None` otherwise. Half the limit
+    /// is split equally among clients, then among each client's connections, so all allowances add up to at most half
+    /// the limit.
     #[inline]
     pub(crate) fn share(&self, connection: &ClientConnection, shares: &ClientShares) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max)
@@ -106,8 +108,8 @@ impl MemoryLedger {
         });
     }
 
-    /// True if the connections' memory plus `queued_bytes` of watch events may be near the shard's share of
-    /// [`MemoryBudgets::pinned`].
+    /// True if the connections' memory plus `queued_bytes` of watch events may be near the shard's share of the limit
+    /// on memory that unread responses keep alive ([`MemoryBudgets::pinned`]).
     #[inline]
     pub(super) fn is_near_pinned_budget(&self, queued_bytes: usize) -> bool {
         // `proposals` is a lower bound on that share.

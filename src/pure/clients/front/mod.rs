@@ -161,15 +161,15 @@ impl ClientFrontend {
         }
     }
 
-    /// Sets the time for the replies that are handled next.
+    /// Sets the current time, which applies to the events and sequencer replies that are handled next.
     pub fn set_time(&mut self, now: Monotonic) {
         self.context.now = now;
         self.context.scheduler.set_time(now);
     }
 
-    /// Reads the clocks and the free memory, and aborts calls whose responses do not fit. Each closure is called
-    /// only when needed: `unix_seconds` for signed tokens, `cpu_time` and `waits` (run-queue waits) for pacing, and
-    /// `response_budget` (the bytes still available) while a response is large.
+    /// Reads the clocks and the free memory, and aborts calls whose responses do not fit. Each closure is called only
+    /// when needed: `unix_seconds` for signed tokens, `cpu_time` and `waits` (run-queue waits) to throttle greedy
+    /// clients, and `response_budget` (the bytes still available) while a response is large.
     pub fn sample_machine_state(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
@@ -277,7 +277,8 @@ impl ClientFrontend {
         self.context.watches.has_work(view)
     }
 
-    /// Adapts to a snapshot install. Every method that takes a view calls this before it uses the view.
+    /// Moves calls, lock queues and watches to the new store if a snapshot from the leader has replaced the old one.
+    /// Every method that takes a view calls this before it uses the view.
     #[inline]
     fn follow_snapshot_install(&mut self, view: &View) {
         let ShardContext { generations, calls, waiting_lines, watches, now, .. } = &mut self.context;
@@ -309,8 +310,8 @@ impl ClientFrontend {
         }
     }
 
-    /// Finds new events and delivers queued messages to some connections. `request_units` is the work spent on
-    /// requests since the last call.
+    /// Collects new watch events, and delivers queued messages to as many connections as this turn's send budget
+    /// allows. `request_units` is the work spent on requests since the last call.
     fn serve_watches(&mut self, view: &View, request_units: u32) {
         let ShardContext { watches, calls, config, now, .. } = &mut self.context;
         if watches.permitted.is_behind(&view.auth) {
@@ -385,8 +386,8 @@ impl ClientFrontend {
         self.context.calls.oldest_pinned().into_iter().chain(self.context.watches.hub.pinned()).min()
     }
 
-    /// True if the client still waits for the response to this HTTP request: it has not got one, reset the stream,
-    /// or half-closed the connection.
+    /// True if the client still waits for the response to this HTTP request: none was sent, and the client has neither
+    /// reset the stream nor half-closed the connection.
     pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
         let connection = self.connections.get_mut(origin.connection);
         connection
@@ -488,8 +489,8 @@ impl ClientFrontend {
         }
     }
 
-    /// Handles sequencer replies, each with a view that reflects its effect. Consecutive replies for one
-    /// connection share one `visit`.
+    /// Handles sequencer replies, each with a view that reflects its effect. For consecutive replies to one connection,
+    /// its scheduling state is updated only once.
     pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
         let mut visited = None;
         for (message, view) in replies {
@@ -539,14 +540,15 @@ impl ClientFrontend {
         });
     }
 
-    /// The next request for the sequencer. Only one notice, and the results of credential jobs that were already
-    /// running, can take the requests in flight over the credit limit.
+    /// The next request to send to the sequencer. Only a report of abandoned requests, and the results of password or
+    /// token jobs that were already running, can exceed the limit on requests in flight.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
         let ShardContext { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
     }
 
-    /// The next job for [`ClientFrontend::handle_credential_done`], with its id.
+    /// The next password or token job to run on a worker thread, with its id. Pass the id and the result to
+    /// [`ClientFrontend::handle_credential_done`].
     pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
         let ShardContext { calls, credential_jobs, sequencer, .. } = &mut self.context;
         // A finished job proposes without a credit. Waiting for a free one would let other requests starve it.
@@ -711,9 +713,9 @@ impl ClientFrontend {
         denied.or_else(|| self.context.recorder.warnings.pop())
     }
 
-    /// Adds the shard's usage to the member's statistics, and adapts the shares to the contention on other shards
-    /// and members. `cpu` and `log` are the core's CPU time and the WAL's load since the last call, which should
-    /// be [`REPORT_INTERVAL`] ago.
+    /// Adds the shard's usage to the member's statistics, and adapts the clients' fair shares to the contention on
+    /// other shards and members. `cpu` and `log` are the core's CPU time and the WAL's load since the last call, which
+    /// should be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
         let ShardContext {
             recorder: RequestRecorder { meter, .. },
@@ -778,7 +780,7 @@ impl ClientFrontend {
         self.context.scheduler.shares.leave(connection.client);
     }
 
-    /// Gives the shard fewer credits than the server has, so that tests can use them up.
+    /// Lowers the limit on requests in flight to the sequencer, so that tests can reach it.
     ///
     /// # Panics
     /// Panics if the credits exceed the capacity of the mailboxes.
@@ -793,7 +795,7 @@ impl ClientFrontend {
         self.client_names.insert(listener, name.into());
     }
 
-    /// Turns on the injected bug M24 (see `ShardContext::deny_every`).
+    /// Turns on the injected bug M24: one in every `writes` writes gets an error response after it was proposed.
     #[cfg(any(test, feature = "testing"))]
     pub fn deny_every(&mut self, writes: u64) {
         self.context.deny_every = writes;
@@ -812,7 +814,7 @@ impl ClientFrontend {
         self.context.calls.fetch_bug = of_fetches;
     }
 
-    /// The RPCs of the calls that wait for something other than their clients.
+    /// The RPCs of all pending calls, except for open-ended streams such as watches and keepalives.
     #[cfg(any(test, feature = "testing"))]
     pub fn waiting_calls(&self) -> Vec<etchd_state::api::rpcs::Rpc> {
         let is_stream =

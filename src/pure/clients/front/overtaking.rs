@@ -17,8 +17,8 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::shares::URGENT_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 
-/// True if the connection's events may overtake its waiting calls: there is no leader, or it renews leases and its
-/// client may send no more to the sequencer.
+/// True if later events of the connection may overtake its waiting calls. That is so without a leader, or if the
+/// connection renews leases and its client has reached its limit of requests to the sequencer.
 #[inline]
 pub(super) fn is_needed(ConnectionScope { context, connection, view }: &ConnectionScope<'_>) -> bool {
     view.leader == 0
@@ -26,8 +26,8 @@ pub(super) fn is_needed(ConnectionScope { context, connection, view }: &Connecti
             && !context.scheduler.shares.has_space(connection.client, &context.sequencer)
 }
 
-/// Takes the next event that may overtake the connection's waiting calls, if its client has credit for an urgent
-/// request. It also keeps the connection being read.
+/// Takes the next event that may overtake the connection's waiting calls, if its client may still send an urgent
+/// request to the sequencer. Also keeps reads from the socket enabled.
 pub(super) fn poll(
     ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
     now: Monotonic,

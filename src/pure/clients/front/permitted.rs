@@ -41,6 +41,7 @@ pub(crate) struct WatchSubscriber {
 }
 
 impl WatchSubscriber {
+    /// A subscriber that acts as `user`, or anonymously for `None`. Records the user's current state in `auth`.
     pub(super) fn new(user: Option<StreamUser>, auth: &AuthState) -> WatchSubscriber {
         let is_authenticated = auth.is_enabled();
         let mut subscriber = WatchSubscriber { user, is_authenticated, seen: (0, None), is_deleted: false };
@@ -69,6 +70,7 @@ impl WatchSubscriber {
         auth.may_read(self.name(), key, range_end)
     }
 
+    /// What the subscriber may read under `auth`.
     fn access(&self, auth: &AuthState) -> ReadAccess {
         if !auth.is_enabled() {
             return ReadAccess::Unrestricted;
@@ -119,7 +121,7 @@ pub(super) struct WatchPermissions {
 
 impl WatchPermissions {
     /// Registers the stream of a newly admitted watch for later permission checks. `is_json` is true for a gateway
-    /// stream, whose denied watches are held without a time limit.
+    /// stream, whose denied watches stay suspended without a time limit.
     pub(super) fn add(
         &mut self,
         stream: StreamKey,
@@ -149,6 +151,7 @@ impl WatchPermissions {
         !self.unchecked.is_empty() || self.current.is_some()
     }
 
+    /// When the next stream's suspended watches are due to be cancelled. The deadline may be obsolete.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.deadlines.front().map(|(at, _)| *at)
     }
@@ -164,8 +167,8 @@ impl WatchPermissions {
         self.auth.1 != auth.revision()
     }
 
-    /// Queues streams for a permission check after an auth change, a compaction or a hold deadline, and checks
-    /// queued streams until `work` is spent.
+    /// Rechecks the watches' permissions until `work` is spent. A stream is queued for this after an auth change, and,
+    /// if it has suspended watches, after a compaction or when their suspension times out.
     #[inline]
     pub(super) fn check(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic, work: &mut WorkBudget) {
         let auth = (view.auth.is_enabled(), view.auth.revision());
@@ -198,9 +201,8 @@ impl WatchPermissions {
         }
     }
 
-    /// Checks one watch of the current stream, or else begins or finishes a stream. A denied watch is held
-    /// (suspended). If its client is authenticated, it is cancelled once it can no longer resume or the hold has
-    /// timed out.
+    /// Checks one watch of the current stream, or else begins or finishes a stream. A denied watch is suspended. If its
+    /// client is authenticated, the watch is cancelled once it cannot resume or its suspension has timed out.
     fn step(&mut self, hub: &mut WatchHub, view: &View, now: Monotonic) {
         let Some(check) = &mut self.current else { return self.begin_stream(hub, view, now) };
         let (stream, is_hold_over) = (check.stream, check.is_hold_over);
@@ -243,9 +245,9 @@ impl WatchPermissions {
         }
     }
 
-    /// Finishes the check of a stream. A stream opened before `auth enable` is ended if all its watches are held
-    /// and it does not look like grpc-proxy's, so that its client logs in. Otherwise, if it has watches, it counts
-    /// as authenticated from now on.
+    /// Finishes the check of a stream. One opened before `auth enable` is ended, so that its client logs in, if all its
+    /// watches are suspended and the client does not look like grpc-proxy. Otherwise, if the stream has watches, it
+    /// counts as authenticated from now on.
     fn finish_stream(&mut self, stream: StreamKey, hub: &mut WatchHub, view: &View) {
         self.current = None;
         let Some(access) = self.streams.get_mut(&stream) else { return };

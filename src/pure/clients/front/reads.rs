@@ -36,7 +36,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetad
     }
 }
 
-/// Gives a read another slice.
+/// Runs the next time slice of a long read, and then either completes the call or suspends it again.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut WorkBudget) {
     scope.connection.calls.remove(&call.origin.stream);
     let unsent_bytes = scope.connection.session.unsent_bytes();

@@ -49,8 +49,8 @@ impl ConnectionScope<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
 
-    /// Stores an unfinished read as a call. `slice` is the outcome of its last slice, and decides what it waits
-    /// for: another slice, the end of the session's backlog, a fetch, or space on its stream.
+    /// Stores an unfinished read as a call. `slice`, the outcome of its last time slice, decides what it waits for:
+    /// another slice, the send backlog to drain, records to be paged in, or flow-control space on its stream.
     pub(super) fn suspend_read(&mut self, mut call: Call, slice: SliceOutcome) {
         self.connection.charge(&mut call);
         let (origin, lacks_key) = (call.origin, call.key.is_none());
@@ -109,6 +109,7 @@ pub(super) enum NextAction {
 pub(super) type HandlerResult = Result<HandlerOutcome, Status>;
 
 impl HandlerOutcome {
+    /// What the caller of the handler must do next.
     pub(super) fn next(self) -> NextAction {
         self.0
     }
@@ -174,7 +175,7 @@ impl<'a> IncomingRequest<'a> {
         );
     }
 
-    /// The newest view.
+    /// The member's newest published state.
     pub(super) fn view(&self) -> &'a View {
         self.responder.view
     }
@@ -189,13 +190,13 @@ impl<'a> IncomingRequest<'a> {
         self.responder.connection.ended
     }
 
-    /// The connection of the request, with the parts of the shard.
+    /// Reborrows the request's connection, the shard's context and the view.
     pub(super) fn scope(&mut self) -> ConnectionScope<'_> {
         self.responder.scope()
     }
 
-    /// Suspends the request in a call that the client can cancel. It is admitted when it restarts. This takes the
-    /// request's metadata.
+    /// Parks the request in a cancellable call, whose state is built from its message and its metadata (which is moved
+    /// out). The request is authorized when it restarts.
     pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, RequestMetadata) -> CallState) -> SlabKey {
         self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
@@ -206,7 +207,7 @@ impl<'a> IncomingRequest<'a> {
         self.identity.is_ahead() && self.responder.origin.rpc.row().permission != RpcPermission::Open
     }
 
-    /// The user of the request's token, if users and roles have not changed since it was issued. An older
+    /// The user of the request's token, or `None` if users or roles have changed since the token was issued: an older
     /// signed token may come from a previous password. Call this before [`IncomingRequest::admit`].
     pub(super) fn logged_in_user(&self) -> Option<StreamUser> {
         let auth = &self.responder.view.auth;
@@ -280,7 +281,7 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Read(state))
     }
 
-    /// Makes the request wait for its turn among the connection's long responses.
+    /// The outcome that queues the request, to restart when its connection may build another long response.
     pub(super) fn wait_for_turn(self) -> HandlerOutcome {
         HandlerOutcome(NextAction::WaitForTurn)
     }
@@ -344,9 +345,9 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Like [`AdmittedRequest::send_request_with_admission`], for a possibly long response that is built in one
-    /// piece. The request waits until its connection builds no other long response, and then blocks later ones. It
-    /// blocks them only for a limited time, because the reply is late if the leader fails.
+    /// Like [`AdmittedRequest::send_request_with_admission`], for a possibly long response that is built all at once.
+    /// The request waits until its connection builds no other long response, and then blocks later long responses. The
+    /// block has a time limit, because the sequencer's reply is late if the leader fails.
     pub(super) fn send_exclusive_request(
         self,
         request: SequencerRequest,
@@ -366,8 +367,8 @@ impl AdmittedRequest<'_, '_> {
         HandlerOutcome(NextAction::Nothing)
     }
 
-    /// Starts a credential job. Its result goes to a new call, whose state receives the admission so that the
-    /// request can continue with it.
+    /// Runs a password or token job on a worker thread. Its result goes to a new call, whose state receives the
+    /// admission so that the request can continue.
     pub(super) fn start_credential_job(
         self,
         job: CredentialJob,
@@ -411,7 +412,7 @@ impl AdmittedRequest<'_, '_> {
         log_payload::check_size(entry.payload.len(), self.responder.context.config.request_bytes_max)
     }
 
-    /// Builds a log entry without checking alarms (see [`AdmittedRequest::proposal`]).
+    /// Builds a log entry like [`AdmittedRequest::proposal`], but checks neither the alarms nor the size.
     #[inline]
     pub(super) fn entry(&mut self, cost: u64, encode: impl FnOnce(&EntryHeader<'_>) -> Vec<u8>) -> Proposal {
         let id = self.responder.context.config.ids.next();
@@ -444,7 +445,7 @@ impl<'a> Responder<'a> {
         AdmittedRequest { responder: self, admission }
     }
 
-    /// The connection of the request, with the parts of the shard.
+    /// Reborrows the request's connection, the shard's context and the view.
     pub(super) fn scope(&mut self) -> ConnectionScope<'_> {
         ConnectionScope { context: self.context, connection: self.connection, view: self.view }
     }
@@ -466,7 +467,8 @@ impl<'a> Responder<'a> {
         self.connection.session.send_status(self.origin.stream, status.code, &status.message);
     }
 
-    /// Records a complete response of `bytes` bytes, of which `recorded` were already recorded as parts.
+    /// Records a successful response of `bytes` bytes in the metrics and logs. `recorded` of those bytes were already
+    /// counted when earlier parts were sent.
     pub(super) fn record_response(&mut self, bytes: usize, recorded: usize) {
         self.context.recorder.ended(&self.origin, self.connection, &Status::OK, bytes, self.context.now);
         self.context.recorder.note_response(&self.origin, 1, bytes - recorded);
@@ -507,7 +509,7 @@ impl<'a> Responder<'a> {
         self.connection.session.send_message_pieces(self.origin.stream, pieces);
     }
 
-    /// Sends a part of a message whose length was announced.
+    /// Sends the next part of a message whose total length the session already knows.
     pub(super) fn append_body(&mut self, body: BodyBuilder) {
         let (pieces, bytes) = body.finish();
         self.context.recorder.note_response(&self.origin, 0, bytes);
@@ -543,8 +545,8 @@ impl<'a> Responder<'a> {
         self.context.steps.push_back(call);
     }
 
-    /// Creates a watch for the server's own use. The creation response is the first message of the returned
-    /// stream, which must be assigned to a call.
+    /// Creates a watch for the Lock and Election services, on a new internal stream whose first message is the creation
+    /// response. The caller must assign the returned stream to a call.
     pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
         let ShardContext { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
@@ -553,8 +555,8 @@ impl<'a> Responder<'a> {
         stream
     }
 
-    /// Starts a credential job. Its result goes to a new call with this state. If the job queue rejects it, the
-    /// request ends with that status.
+    /// Runs a password or token job on a worker thread. Its result goes to a new call with this state. If the job queue
+    /// rejects the job, the request ends with the queue's error.
     pub(super) fn start_credential_job(&mut self, job: CredentialJob, state: CallState) {
         let call = self.open_charged_call(state);
         let ShardContext { calls, credential_jobs, .. } = &mut *self.context;
@@ -575,7 +577,7 @@ impl<'a> Responder<'a> {
         SliceOutcome::Done
     }
 
-    /// Makes a request wait for its turn among the connection's long responses.
+    /// Queues the request, to restart when its connection may build another long response.
     pub(super) fn wait_for_turn(&mut self, meta: RequestMetadata, message: Bytes) {
         let call = self.open_charged_call(CallState::Waiting { message, meta });
         self.connection.long_responses.waiting.push_back(call);
@@ -605,6 +607,7 @@ pub(super) fn record_piece(record: RecordRef) -> ResponsePiece {
     ResponsePiece::Shared(memory, range)
 }
 
+/// Converts a piece of an encoded response to the type that a session sends, without copying.
 fn session_piece(piece: responses::BodyPiece) -> ResponsePiece {
     match piece {
         responses::BodyPiece::Bytes(bytes) => ResponsePiece::from(bytes),

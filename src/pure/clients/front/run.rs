@@ -66,9 +66,9 @@ pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     context.send_request(key, SequencerRequest::ReadIndex);
 }
 
-/// The status with which a learner rejects a request. A shadow member, which stays listed for days, gives gateway
-/// clients `Unavailable`, because Patroni and others fail over only on that. All other cases get the usual learner
-/// error, the only one on which etcd's gRPC client fails over.
+/// The status with which a learner rejects a request. A shadow member (a learner that checks itself against etcd for
+/// days) gives gateway clients `Unavailable`, because Patroni and others fail over only on that. All other cases get
+/// the usual learner error, the only one on which etcd's gRPC client fails over.
 pub(super) fn learner_rejection(view: &View, meta: &RequestMetadata) -> Status {
     if view.verdict.is_some() && meta.is_json {
         status::LEARNER_UNAVAILABLE
@@ -86,7 +86,7 @@ fn wait_for_revision(request: &mut IncomingRequest<'_>) {
     context.start_shared_read_index(origin);
 }
 
-/// Resumes a suspended call: reruns a read that waited for its revision, or continues a contender or observer.
+/// Resumes a suspended call: reruns a read that waited for its revision, or continues a lock or election call.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
     scope.connection.unregister_call(&mut call);
     let mut to = scope.responder(call.origin);
@@ -124,8 +124,8 @@ fn read_cost_counters(request: &mut IncomingRequest<'_>) -> CounterReadings {
     CounterReadings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
-/// Runs the RPC's handler, and then the action that it returns, or ends the request with its error. A superseded
-/// member, or one whose data is missing or stale, may reject the request first.
+/// Runs the RPC's handler, and then the action that it returns, or ends the request with its error. The request may be
+/// rejected first if this member's data is missing or stale, or if it wrongly leads as a sole voter.
 fn call_handler(request: &mut IncomingRequest<'_>) {
     let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc)
     else {
@@ -293,8 +293,8 @@ pub(super) fn release_overdue_exclusive_turn(scope: &mut ConnectionScope<'_>, no
     }
 }
 
-/// Handles the sequencer's reply for a call, whose connection may have closed. It also returns the request's
-/// credits, and counts a failed proposal.
+/// Handles the sequencer's reply for a call. `connection` is `None` if it has closed. Also takes the request off the
+/// in-flight limits, and counts a failed proposal.
 pub(super) fn handle_call_reply(
     context: &mut ShardContext,
     mut connection: Option<&mut ClientConnection>,
@@ -354,7 +354,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Sequenc
     services::respond(&mut scope.responder(call.origin), &mut call.state, reply);
 }
 
-/// Resumes a call whose credential job is done.
+/// Resumes a call whose password or token job has finished.
 pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, result: CredentialResult) {
     scope.connection.unregister_call(&mut call);
     let mut to = scope.responder(call.origin);

@@ -70,7 +70,7 @@ pub(super) struct SequencerLink {
 }
 
 impl SequencerLink {
-    /// The link of a shard.
+    /// An idle link for the shard with this number.
     pub(super) fn new(shard: u16) -> SequencerLink {
         SequencerLink {
             shard,
@@ -89,6 +89,7 @@ impl SequencerLink {
         self.requests.push_back(ToSequencer { ticket: self.ticket(call), request });
     }
 
+    /// The id that routes the sequencer's reply back to this shard and call.
     fn ticket(&self, call: SlabKey) -> Ticket {
         Ticket { shard: self.shard, request: call.to_u64() }
     }
@@ -111,7 +112,8 @@ impl SequencerLink {
         self.read_indexes.pop_front()
     }
 
-    /// Records that the client has abandoned this call's proposal, keepalive or membership change.
+    /// Queues a notice to the sequencer that the client has abandoned this call's proposal, keepalive or membership
+    /// change.
     pub(super) fn give_up(&mut self, call: SlabKey) {
         self.given_up.push(self.ticket(call));
     }
@@ -157,19 +159,19 @@ impl SequencerLink {
         self.credits.bytes = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
     }
 
-    /// True if the shard may send more requests.
+    /// True if the requests in flight to the sequencer are below both limits, in number and in bytes.
     pub(super) fn has_credit(&self) -> bool {
         let free = self.free();
         free.requests > 0 && free.bytes > 0
     }
 
-    /// True if more requests are in flight than the credits allow, not counting a notice. Requests that are sent
-    /// without a credit can cause that.
+    /// True if more requests are in flight than the limit allows, not counting a report of abandoned requests or used
+    /// tokens. That can happen because some requests are sent without checking the limit.
     pub(super) fn is_overdrawn(&self) -> bool {
         self.in_flight.requests > self.credits.requests + usize::from(self.is_notifying)
     }
 
-    /// How much more the shard may send.
+    /// How many more requests and bytes the shard may send to the sequencer.
     pub(super) fn free(&self) -> Credits {
         Credits {
             requests: self.credits.requests.saturating_sub(self.in_flight.requests),

@@ -30,12 +30,14 @@ struct ReaderProgress {
 }
 
 impl WatchPins {
+    /// Starts tracking, with the current free space as the peak.
     pub(super) fn new(view: &View, now: Monotonic) -> WatchPins {
         WatchPins { most_space: FreeSpace::of(view), readers: BTreeMap::new(), next_check: now }
     }
 
-    /// Releases all pins if the free space has fallen too far below its peak. Otherwise, once per second, releases
-    /// those of streams whose client has read nothing for `WATCH_STALL_SECONDS`.
+    /// Lets compaction remove the history that lagging watchers still need: for all streams if free space has fallen
+    /// too far below its peak, and otherwise for those whose client has read nothing for `WATCH_STALL_SECONDS`. Streams
+    /// are checked once per second.
     pub(super) fn check(
         &mut self,
         hub: &mut WatchHub,

@@ -78,7 +78,7 @@ impl ShardWatches {
         }
     }
 
-    /// Releases compacted revisions that watchers may no longer keep.
+    /// Releases the compacted history that lagging watchers keep alive, if their clients stall or space runs low.
     #[inline]
     pub(super) fn limit_pins(
         &mut self,
@@ -110,7 +110,7 @@ impl ShardWatches {
         [self.hub.next_timeout(), self.permitted.next_timeout(), pins].into_iter().flatten().min()
     }
 
-    /// Puts the connections whose streams have new messages into the queues of the fan-out.
+    /// Queues the connections whose watch streams have new messages for delivery.
     pub(super) fn queue_ready(&mut self, calls: &CallTable, connections: &mut ConnectionTable) {
         while let Some(ReadyStream { stream, may_wait }) = self.hub.poll_ready() {
             if let Some(&key) = self.calls.get(&stream.to_u64())

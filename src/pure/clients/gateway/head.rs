@@ -34,10 +34,12 @@ pub(super) fn path_after_prefix(path: &str) -> Option<Cow<'_, str>> {
 pub(super) struct RequestFields<'a>(pub(super) &'a [(String, Bytes)]);
 
 impl<'a> RequestFields<'a> {
+    /// The values of all headers with this name.
     fn all(self, name: &str) -> impl Iterator<Item = &'a [u8]> {
         self.0.iter().filter(move |(found, _)| found == name).map(|(_, value)| &value[..])
     }
 
+    /// The value of the first header with this name.
     fn first(self, name: &str) -> Option<&'a [u8]> {
         self.all(name).next()
     }

@@ -85,12 +85,14 @@ fn rpc_at(path: &str) -> Option<Rpc> {
     Rpc::ALL.iter().find(|rpc| rpc.row().gateway_paths.contains(&&path[..])).copied()
 }
 
+/// Rejects the request with gRPC's error if a message is longer than `bytes_max`.
 fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), GatewayError> {
     let Some(long) = messages.iter().find(|message| message.len() > bytes_max) else { return Ok(()) };
     let text = format!("grpc: received message larger than max ({} vs. {bytes_max})", long.len());
     Err(rejected(Code::ResourceExhausted, text))
 }
 
+/// The HTTP status and gRPC status for an error with this code and message.
 fn rejected(code: Code, text: String) -> GatewayError {
     (http_status(code), Status::new(code, text))
 }
@@ -126,6 +128,7 @@ fn take_message(rpc: Rpc, text: &mut &[u8]) -> Result<Option<Bytes>, String> {
     read::message(&SCHEMA, name, json).map(|message| Some(Bytes::from(message)))
 }
 
+/// The protobuf schema of an RPC, or `None` if the schema lacks its service.
 fn schema_rpc(rpc: Rpc) -> Option<&'static SchemaRpc> {
     SCHEMA.rpcs.iter().find(|known| known.path == rpc.row().path)
 }

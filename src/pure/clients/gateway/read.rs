@@ -70,6 +70,7 @@ struct OpenMessage<'s> {
 }
 
 impl<'s> OpenMessage<'s> {
+    /// The state for reading a message of the type `name`.
     fn new(name: &'s str) -> OpenMessage<'s> {
         OpenMessage { name, seen: Vec::new(), has_union: false, items: None, mark: 0 }
     }
@@ -222,6 +223,7 @@ struct ScalarWriter<'a> {
 }
 
 impl ScalarWriter<'_> {
+    /// Writes a varint field. Zero is omitted unless `is_explicit` is set.
     fn put(self, value: u64) {
         if value != 0 || self.is_explicit {
             put_key(self.out, self.number, 0);
@@ -229,6 +231,7 @@ impl ScalarWriter<'_> {
         }
     }
 
+    /// Writes a length-delimited field. An empty value is omitted unless `is_explicit` is set.
     fn put_bytes(self, bytes: &[u8]) {
         if !bytes.is_empty() || self.is_explicit {
             put_message_head(self.out, self.number, bytes.len());
@@ -266,6 +269,7 @@ impl ProtobufOutput {
         self.lengths_len += varint_len(*length as u64);
     }
 
+    /// Inserts the length prefixes of the nested messages, and returns the complete message.
     fn finish(self) -> Vec<u8> {
         if self.lengths.is_empty() {
             return self.bytes;

@@ -108,6 +108,7 @@ impl JsonScanner<'_> {
         Ok(())
     }
 
+    /// Consumes a string, a number, `true`, `false` or `null`. `first` is its first byte, which is not consumed yet.
     fn scalar(&mut self, first: u8) -> Result<(), String> {
         match first {
             b'"' => self.string(),
@@ -191,6 +192,7 @@ impl JsonScanner<'_> {
         if next.is_ascii_digit() { Ok(()) } else { Err(unexpected(next, context)) }
     }
 
+    /// Consumes zero or more digits.
     fn digits(&mut self) {
         self.at += self.json[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     }

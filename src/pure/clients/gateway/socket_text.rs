@@ -58,6 +58,7 @@ impl SocketText {
 }
 
 impl TextReader for SocketText {
+    /// Adds the text of one WebSocket message, followed by a line break.
     fn append(&mut self, text: Vec<u8>) {
         if self.text.is_empty() {
             self.text = text;
@@ -67,6 +68,7 @@ impl TextReader for SocketText {
         self.text.push(b'\n');
     }
 
+    /// Consumes the next complete JSON request and returns it as protobuf. `None` if more text is needed.
     fn take(&mut self) -> Result<Option<Bytes>, SocketTextError> {
         if !self.search() {
             let is_blank = self.depth == 0;
@@ -98,6 +100,7 @@ impl TextReader for SocketText {
         Ok(Some(message))
     }
 
+    /// The bytes of text that have not been consumed as requests.
     fn unread(&self) -> usize {
         self.text.len() - self.taken
     }

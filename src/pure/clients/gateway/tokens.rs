@@ -27,6 +27,7 @@ pub(super) struct JsonToken<'a> {
 }
 
 impl JsonToken<'_> {
+    /// True if the token is this bracket.
     pub(super) fn is(&self, bracket: u8) -> bool {
         matches!(self.kind, JsonTokenKind::Bracket(found) if found == bracket)
     }

@@ -132,11 +132,13 @@ impl MessageToJson {
 }
 
 impl JsonMessage for MessageToJson {
+    /// Adds the next pieces of the protobuf message to the input.
     fn append(&mut self, pieces: Vec<ResponsePiece>) {
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         self.input.pieces.extend(pieces.inspect(|piece| self.input.unread += piece.len()));
     }
 
+    /// Appends about `bytes_max` bytes of JSON, as far as the input allows. Returns true once the message is complete.
     fn write(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
             out.push(b'{');
@@ -146,10 +148,12 @@ impl JsonMessage for MessageToJson {
         self.open.is_empty()
     }
 
+    /// The bytes of protobuf input that have not been converted to JSON yet.
     fn unwritten(&self) -> usize {
         self.input.unread
     }
 
+    /// The memory of the unconverted pieces, excluding shared memory that they point into.
     fn held_bytes(&self) -> usize {
         let own = |piece: &ResponsePiece| match piece {
             ResponsePiece::Bytes(bytes) => bytes.len(),
@@ -158,6 +162,7 @@ impl JsonMessage for MessageToJson {
         self.input.pieces.iter().map(|piece| size_of::<ResponsePiece>() + own(piece)).sum()
     }
 
+    /// The protobuf pieces that have not been fully converted to JSON yet.
     fn pieces(&mut self) -> &mut [ResponsePiece] {
         self.input.pieces.make_contiguous()
     }
@@ -168,11 +173,12 @@ impl JsonMessage for MessageToJson {
 }
 
 impl MessageCursor {
+    /// A cursor at the start of a message that has these fields and is `left` bytes long.
     fn new(fields: &'static BTreeMap<u32, SchemaField>, left: usize) -> MessageCursor {
         MessageCursor { fields, left, last: None, is_list: false }
     }
 
-    /// Appends everything that comes before the value of a field.
+    /// Appends the JSON that precedes a field's value: separators and, except within a list, the field's name.
     fn begin_field(&mut self, number: u32, field: &SchemaField, out: &mut Vec<u8>) {
         if self.last == Some(number) && self.is_list {
             out.push(b',');
@@ -230,6 +236,7 @@ impl BytesValue {
         self.kept_len += bytes.len();
     }
 
+    /// True once the whole value has been written.
     fn is_over(&self) -> bool {
         self.left == 0
     }
@@ -257,6 +264,7 @@ impl PieceInput {
         out
     }
 
+    /// Marks `bytes` bytes as read, and drops the pieces that are used up.
     fn skip(&mut self, mut bytes: usize) {
         self.unread -= bytes;
         while bytes > 0 {

@@ -27,7 +27,7 @@ impl WatchHub {
         numbers.map(|number| self.registry.watchers[*number].id)
     }
 
-    /// The number of a stream's watches that are held.
+    /// The number of a stream's watches that are suspended because their user has lost permission.
     pub fn held_watches(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, |stream| stream.held)
     }
@@ -66,8 +66,9 @@ impl WatchHub {
         Some(HeldWatch { is_new: !was_held, next_revision: self.registry.watchers[number].next_revision })
     }
 
-    /// Cancels a held watch. The response names its first undelivered revision as the compact revision, because
-    /// etcd's grpc-proxy forwards no other cancellation, and several clients report no other.
+    /// Cancels a watch that was suspended for lack of permission. The response names its first undelivered revision as
+    /// the compact revision, because etcd's grpc-proxy forwards no other kind of cancellation, and several clients
+    /// report no other kind.
     pub fn cancel_denied(&mut self, key: StreamKey, id: i64, view: &KvView) {
         let Some(number) = self.registry.streams.get(key.0).and_then(|stream| self.registry.find(stream, id))
         else {
@@ -83,16 +84,16 @@ impl WatchHub {
         });
     }
 
-    /// True if all watches of a stream have the options that etcd's grpc-proxy always sets.
+    /// True if the client may be etcd's grpc-proxy: all its watches have `prev_kv` and `progress_notify` set.
     pub fn may_be_proxy(&self, key: StreamKey) -> bool {
         let numbers = self.registry.streams.get(key.0).into_iter().flat_map(|stream| &stream.ids);
         let mut options = numbers.map(|number| self.registry.watchers[*number].flags);
         options.all(|flags| flags.has(WatcherFlags::PREV_KV) && flags.has(WatcherFlags::NOTIFY))
     }
 
-    /// Ends a stream if all its watches are held, and returns true then. The watches are not cancelled, so that the
-    /// client resumes them on a new stream. They get a progress notification first, because a quiet one would
-    /// otherwise resume at a revision that may be compacted.
+    /// Ends a stream and returns true if all its watches are suspended for lack of permission. They are not cancelled,
+    /// so that the client resumes them on a new stream. They get a progress notification first, or an idle watch would
+    /// resume at a revision that may be compacted.
     pub fn end_if_all_held(&mut self, key: StreamKey, view: &KvView) -> bool {
         let stream = self.registry.streams.get(key.0);
         let Some(stream) = stream.filter(|stream| stream.held > 0 && stream.held == stream.ids.len()) else {

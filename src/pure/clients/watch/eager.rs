@@ -90,6 +90,7 @@ impl EagerProgress {
         true
     }
 
+    /// When the next extra progress notification is due, or a stream's entry expires.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.timers.first().map(|&(due, _)| due)
     }

@@ -28,7 +28,7 @@ impl EndingStreams {
         self.added.push(key);
     }
 
-    /// The earliest deadline, or immediately if a stream still needs one.
+    /// When the first grace period ends. Time zero (immediately) if an added stream has no deadline yet.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         if self.added.is_empty() { self.deadlines.front().map(|(at, _)| *at) } else { Some(Monotonic(0)) }
     }

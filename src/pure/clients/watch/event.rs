@@ -77,7 +77,7 @@ impl Default for SliceEvents {
 }
 
 impl SliceEvents {
-    /// Encodes an event and returns its number.
+    /// Encodes the watch event for `record`, with `previous` as its `prev_kv`, and returns the event's index.
     pub(crate) fn encode(&mut self, record: &RecordRef, previous: Option<&RecordRef>) -> u32 {
         let first_part = self.parts.len();
         let kv_bytes = record.kv_len();
@@ -100,8 +100,8 @@ impl SliceEvents {
         self.events.len() as u32 - 1
     }
 
-    /// Copies a small record into `text`, or adds a reference to a large one or to one that is still on disk.
-    /// `start` is the offset from which `text` is in no part yet, and advances after a reference.
+    /// Copies a small record into `text`, or adds a reference to a record that is large or still on disk. `start` is
+    /// the offset of the first byte of `text` that `parts` does not cover yet, and advances after a reference.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
         let bytes = record.kv_len();
         let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
@@ -159,7 +159,7 @@ impl SliceEvents {
         self.text.len() + (self.parts.len() - self.events.len()) * PIECES_BYTES
     }
 
-    /// The list as one batch.
+    /// The list's events as one encoded batch, which is built once and then shared.
     pub(crate) fn batch(&mut self, list: EventListId) -> Arc<EventBatch> {
         if let Some(batch) = &self.lists[list as usize].batch {
             return batch.clone();

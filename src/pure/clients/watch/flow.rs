@@ -99,12 +99,14 @@ impl WatchFlow {
         WatchFlow::new(WatcherClass::Far, WatcherState::Far, 0)
     }
 
-    /// The catch-up flow (sweep) that takes turns among watchers whose streams were full and have space again. The
-    /// other sweeps have moved on by then, and would return only after a pass over the whole history.
+    /// The catch-up flow (sweep) for watchers whose streams were full and have space again. It serves them in turns.
+    /// The other sweeps have moved on by then, and would come back only after a pass over the whole history.
     pub(crate) fn resumed() -> WatchFlow {
         WatchFlow::new(WatcherClass::Resumed, WatcherState::Resumed, 0)
     }
 
+    /// An empty flow that starts at the revision `next`. Its watchers have `class` in the index, and `place` as their
+    /// state in the registry.
     fn new(class: WatcherClass, place: WatcherState, next: Revision) -> WatchFlow {
         WatchFlow {
             class,
@@ -133,7 +135,7 @@ impl WatchFlow {
         self.next - 1
     }
 
-    /// The first revision of which a watcher that joins now gets all events.
+    /// The first revision whose events a watcher would get in full if it joined this flow now.
     pub(crate) fn next_for_joiners(&self) -> Revision {
         self.floor.max(self.next + i64::from(self.is_mid_revision()))
     }
@@ -157,6 +159,7 @@ impl WatchFlow {
         entries.map(|entry| entry.watcher).filter(|watcher| *watcher != NONE)
     }
 
+    /// True if this catch-up flow is serving any watchers.
     pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty()
     }
@@ -245,9 +248,9 @@ impl WatchFlow {
         SliceStep::Done(())
     }
 
-    /// Delivers old revisions to lagging watchers, and moves them to `head` once they have caught up and it is
-    /// between revisions. Watchers whose events were compacted are cancelled, and resumed ones go back to waiting
-    /// when their turn is over. Returns `Done` when the sweep is empty and cannot start another pass.
+    /// Delivers old revisions to lagging watchers. Those that have caught up move to `head` once it is between
+    /// revisions. Watchers whose events were compacted are cancelled. Watchers that resumed after a full stream wait
+    /// again when their turn is over. Returns `Done` when the sweep is empty and cannot start another pass.
     pub(crate) fn run_sweep(
         &mut self,
         registry: &mut WatcherRegistry,
@@ -312,7 +315,8 @@ impl WatchFlow {
         }
     }
 
-    /// The revision at which an empty sweep starts. `None` if no watcher waits for it, or while it pauses.
+    /// The revision at which this catch-up flow starts its next pass. `None` if no watcher is waiting for the flow, or
+    /// while the flow pauses between passes.
     pub(crate) fn start_revision(&self, registry: &WatcherRegistry, head: &WatchFlow) -> Option<Revision> {
         let near = (head.delivered() - registry.config.near_revisions, 0);
         let mut waiting = match self.place {
@@ -323,8 +327,8 @@ impl WatchFlow {
         waiting.next().filter(|_| self.pause == SweepPause::Over).map(|&(first, _)| first)
     }
 
-    /// True if this is the sweep for resumed watchers, it has used up its turn, and others are waiting. A turn
-    /// grows with the number of its watchers, because each of them has to leave and rejoin.
+    /// True if this sweep serves watchers that resumed after a full stream, has used up their turn, and others are
+    /// waiting. A turn grows with the number of its watchers, because each of them has to leave and rejoin.
     fn is_turn_over(&self, registry: &WatcherRegistry) -> bool {
         self.place == WatcherState::Resumed
             && self.turn_records >= registry.config.turn_records + self.members.len()
@@ -555,9 +559,9 @@ impl WatchFlow {
         }
     }
 
-    /// Completes the current revision for the watcher of entry `at`. The head queues its events, while a sweep
-    /// reserves space and gathers up to `CATCH_UP_REVISIONS_MAX` revisions. If the stream is full, the watcher
-    /// leaves the flow and is blocked at this revision.
+    /// Completes the current revision for the watcher of `entries[at]`. The head flow queues the events at once, while
+    /// a sweep reserves queue space and gathers up to `CATCH_UP_REVISIONS_MAX` revisions. If the stream's queue is
+    /// full, the watcher leaves the flow and is blocked at this revision.
     fn commit(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
@@ -600,7 +604,7 @@ impl WatchFlow {
         registry.block(number, self.next);
     }
 
-    /// Queues the events that a sweep has gathered for a watcher.
+    /// Queues the events of complete revisions that a sweep has gathered in `entries[at]` on their watcher's stream.
     fn flush(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
@@ -621,8 +625,8 @@ impl WatchFlow {
         self.delivered().max(watcher.last_event).max(watcher.next_revision - 1)
     }
 
-    /// Queues what was gathered for a watcher that is about to be held. Returns the revision up to which
-    /// it then has all events.
+    /// Queues the events gathered for the watcher `number` before it is suspended. Returns the revision up to which it
+    /// then has all events.
     pub(crate) fn flush_watcher(&mut self, registry: &mut WatcherRegistry, number: u32) -> Revision {
         if registry.watchers[number].entry != NONE {
             self.flush(registry, registry.watchers[number].entry);
@@ -630,6 +634,7 @@ impl WatchFlow {
         self.reached(&registry.watchers[number])
     }
 
+    /// Gives back the queue space that the stream `key` had reserved for a message with the events of `list`.
     fn unreserve(&self, registry: &mut WatcherRegistry, key: StreamKey, list: EventListId) {
         if let Some(stream) = registry.streams.get_mut(key.0) {
             let bytes = self.events.bytes(list) + MESSAGE_OVERHEAD_BYTES;
@@ -728,8 +733,8 @@ impl WatchFlow {
         true
     }
 
-    /// Cancels one watcher whose events are gone, from the sweep or else from the waiting ones. If there is none,
-    /// the sweep skips to `history_start`.
+    /// Cancels one watcher whose events were compacted, from this sweep or else from the waiting watchers. If there is
+    /// none, the sweep skips to the oldest revision that is still kept.
     fn cancel_one(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {

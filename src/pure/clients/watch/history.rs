@@ -54,8 +54,7 @@ impl WatchHub {
         self.registry.behind_count > 0 && self.registry.history_start < view.compact_revision()
     }
 
-    /// The streams whose blocked watchers pin a compacted revision, each with the number of messages that it has
-    /// sent.
+    /// The streams whose blocked watchers still need a compacted revision, each with its count of sent messages.
     pub fn pinning_streams(&self, view: &KvView) -> Vec<(StreamKey, u64)> {
         let pins = self.registry.pins.iter().take_while(|(pinned, _)| *pinned < view.compact_revision());
         pins.filter_map(|(_, key)| Some((*key, self.registry.streams.get(key.0)?.sent_messages))).collect()

@@ -225,8 +225,8 @@ impl WatchHub {
         Some(id)
     }
 
-    /// Advances `history_start`, and moves an unused head to the view's revision. Call it before a watcher is added
-    /// or resumed.
+    /// Updates which history is still readable, and skips delivery ahead to the view's revision if no watcher is
+    /// synced. Call it before a watcher is added or resumed.
     pub(super) fn prepare_for_watcher(&mut self, view: &KvView) {
         self.advance_history(view);
         if self.registry.synced_count == 0 && !self.head.is_mid_revision() {
@@ -295,9 +295,9 @@ impl WatchHub {
         self.eager.record_read(key, view.revision())
     }
 
-    /// Switches to the store of an installed snapshot. Watchers get the revisions that they missed, or are
-    /// cancelled if those are compacted. `have_data` is false for the placeholder during an install, with which
-    /// `pump` must not be called.
+    /// Switches to the store of an installed snapshot. Watchers get the revisions that they missed, or are cancelled if
+    /// those are compacted. `have_data` is false while `view` is the empty placeholder of an install in progress.
+    /// `pump` must not be called with that view.
     pub fn store_replaced(&mut self, view: &KvView, have_data: bool) {
         let has_gap = have_data && !self.registry.has_bug(super::WatchBug::SkipsGap);
         let floor = if has_gap { view.compact_revision() } else { -1 };
@@ -404,10 +404,9 @@ impl WatchHub {
         None
     }
 
-    /// Takes a stream's next message, even if it is larger than `space`, the bytes that the caller can send. With
-    /// `space` 0, it returns `None`, and the stream counts as stalled and queues little until it has drained. It
-    /// also returns `None` if the message must first be read from disk, and the stream becomes ready again after
-    /// that.
+    /// Takes a stream's next message, even if it exceeds `space`, the bytes that the caller can send. If `space` is 0,
+    /// returns `None` and marks the stream as stalled, which lowers its queue limit until it has drained. Also returns
+    /// `None` if the message must first be read from disk; the stream becomes ready again after that.
     pub fn poll_message(&mut self, key: StreamKey, space: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
         if space == 0 {
@@ -514,12 +513,12 @@ impl WatchHub {
         }
     }
 
-    /// The number of bytes that a stream holds.
+    /// The bytes that are queued or reserved for a stream's messages.
     pub fn queued_bytes(&self, key: StreamKey) -> usize {
         self.registry.streams.get(key.0).map_or(0, WatchStream::queued_bytes)
     }
 
-    /// The queued events of a stream. A record in them may be replaced by a copy of itself.
+    /// The batches of events queued on a stream. The caller may swap a record in them for an identical copy.
     pub(crate) fn batches_mut(&mut self, key: StreamKey) -> impl Iterator<Item = &mut Arc<EventBatch>> {
         self.registry.streams.get_mut(key.0).into_iter().flat_map(WatchStream::batches_mut)
     }
@@ -567,12 +566,13 @@ impl WatchHub {
         id
     }
 
+    /// The three catch-up flows, which deliver old revisions to watchers that are behind.
     pub(super) fn sweeps(&self) -> [&WatchFlow; 3] {
         [&self.near, &self.far, &self.resumed]
     }
 
-    /// The flow that serves a watcher, together with the registry so that both can be borrowed. `None` if the
-    /// watcher is waiting, blocked or held.
+    /// The flow that delivers events to the watcher `number`, and the registry, so that both can be borrowed at once.
+    /// The flow is `None` while the watcher waits to catch up, has a full stream, or lacks permission.
     pub(super) fn flow_of(&mut self, number: u32) -> (Option<&mut WatchFlow>, &mut WatcherRegistry) {
         let flow = match self.registry.watchers[number].place {
             WatcherState::Synced => Some(&mut self.head),
@@ -585,6 +585,7 @@ impl WatchHub {
         (flow, &mut self.registry)
     }
 
+    /// Removes the watcher `number` from its flow, if it has one, and from the registry.
     fn remove(&mut self, number: u32) {
         if let (Some(flow), registry) = self.flow_of(number) {
             flow.remove_watcher(registry, number);
@@ -605,8 +606,8 @@ impl WatchHub {
         step
     }
 
-    /// Gives a flow its quantum, unless records are being fetched for it. A fetch that it requests is queued for
-    /// `poll_fetch`, and stored in the field that `wait` selects.
+    /// Runs one quantum of a flow with `run`, unless the flow is waiting for records from disk. `wait` selects the
+    /// flow's handle for that wait. If `run` requests a fetch, it is queued for `poll_fetch`.
     #[inline]
     fn run_flow(
         &mut self,
@@ -665,7 +666,7 @@ impl WatchHub {
         SliceStep::Done(())
     }
 
-    /// Gives each sweep its quantum, unless records are fetched for it.
+    /// Runs one quantum of each catch-up flow that is not waiting for records from disk.
     fn run_sweeps(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
         let WatchHub { registry, head, near, far, resumed, fetches, .. } = self;
         let mut result = SliceStep::Done(());

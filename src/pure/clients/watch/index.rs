@@ -236,7 +236,7 @@ impl WatchIndex {
         }
     }
 
-    /// Moves a watcher to another flow.
+    /// Changes a watcher's class, which says which flow delivers its events.
     pub fn set_class(&mut self, watcher: u32, class: WatcherClass) {
         let WatcherPosition { node, position } = self.places[watcher as usize];
         match &mut self.nodes[node].holders {
@@ -332,6 +332,7 @@ impl WatchIndex {
         }
     }
 
+    /// The node for exactly this interval, if any watcher has it.
     fn find(&self, interval: KeyInterval<'_>) -> Option<u32> {
         match interval {
             KeyInterval::Point(key) => self.find_hashed(NodeKind::Point, key),
@@ -350,6 +351,7 @@ impl WatchIndex {
         hasher.finish()
     }
 
+    /// The node in the hash table for this exact key or prefix.
     fn find_hashed(&self, kind: NodeKind, bytes: &[u8]) -> Option<u32> {
         if self.hashed.is_empty() {
             return None;
@@ -440,6 +442,7 @@ impl WatchIndex {
         at
     }
 
+    /// Takes the node `at`, which has no watchers left, out of the hash table or the treap, and frees its slot.
     fn remove_node(&mut self, at: u32) {
         let node = &self.nodes[at];
         match node.kind {
@@ -623,6 +626,7 @@ impl IntervalNode {
 }
 
 impl NodeBytes {
+    /// Stores `start` followed by `end`.
     fn new(start: &[u8], end: &[u8]) -> NodeBytes {
         let length = start.len() + end.len();
         if length > INLINE_BYTES {
@@ -643,6 +647,7 @@ impl NodeBytes {
 }
 
 impl NodeWatchers {
+    /// Appends the node's watchers of this class to `into`.
     fn collect(&self, class: WatcherClass, into: &mut Vec<u32>) {
         match self {
             NodeWatchers::None => {}

@@ -81,6 +81,7 @@ pub enum MessagePiece {
 }
 
 impl WatchMessage {
+    /// Appends the `ResponseHeader` field.
     fn encode_header(&self, ids: &HeaderIds, out: &mut Vec<u8>) {
         let numbers = [ids.cluster_id, ids.member_id, self.revision as u64, ids.raft_term.0];
         let header_bytes: usize =
@@ -111,7 +112,7 @@ impl WatchMessage {
         self.events.as_ref().map_or(0, |batch| batch.bytes)
     }
 
-    /// The changes in the message.
+    /// Decodes the message's events.
     pub fn changes(&self) -> Vec<KeyChange> {
         let bytes: Bytes =
             self.pieces().iter().map(MessagePiece::as_slice).collect::<Vec<_>>().concat().into();

@@ -29,7 +29,7 @@ impl SweepPause {
         if time < MIN { SweepPause::Over } else { SweepPause::Begun(time.min(MAX)) }
     }
 
-    /// The end of the pause, or immediately if its deadline still has to be set.
+    /// When the pause ends. Time zero (immediately) if it has begun but has no deadline yet.
     pub(super) fn next_timeout(self) -> Option<Monotonic> {
         match self {
             SweepPause::Over => None,

@@ -55,6 +55,7 @@ pub(super) enum WatcherState {
 }
 
 impl WatcherState {
+    /// The class under which the index lists a watcher in this state. States that get no events share one class.
     fn class(self) -> WatcherClass {
         match self {
             WatcherState::Synced => WatcherClass::Synced,
@@ -94,8 +95,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// True if it is synced and its start revision has been reached, so it may get a progress notification for
-    /// `delivered`.
+    /// True if the watcher is synced and has reached its start revision, so that it may get a progress notification for
+    /// the revision `delivered`.
     fn is_synced_at(&self, delivered: Revision) -> bool {
         let first = self.next_revision - i64::from(!self.flags.has(WatcherFlags::FUTURE));
         self.place == WatcherState::Synced && delivered >= first
@@ -226,7 +227,7 @@ impl WatcherRegistry {
         }
     }
 
-    /// Finds the watcher with this id on a stream.
+    /// The number (registry slot) of the watcher with this watch id on a stream.
     pub(crate) fn find(&self, stream: &WatchStream, id: i64) -> Option<u32> {
         let hash = self.hasher.hash_one(id);
         stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
@@ -286,7 +287,7 @@ impl WatcherRegistry {
         number
     }
 
-    /// Removes a watcher that has already left its sweep. The stream may be closed.
+    /// Removes a watcher, which the caller must already have taken out of its delivery flow. Its stream may be closed.
     pub(crate) fn remove(&mut self, number: u32) {
         let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
         self.leave_lists(number);
@@ -334,8 +335,8 @@ impl WatcherRegistry {
         }
     }
 
-    /// Puts a watcher that has left its flow into the state `place`, blocked or held, and counts it as behind. It
-    /// will resume at `revision`.
+    /// Counts a watcher that has left its delivery flow as behind, in the state `place`: `Blocked` (full stream) or
+    /// `Held` (no permission). It will resume at `revision`.
     fn suspend(&mut self, number: u32, place: WatcherState, revision: Revision) {
         let watcher = &mut self.watchers[number];
         let was_synced = std::mem::replace(&mut watcher.place, place) == WatcherState::Synced;
@@ -364,7 +365,8 @@ impl WatcherRegistry {
         self.streams.get_mut(watcher.stream.0).expect("the caller found the stream").held += 1;
     }
 
-    /// Resumes a held watcher. It becomes synced if it needs nothing before `head_next`.
+    /// Resumes a watcher whose permission was restored. It becomes synced if it needs nothing before `head_next`, the
+    /// next revision that synced watchers get. Otherwise it waits to catch up.
     pub(crate) fn resume(&mut self, number: u32, head_next: Revision) {
         self.leave_lists(number);
         let Watcher { stream: key, next_revision, .. } = self.watchers[number];
@@ -378,7 +380,7 @@ impl WatcherRegistry {
         self.join_head(number, next_revision.max(head_next));
     }
 
-    /// Sets the revision that the cleaner keeps for a stream's blocked watchers.
+    /// Sets the oldest revision that must survive compaction for a stream's blocked watchers. `None` releases it.
     pub(crate) fn set_pin(&mut self, key: StreamKey, pin: Option<Revision>) {
         let Some(stream) = self.streams.get_mut(key.0).filter(|stream| stream.pin != pin) else { return };
         if let Some(before) = std::mem::replace(&mut stream.pin, pin) {
@@ -387,8 +389,8 @@ impl WatcherRegistry {
         self.pins.extend(pin.map(|pin| (pin, key)));
     }
 
-    /// Blocks a watcher whose stream had no space for the events of `revision`, until the stream drains. The
-    /// watcher has already left its sweep. The stream pins the revision before it.
+    /// Blocks a watcher whose stream had no space for the events of `revision`, until the stream drains. The watcher
+    /// must already have left its delivery flow. The stream pins `revision - 1` against compaction.
     pub(crate) fn block(&mut self, number: u32, revision: Revision) {
         self.suspend(number, WatcherState::Blocked, revision);
         let watcher = &mut self.watchers[number];
@@ -407,8 +409,8 @@ impl WatcherRegistry {
         }
     }
 
-    /// Queues the last blocked watcher of a stream for the sweep of resumed watchers, and releases the stream's pin
-    /// after the final one. Returns true if there are more.
+    /// Queues one of a stream's blocked watchers to catch up. After the last one, releases the revision that the stream
+    /// has pinned. Returns true if more are blocked.
     pub(crate) fn unblock_one(&mut self, key: StreamKey) -> bool {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
@@ -425,8 +427,8 @@ impl WatcherRegistry {
         more
     }
 
-    /// Queues a lagging watcher for a sweep. It has all events below `next_revision`. A watcher whose stream has
-    /// ever been full also joins the end of the `resumed` queue.
+    /// Queues a lagging watcher, which has all events below `next_revision`, for a catch-up flow (sweep). If its stream
+    /// has ever been full, it also joins the end of the `resumed` queue.
     pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         watcher.next_revision = watcher.next_revision.max(next_revision);
@@ -441,6 +443,7 @@ impl WatcherRegistry {
         }
     }
 
+    /// Takes a watcher out of the `waiting` and `resumed` queues.
     fn stop_waiting(&mut self, number: u32) {
         let watcher = &self.watchers[number];
         let was_waiting = self.waiting.remove(&(watcher.next_revision, number));
@@ -450,13 +453,13 @@ impl WatcherRegistry {
         }
     }
 
-    /// The next revision of the resumed watcher that has waited longest.
+    /// The next revision needed by the longest-waiting watcher among those whose stream has been full.
     #[inline]
     pub(crate) fn next_resumed(&self) -> Option<Revision> {
         self.resumed.first_key_value().map(|(_, &number)| self.watchers[number].next_revision)
     }
 
-    /// Moves a waiting watcher into the sweep `place`, at position `member` of that sweep's list.
+    /// Moves a waiting watcher into the catch-up flow (sweep) `place`, at position `member` of that flow's list.
     pub(crate) fn enter_sweep(&mut self, number: u32, place: WatcherState, member: u32) {
         self.stop_waiting(number);
         let watcher = &mut self.watchers[number];
@@ -465,7 +468,7 @@ impl WatcherRegistry {
         self.index.set_class(number, place.class());
     }
 
-    /// Moves a watcher that has left its sweep to the flow at the newest revision.
+    /// Marks a watcher that has caught up as synced: it gets events as they happen, from `next_revision` on.
     pub(crate) fn join_head(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
@@ -488,9 +491,9 @@ impl WatcherRegistry {
         self.push_in_fan_out(key, message, 1);
     }
 
-    /// Queues a message that is one of `count` for the same events. In a large fan-out it is marked as deferrable,
-    /// so that it can share a send with later ones, but only while the queues are too short for that to make a
-    /// watcher fall behind.
+    /// Queues a message with events that go to `count` watchers. If they are many, the message is marked as deferrable,
+    /// so that it can share a send with later ones. That is done only while the queues are short, so that the delay
+    /// cannot make a watcher fall behind.
     #[inline]
     pub(crate) fn push_in_fan_out(&mut self, key: StreamKey, message: QueuedMessage, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };

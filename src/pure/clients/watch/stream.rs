@@ -104,8 +104,8 @@ pub(super) struct WatchQueueBudget {
 }
 
 impl WatchQueueBudget {
-    /// The queue limit in bytes for a stream whose client does not read. It grows with the stream's watches, and
-    /// also caps what a sweep may queue.
+    /// The queue limit in bytes for a stream whose client does not read. It grows with the stream's watches, and also
+    /// caps the events queued for lagging watchers.
     pub(crate) fn stalled_limit(&self, stream: &WatchStream) -> usize {
         let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
@@ -116,9 +116,9 @@ impl WatchQueueBudget {
         (self.stalled_limit(stream) / 2).max(1)
     }
 
-    /// The queue limit in bytes for events of synced watchers: `open_bytes`, unless the stream is stalled. Then it
-    /// is the stalled limit, capped by a fraction of the remaining shared budget. A stalled stream with few
-    /// messages may exceed that while more than half of the shared budget is free.
+    /// The queue limit in bytes for events of synced watchers. It is `open_bytes` unless the client has stopped
+    /// reading. Then it is the stalled limit, capped by a fraction of the remaining shared budget. A stalled stream
+    /// with few messages may exceed that cap while more than half of the shared budget is free.
     pub(crate) fn head_limit(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
@@ -136,6 +136,8 @@ impl WatchQueueBudget {
 }
 
 impl WatchStream {
+    /// An empty stream whose periodic progress notifications are first due at `tick_time`, and then every
+    /// `tick_period`.
     pub(crate) fn new(tick_time: Monotonic, tick_period: Duration) -> WatchStream {
         WatchStream {
             ids: HashTable::new(),
@@ -184,7 +186,7 @@ impl WatchStream {
         self.congested
     }
 
-    /// Counts bytes that a sweep has gathered and will queue.
+    /// Reserves queue space for events that a catch-up flow has gathered and will queue later.
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.queued_bytes += bytes;
     }
@@ -207,7 +209,7 @@ impl WatchStream {
         !std::mem::replace(&mut self.is_ready, true)
     }
 
-    /// Puts a message at the front of the queue. Only an injected bug does this.
+    /// Puts a message at the front of the queue, for an injected bug. Returns true if the stream has become ready.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn push_first(&mut self, message: QueuedMessage) -> bool {
         self.queued_bytes += message.cost();
@@ -221,7 +223,7 @@ impl WatchStream {
         self.queue.front().is_some_and(|message| message.unread_pieces().len() > self.read_pieces)
     }
 
-    /// The next pieces of the first queued messages that may have to be fetched from disk.
+    /// The pieces of the first queued messages that have not been read from disk yet, or may not have been.
     pub(crate) fn unread_pieces(&self) -> impl Iterator<Item = &MessagePiece> {
         self.queue.iter().take(RECORDS_MAX).flat_map(QueuedMessage::unread_pieces).skip(self.read_pieces)
     }
@@ -284,7 +286,7 @@ impl WatchStream {
 }
 
 impl QueuedMessage {
-    /// All its pieces if any was unread when the message was built, and none otherwise.
+    /// All of the message's pieces if any of its records was still on disk when it was built, and none otherwise.
     #[inline]
     fn unread_pieces(&self) -> &[MessagePiece] {
         match self {
@@ -307,7 +309,7 @@ impl QueuedMessage {
         }
     }
 
-    /// The bytes charged for the message.
+    /// The bytes that the message counts against the queue limits.
     pub(crate) fn cost(&self) -> usize {
         MESSAGE_OVERHEAD_BYTES
             + match self {

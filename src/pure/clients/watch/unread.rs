@@ -24,7 +24,7 @@ pub(super) struct UnreadStreams {
 }
 
 impl UnreadStreams {
-    /// Adds a stream, unless it is already listed.
+    /// Queues a stream whose first message has records on disk, unless the stream is already queued.
     pub(crate) fn add(&mut self, key: StreamKey, stream: &mut WatchStream) {
         if !std::mem::replace(&mut stream.is_being_read, true) {
             self.streams.push_back(key);

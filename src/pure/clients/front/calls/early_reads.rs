@@ -39,6 +39,7 @@ impl EarlyReads {
         ready.extend(self.waiting.drain(..self.covered.take().unwrap_or(0)).map(|(_, call)| call));
     }
 
+    /// The deadline of the oldest waiting read.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.waiting.front().map(|(until, _)| *until)
     }

@@ -58,7 +58,7 @@ impl LongResponse {
         }
     }
 
-    /// True if the response fits in one part, and is a `LongResponse` only because it has records in files.
+    /// True if the response fits in one part. It is then a `LongResponse` only because its records are in files.
     pub(crate) fn is_short(&self) -> bool {
         matches!(self.message, LongResponseMessage::Encoded(_))
             && self.length.is_some_and(|length| length <= PART_BYTES)
@@ -83,6 +83,7 @@ impl LongResponse {
         self.length
     }
 
+    /// The bytes of memory that the response's record references hold until it has been sent.
     pub(crate) fn kept_bytes(&self) -> usize {
         self.kept_bytes
     }

@@ -106,7 +106,7 @@ impl CallTable {
         self.all.len()
     }
 
-    /// Puts a read at the end of the queue for slices.
+    /// Puts a long read at the end of its client's queue, to wait for its next time slice.
     pub(crate) fn queue_for_slice(&mut self, key: SlabKey) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
             self.reading.of((origin.client, origin.rpc.row().class.lists_keys())).push_back(key);
@@ -128,8 +128,8 @@ impl CallTable {
         self.fetches.poll(|key| self.all.get(key).is_some())
     }
 
-    /// Handles completed fetches. Removes and returns the next call that only has a short response left to send.
-    /// Other calls are queued for their next slice.
+    /// Resumes the calls whose records have been paged in. Removes and returns the next one that only has a short
+    /// response left to send, and queues the others for their next time slice.
     #[inline]
     pub(crate) fn take_fetched(&mut self) -> Option<Call> {
         while let Some(key) = self.fetches.take_done() {
@@ -143,8 +143,8 @@ impl CallTable {
         None
     }
 
-    /// Dequeues the long read that gets the next slice, among those that `may_read` accepts. The predicate gets the
-    /// client, and whether the read is a list of keys. The call may have ended.
+    /// Dequeues the long read that gets the next time slice, among those that `may_read` accepts. `may_read` gets the
+    /// client, and whether the RPC lists keys. The returned call may have ended.
     pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<SlabKey> {
         self.reading.pop_of(may_read)
     }
@@ -173,7 +173,7 @@ impl CallTable {
         lists().max_by_key(|(_, call)| call.charged_bytes).map(|(key, _)| key)
     }
 
-    /// The lowest revision that reads need.
+    /// The lowest revision that a running read or a snapshot download still needs.
     pub(crate) fn oldest_pinned(&self) -> Option<Revision> {
         let reads = self.reading.values().chain(self.fetches.pinning_calls());
         let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::pinned_revision);
@@ -308,7 +308,7 @@ pub(crate) enum SliceOutcome {
 }
 
 impl SliceOutcome {
-    /// Turns `More` into `Fetch` if the slice stopped for a fetch.
+    /// Turns `More` into `Fetch` if the read stopped because records must be paged in from files.
     #[inline]
     pub(crate) fn or_fetch(self, work: &mut WorkBudget) -> SliceOutcome {
         match self {
@@ -365,7 +365,7 @@ impl CallState {
             }
     }
 
-    /// The purpose under which [`CallState::kept_bytes`] is charged to the connection's account.
+    /// The category under which [`CallState::kept_bytes`] is charged to the connection's memory account.
     pub(crate) fn memory_purpose(&self) -> MemoryPurpose {
         match self {
             CallState::Waiting { .. }

@@ -66,6 +66,7 @@ impl StreamRead {
         self.walk.as_ref().map(|walk| walk.revision())
     }
 
+    /// The revision at which all chunks are read.
     pub(crate) fn revision(&self) -> Revision {
         self.revision
     }

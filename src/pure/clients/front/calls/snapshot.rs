@@ -70,7 +70,7 @@ impl SnapshotRead {
         }
     }
 
-    /// Continues until a message is complete.
+    /// Generates and hashes snapshot data until a message is complete or the work budget runs out.
     pub(crate) fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SnapshotPart {
         let hash = &mut self.hash;
         let note = |new: &[u8], work: &mut WorkBudget| {
@@ -116,8 +116,8 @@ impl SnapshotPins {
         self.0.is_empty()
     }
 
-    /// The connections and streams of the snapshots that hold back a compaction at this revision. It also forgets
-    /// the snapshots that have ended.
+    /// The connection and stream of each download that pins a revision below `compact_revision`. Also drops the pins of
+    /// finished snapshots.
     pub(crate) fn downloads_holding_back(&mut self, compact_revision: Revision) -> Vec<(SlabKey, StreamId)> {
         self.0.retain(|pinned| pinned.strong_count() > 0);
         let pins = self.0.iter().filter_map(Weak::upgrade);

@@ -32,6 +32,7 @@ struct ResourceSpace {
 }
 
 impl FreeSpace {
+    /// The free quota and memory according to `view`.
     pub(crate) fn of(view: &View) -> FreeSpace {
         let quota = (view.settings.quota_bytes.unwrap_or(u64::MAX), view.db_bytes_in_use);
         let memory = view.memory.map_or((u64::MAX, 0), |memory| (memory.limit, memory.needed()));

@@ -109,7 +109,7 @@ pub(crate) struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// A connection that was just accepted.
+    /// A connection that was just accepted. `seed` seeds the hasher of its call table.
     pub(crate) fn new(
         key: SlabKey,
         serves: ListenerRole,
@@ -185,7 +185,7 @@ impl ClientConnection {
         self.account().charge(call.state.memory_purpose(), call.charged_bytes);
     }
 
-    /// Releases the bytes and the weight charged for a call, because it has ended or continues outside the account.
+    /// Undoes `charge`: takes the call's bytes and long-response weight off the connection's totals.
     pub(crate) fn release(&mut self, call: &mut Call) {
         self.long_responses.weight -= call.weight;
         self.account().release(call.state.memory_purpose(), call.charged_bytes);
@@ -199,14 +199,15 @@ impl ClientConnection {
         self.calls.remove(&call.origin.stream);
     }
 
-    /// True if a long response of this weight may start now.
+    /// True if the connection's concurrency and memory limits allow another long response. `weight` is how much it
+    /// counts against the concurrency limit.
     pub(crate) fn may_start_long_response(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
         self.long_responses.has_space(weight, account, sent_lately) && !self.session.is_backlogged()
     }
 
-    /// True if a deferred call may continue now.
+    /// True if calls were deferred until the client reads its responses, and that backlog has now drained.
     pub(crate) fn can_resume_deferred(&self) -> bool {
         !self.deferred.is_empty() && !self.session.is_backlogged()
     }

@@ -42,7 +42,7 @@ impl LongResponses {
         self.weight > 0
     }
 
-    /// When the queued requests stop waiting for the call in `alone`.
+    /// When the queued requests stop waiting for the response that the sequencer is building, if there is one.
     pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.alone.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }
@@ -54,7 +54,8 @@ impl LongResponses {
     }
 }
 
-/// True if the memory held for long responses is within the account's limit, plus the bonus for `sent` bytes.
+/// True if the memory held for long responses is within the account's limit. The limit grows with `sent`, the bytes
+/// recently sent to the client.
 fn has_space(account: &MemoryAccount, sent: u64) -> bool {
     let earned = sent.saturating_sub(SOCKET_BYTES) / READER_BONUS_DIVISOR;
     let bytes_max = account

@@ -116,7 +116,7 @@ impl ConnectionTable {
         self.arm_timer(connection);
     }
 
-    /// Updates the connection's entries in the set of silent connections and in the queue of handshakes.
+    /// Updates the connection's entries in the set of idle ("silent") connections and in the queue of handshakes.
     #[cold]
     fn update_silent_and_handshake(
         &mut self,
@@ -183,8 +183,8 @@ impl ConnectionTable {
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
-    /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found
-    /// when the earlier one fires.
+    /// Registers the connection's next timeout if it is earlier than the registered one. A later timeout is registered
+    /// when the earlier timer fires.
     fn arm_timer(&mut self, connection: &mut ClientConnection) {
         let timeouts = [
             connection.session.next_timeout(),
@@ -201,8 +201,8 @@ impl ConnectionTable {
         self.timers.insert((next, connection.key));
     }
 
-    /// The connections whose timers are due, each once, so that a session whose timeout stays in the past cannot
-    /// starve the others.
+    /// Removes the expired timers and returns their connections. Each appears once, so that a session whose timeout
+    /// stays in the past cannot starve the others.
     pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<SlabKey> {
         let mut due = Vec::new();
         while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {

@@ -16,7 +16,7 @@ pub(crate) struct WatchHolding {
 }
 
 impl WatchHolding {
-    /// The holding of a stream without watches.
+    /// Starts counting for a stream of `client` that has no watches yet.
     pub(crate) fn new(client: &Arc<ClientTotals>) -> WatchHolding {
         let [watches, memory] = [HeldResource::Watches, HeldResource::Bytes]
             .map(|what| ResourceHolding::new(Arc::clone(client), what));

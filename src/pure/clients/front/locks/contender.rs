@@ -121,7 +121,7 @@ impl LockContender {
         matches!(self.stage, ContenderStage::Entering | ContenderStage::Confirming)
     }
 
-    /// The bytes that the contender keeps.
+    /// The bytes of memory that the contender holds.
     pub(crate) fn kept_bytes(&self) -> usize {
         let walk =
             if let ContenderStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
@@ -175,8 +175,8 @@ pub(crate) fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Comp
     Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
 }
 
-/// A transaction whose one operation runs if the key was created at this revision and still exists. With revision
-/// 0, it runs if the key does not exist.
+/// A transaction that runs `operation` only if `key` exists with the create revision `created`. If `created` is 0, it
+/// runs only if the key does not exist.
 pub(crate) fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }

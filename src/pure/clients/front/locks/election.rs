@@ -103,8 +103,8 @@ pub(crate) fn detect_deleted_users(calls: &mut CallTable, auth: &AuthState) {
     }
 }
 
-/// Runs a slice of the search for the leader. An observing client is sent the leader here, and the watch for later
-/// changes starts in the next turn. A Leader request ends with the result.
+/// Runs one time slice of the search for an election's leader. A Leader request ends with the result. An Observe stream
+/// is sent the leader, and starts to watch for changes in the next turn.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, ObserverStage::Searching(None));

@@ -43,8 +43,8 @@ impl ElectionObserver {
         ElectionObserver { name, requires_leader, subscriber, stage: ObserverStage::Searching(None) }
     }
 
-    /// The status that ends the call if the client may no longer read the keys of the election. A client from
-    /// before `auth enable` may retry with its credentials.
+    /// The status that ends the call if the client may no longer read the election's keys. If the call began before
+    /// `auth enable`, the status lets the client retry with its credentials.
     pub(crate) fn denial_status(&mut self, auth: &AuthState) -> Option<Status> {
         let subscriber = self.subscriber.as_mut().filter(|_| auth.is_enabled())?;
         subscriber.detect_deletion(auth);
@@ -77,7 +77,7 @@ impl ElectionObserver {
         walk.step(view, work).map(|found| (found.records.into_iter().next(), revision))
     }
 
-    /// The bytes that the observer keeps.
+    /// The bytes of memory that the observer holds.
     pub(crate) fn kept_bytes(&self) -> usize {
         let walk = if let ObserverStage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
         size_of::<ElectionObserver>() + self.name.len() + walk

@@ -63,8 +63,8 @@ fn add_key(to: Responder<'_>, contender: Box<LockContender>) {
     }
 }
 
-/// Runs a slice of the search for the key ahead of a contender. When that is done, the contender wins, loses
-/// because its key is gone, or is queued for its next step: a watch, a ReadIndex, or adding a withdrawn key again.
+/// Runs one time slice of the search for the key ahead of a contender. After the search, the contender wins, fails
+/// because its key is gone, or is queued to watch, run a ReadIndex, or re-add a key that another call deleted.
 pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
@@ -92,8 +92,8 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBud
     SliceOutcome::Done
 }
 
-/// Resumes a contender whose search is complete. It waits for the key ahead of it, confirms with ReadIndex that it
-/// is first, or adds its withdrawn key again.
+/// Resumes a contender whose search is complete. It waits for the key ahead of it, confirms with ReadIndex that it is
+/// first, or re-adds its key if another call's clean-up has deleted it.
 pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
     match std::mem::replace(&mut contender.stage, ContenderStage::Confirming) {
         ContenderStage::Found(Some(key), revision) => wait(to, contender, key, revision),
@@ -186,7 +186,7 @@ fn lose(to: &mut Responder<'_>, contender: &mut LockContender) {
     to.context.leave_line(contender);
 }
 
-/// Ends the request of a contender, and cleans up after it.
+/// Ends a contender's request with an error, and schedules the deletion of its key.
 fn fail(to: &mut Responder<'_>, contender: &mut LockContender, status: Status) {
     to.end(&with_unknown_code(status));
     to.context.withdraw(to.origin, contender);

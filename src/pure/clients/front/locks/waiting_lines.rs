@@ -87,7 +87,7 @@ impl WaitingLines {
         WaitingLines { by_name: BTreeMap::new(), space }
     }
 
-    /// Adds a waiter, which has to [leave](WaitingLines::leave) again.
+    /// Adds a waiter to the line of the lock `name`. The waiter must [leave](WaitingLines::leave) when it is done.
     pub(crate) fn join(&mut self, name: &[u8]) {
         self.by_name.entry(Bytes::copy_from_slice(name)).or_default().waiters += 1;
     }
@@ -142,8 +142,8 @@ impl WaitingLine {
             std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
     }
 
-    /// Catches up with the keys created before `created`, and returns the newest of them that still exists. Deleted
-    /// keys are dropped on the way.
+    /// Brings the line up to date with the keys created before the revision `created`, and returns the newest one that
+    /// still exists. Deleted keys are dropped on the way. `space` is the remaining memory budget in bytes.
     fn key_ahead(
         &mut self,
         name: &[u8],
@@ -254,6 +254,7 @@ impl LockKeys {
         Ok(())
     }
 
+    /// Removes a key, and returns its bytes to the memory budget `space`.
     fn remove(&mut self, created: Revision, key: Bytes, space: &mut usize) {
         let bytes = ENTRY_BYTES + key.len();
         self.sorted.remove(&(created, key));

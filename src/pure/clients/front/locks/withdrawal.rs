@@ -65,8 +65,8 @@ impl KeyWithdrawal {
         })
     }
 
-    /// Deletes the key if the lock has an older one. The key is given as a range, which is how members recognize a
-    /// withdrawal.
+    /// A transaction that deletes the key if the lock has an older one. It names the key as a range, by which members
+    /// recognize the deletion as the clean-up of a failed call.
     fn delete_if_waiting_txn(&self) -> TxnRequest {
         let range_end = [&self.key[..], b"\0"].concat().into();
         let delete = DeleteRangeRequest { key: self.key.clone(), range_end, prev_kv: false };
@@ -95,7 +95,8 @@ impl KeyWithdrawal {
 pub(crate) struct GrantedKeys(BTreeSet<Revision>);
 
 impl GrantedKeys {
-    /// Remembers a granted key, and forgets the oldest beyond [`GRANTED_KEYS_MAX`].
+    /// Remembers the create revision of a key whose call has acquired its lock or won its election. Drops the oldest
+    /// revision beyond [`GRANTED_KEYS_MAX`].
     pub(crate) fn add(&mut self, created: Revision) {
         self.0.insert(created);
         if self.0.len() > GRANTED_KEYS_MAX {

@@ -98,8 +98,9 @@ pub(super) struct PinBudget {
 }
 
 impl PinBudget {
-    /// The member's current limit for a resource. It is lower while the member loads a snapshot, and zero for files
-    /// while the disk is full. When memory is tight, readers can be aborted too.
+    /// The member's current limit on how much of `resource` unread responses may keep alive. It is lower while the
+    /// member loads a snapshot, and zero for files while the disk is full. When memory is tight, even clients that are
+    /// still reading can be aborted.
     pub(super) fn of(
         view: &View,
         resource: PinnedResource,
@@ -133,15 +134,15 @@ impl PinBudget {
         }
     }
 
-    /// The bytes of records that this shard may copy out of orphans: its share of what is left of half the limit,
-    /// so that the copies cause no abort.
+    /// How many bytes of records this shard may copy out of orphans (replaced segments that responses keep alive). The
+    /// copies may fill only half of the limit, so that they cause no abort.
     pub(super) fn copy_space(self) -> u64 {
         (self.limit / 2).saturating_sub(self.orphans) / self.shards
     }
 }
 
 impl PinnedBlock {
-    /// True if responses reference only a small part of this orphan.
+    /// True if responses reference only a small part of this block, which is then a replaced segment (an orphan).
     fn is_sparse(&self) -> bool {
         (1..=self.bytes / SPARSE_PARTS).contains(&self.referenced)
     }
@@ -154,14 +155,14 @@ impl BlockId {
 }
 
 impl PinLedger {
-    /// Counts a reference to `record_bytes` of an orphan.
+    /// Records that `holder` references `record_bytes` of a replaced segment, and so keeps all of it alive.
     pub(super) fn add_record(&mut self, holder: PinHolder, orphan: &Orphan, record_bytes: usize) {
         let block = self.hold(holder, BlockId::Orphan(orphan.id));
         (block.bytes, block.is_file) = (orphan.bytes, orphan.is_file);
         block.referenced += record_bytes as u64;
     }
 
-    /// Counts a buffer with encoded bytes of a response.
+    /// Records that `holder` keeps a buffer of encoded response bytes alive. A large shared buffer counts only once.
     pub(super) fn add_buffer(&mut self, holder: PinHolder, buffer: &[u8]) {
         if buffer.len() < SHARED_BUFFER_BYTES_MIN {
             return self.add_own(holder, buffer.len());
@@ -169,12 +170,12 @@ impl PinLedger {
         self.hold(holder, BlockId::Buffer(buffer.as_ptr().addr())).bytes = buffer.len() as u64;
     }
 
-    /// Counts memory that no other holder shares.
+    /// Records that `holder` keeps `bytes` of memory alive that no other response shares.
     pub(super) fn add_own(&mut self, holder: PinHolder, bytes: usize) {
         self.hold(holder, BlockId::Own(holder)).bytes += bytes as u64;
     }
 
-    /// Notes that a response waits for its client, with a number that changes when the client reads.
+    /// Records that a response waits for its client. `progress` is a number that changes when the client reads.
     pub(super) fn set_progress(&mut self, holder: PinHolder, progress: u64) {
         self.holders.entry(holder).or_default().progress = Some(progress);
     }
@@ -202,18 +203,19 @@ impl PinLedger {
         self
     }
 
-    /// True if copying the referenced records of this orphan would free most of it.
+    /// True if responses reference so little of this replaced segment that copying those records would free most of it.
     pub(super) fn is_sparse(&self, orphan: &Orphan) -> bool {
         self.blocks.get(&BlockId::Orphan(orphan.id)).is_some_and(PinnedBlock::is_sparse)
     }
 
-    /// True if an orphan has become sparse since the previous scan, so the next scan should copy its records.
+    /// True if a replaced segment has become mostly unreferenced since the previous scan, so the next scan should copy
+    /// its referenced records.
     pub(super) fn has_new_sparse(&self) -> bool {
         self.blocks.values().any(|block| block.awaits_copy)
     }
 
-    /// Removes holders until the budget is met: stalled ones first, then largest first. Returns what to abort for
-    /// each. A stream behind a stalled send is aborted with its whole connection.
+    /// Picks responses to abort until the budget is met, stalled ones first and then the largest, and removes them from
+    /// the ledger. A stream behind a stalled send is aborted with its whole connection.
     pub(super) fn take_victims(&mut self, budget: PinBudget, now: Monotonic) -> Vec<AbortTarget> {
         let size = |id: &BlockId| {
             let block = &self.blocks[id];

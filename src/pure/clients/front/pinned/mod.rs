@@ -66,6 +66,7 @@ impl PinTracker {
         self.next_timeout.is_some() || needs_scans(context, view) || !context.calls.snapshot_pins.is_empty()
     }
 
+    /// When to continue the scan or check the snapshot downloads again.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.next_timeout
     }

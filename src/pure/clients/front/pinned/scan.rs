@@ -62,8 +62,8 @@ impl PinScan {
         }
     }
 
-    /// Runs one slice of the scan. Records are copied out of the orphans that the previous scan, `before`, found
-    /// sparse.
+    /// Runs one time slice of the scan. It also copies records out of the replaced segments (orphans) that the previous
+    /// scan, `before`, found mostly unreferenced.
     pub(super) fn step(
         &mut self,
         context: &mut ShardContext,
@@ -93,7 +93,7 @@ impl PinScan {
     }
 }
 
-/// The streams and the latest send of a connection, or nothing if it has no unsent data.
+/// What may pin memory for a connection: each stream, and the latest send. Empty if it has no unsent data.
 fn holders_of(connection: &ClientConnection) -> BTreeSet<PinHolder> {
     if !connection.is_sending && connection.session.unsent_bytes() == 0 {
         return BTreeSet::new();
@@ -121,7 +121,7 @@ struct RecordVisitor<'a> {
 }
 
 impl RecordVisitor<'_> {
-    /// Adds what the holder pins to the ledger. A send that has completed meanwhile pins nothing.
+    /// Adds the memory and files that this stream or send pins to the ledger. A completed send pins nothing.
     fn visit(&mut self, context: &mut ShardContext, connections: &mut ConnectionTable) {
         let (PinHolder::Stream(key, _) | PinHolder::Send(key, _)) = self.holder;
         let Some(connection) = connections.get_mut(key) else { return };
@@ -174,6 +174,7 @@ impl RecordVisitor<'_> {
         self.for_each_in_slice(records.len(), |visitor, at| visitor.visit_record(records[at].borrow_mut()));
     }
 
+    /// Counts or copies the records among the pieces of an encoded response body.
     fn visit_response_pieces(&mut self, pieces: &mut [responses::BodyPiece]) {
         self.for_each_in_slice(pieces.len(), |visitor, at| {
             if let responses::BodyPiece::Record(record) = &mut pieces[at] {
@@ -182,6 +183,7 @@ impl RecordVisitor<'_> {
         });
     }
 
+    /// Counts the buffers, and counts or copies the records, that a session has queued for sending.
     fn visit_session_pieces(&mut self, pieces: &mut [session::ResponsePiece]) {
         self.for_each_in_slice(pieces.len(), |visitor, at| match &mut pieces[at] {
             session::ResponsePiece::Bytes(buffer) => visitor.scan.ledger.add_buffer(visitor.holder, buffer),
@@ -193,6 +195,7 @@ impl RecordVisitor<'_> {
         });
     }
 
+    /// Counts the buffers, and counts or copies the records, of a batch of watch events.
     fn visit_batch(&mut self, batch: &mut Arc<EventBatch>) {
         self.for_each_in_slice(batch.pieces.len(), |visitor, at| {
             let record = match &batch.pieces[at] {
@@ -209,7 +212,7 @@ impl RecordVisitor<'_> {
         });
     }
 
-    /// Counts memory that only this holder uses, as one item.
+    /// Adds memory that only this stream or send uses to the ledger. It counts as one visited item.
     fn count_own_bytes(&mut self, bytes: usize) {
         self.for_each_in_slice(usize::from(bytes > 0), |visitor, _| {
             visitor.scan.ledger.add_own(visitor.holder, bytes)
@@ -231,15 +234,16 @@ impl RecordVisitor<'_> {
         }
     }
 
-    /// Counts a record, and replaces it with a copy if its orphan is sparse.
+    /// Adds the replaced segment that a record pins to the ledger, or swaps in a copy if that helps to free the
+    /// segment.
     fn visit_record(&mut self, record: &mut RecordRef) {
         if let Some(copy) = self.count_or_copy(record) {
             *record = copy;
         }
     }
 
-    /// Adds a record in an orphan to the ledger. If the orphan is sparse, the record is resident and the copy
-    /// budget allows, it is copied instead, and the copy is returned to replace it.
+    /// If a record pins a replaced segment, adds that to the ledger. Instead returns a copy to swap in, if the segment
+    /// is mostly unreferenced, the record is in memory, and the copy budget allows.
     fn count_or_copy(&mut self, record: &RecordRef) -> Option<RecordRef> {
         let (orphan, bytes) = (record.orphan()?, record.stored_bytes() as u64);
         let cost = if orphan.is_file { bytes } else { 0 };
@@ -263,6 +267,7 @@ impl RecordVisitor<'_> {
         is_resident
     }
 
+    /// If the record keeps a replaced segment (an orphan) alive, adds that to the ledger.
     fn count_if_orphaned(&mut self, record: &RecordRef) {
         if let Some(orphan) = record.orphan() {
             self.scan.ledger.add_record(self.holder, orphan, record.stored_bytes());

@@ -92,7 +92,7 @@ impl OpenLine {
         self.line.quorum += advance(&mut self.until, now);
     }
 
-    /// Records that an entry of the request was applied, and the revision that it created, if any.
+    /// Records the stage times of the request's applied Raft entry, and the revision that it created, if any.
     pub(crate) fn applied(&mut self, stages: &StageTimes, revision: Option<Revision>) {
         self.line.waiting += advance(&mut self.until, stages.write_began);
         self.line.disk += advance(&mut self.until, stages.durable);
@@ -110,7 +110,7 @@ impl OpenLine {
         self.line.response_bytes += bytes as u64;
     }
 
-    /// Records that the whole response was passed to the session.
+    /// Records the status code, and that the whole response was passed to the session. Later calls have no effect.
     pub(crate) fn ended(&mut self, code: Code, now: Monotonic) {
         if !std::mem::replace(&mut self.has_ended, true) {
             self.line.code = code;
@@ -165,13 +165,14 @@ impl AccessLog {
         self.lines.extend(earlier.map(|open| open.line));
     }
 
-    /// The line of a request, if it is logged.
+    /// The unfinished log line of a request, or `None` if the request is not sampled.
     #[inline]
     pub(crate) fn of(&mut self, origin: &CallOrigin) -> Option<&mut OpenLine> {
         if self.open.is_empty() { None } else { self.open.get_mut(&(origin.connection, origin.stream)) }
     }
 
-    /// Completes the connection's lines whose responses have been sent, or all of them if it `is_gone`.
+    /// Queues the connection's lines for output if their responses have been sent, or all of them if the connection has
+    /// closed (`is_gone`).
     #[inline]
     pub(crate) fn complete(&mut self, connection: &mut ClientConnection, is_gone: bool, now: Monotonic) {
         if self.open.is_empty() {

@@ -161,8 +161,8 @@ impl ShardCounters {
         &mut self.rpcs[rpc as usize]
     }
 
-    /// Counts a request from a client of this version. Clients may claim any version, so new ones beyond a limit
-    /// are counted as if the client had sent none.
+    /// Counts a request under the API version that its client claims. Once too many versions are tracked, a new one is
+    /// counted as the empty version.
     pub(crate) fn count_client(&mut self, rpc: Rpc, version: &str) {
         let is_unary = rpc.row().kind == StreamingKind::Unary;
         // An empty string has a dangling pointer, on which glibc's `memcmp` is as slow as on a cache miss.

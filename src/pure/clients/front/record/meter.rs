@@ -27,7 +27,7 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS)
 /// Units of work for an event that is sent to a watcher.
 pub(crate) const WATCH_EVENT_UNITS: u64 = 3;
 
-/// Units of work for writing and applying a proposal of this size.
+/// The work units for logging and applying a proposal of `bytes` bytes.
 #[inline]
 pub(crate) fn write_units(bytes: usize) -> u64 {
     u64::from(PROPOSAL_UNITS) + bytes as u64 / 32
@@ -99,7 +99,7 @@ impl UsageMeter {
         }
     }
 
-    /// Registers a connection that may have uncollected usage.
+    /// Remembers that a connection may have usage counts that [`UsageMeter::collect`] has not moved into a report yet.
     #[inline]
     pub(crate) fn mark_uncollected(&mut self, connection: &mut ClientConnection) {
         if !connection.is_counting {
@@ -108,7 +108,7 @@ impl UsageMeter {
         }
     }
 
-    /// Takes the registered connections. Each must be passed to [`UsageMeter::collect`].
+    /// Takes the connections that may have unreported usage. Each must be passed to [`UsageMeter::collect`].
     pub(crate) fn take_uncollected(&mut self) -> Vec<SlabKey> {
         std::mem::take(&mut self.counting)
     }
@@ -145,8 +145,7 @@ impl UsageMeter {
         *left == 0
     }
 
-    /// Counts a sample for the prefixes of its key, if it has one. Its cost is multiplied by the sampler's weight,
-    /// and the next sample is drawn.
+    /// Adds a sample's cost to each prefix of `key`, scaled up by the sampling interval, and draws the next sample.
     #[cold]
     pub(crate) fn count_sample(&mut self, occasion: SampleKind, key: Option<&[u8]>, sample: CostSample) {
         let sampler = &mut self.samplers[occasion as usize];
@@ -171,7 +170,7 @@ impl UsageMeter {
         (!is_idle).then(|| self.reported_at + REPORT_INTERVAL)
     }
 
-    /// Takes all that was collected, for a report. It also sets each sampling rate from the load of that period.
+    /// Takes the usage collected since the last report, and adapts each sampling rate to the load of that period.
     pub(crate) fn take_period(&mut self, now: Monotonic) -> PeriodCounters {
         self.reported_at = now;
         for sampler in &mut self.samplers {

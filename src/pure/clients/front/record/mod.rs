@@ -149,7 +149,7 @@ impl RequestRecorder {
         }
     }
 
-    /// Counts a response that was aborted because of what it pins, and queues a warning.
+    /// Counts a response that was aborted for keeping too much memory or disk space alive, and queues a warning.
     pub(crate) fn aborted(&mut self, to: &ClientConnection) {
         self.counters.bounds_reached[ClientLimit::Pinned as usize] += 1;
         self.warnings.push(ClientWarning::Aborted { address: to.peer.address.clone() });
@@ -175,8 +175,8 @@ impl RequestRecorder {
         self.meter.is_sample(SampleKind::Request)
     }
 
-    /// Counts a sampled request under its key's prefixes. Its cost is the difference between the readings before
-    /// and after its handler.
+    /// Adds a sampled request's cost to the usage of its key's prefixes. The cost is the difference between the counter
+    /// readings before and after its handler.
     pub(crate) fn ran(
         &mut self,
         rpc: Rpc,
@@ -192,8 +192,8 @@ impl RequestRecorder {
         self.meter.count_sample(SampleKind::Request, meter::key_of(rpc, message), sample);
     }
 
-    /// Charges a long read's slice of `units` work units to its client and, if sampled, to its prefixes. The
-    /// connection had `unsent_bytes` before it.
+    /// Charges the work `units` of one time slice of a long read to its client and, if sampled, to its key's prefixes.
+    /// `unsent_bytes` is the connection's send backlog before the slice.
     pub(crate) fn record_read_slice(
         &mut self,
         call: &Call,
@@ -253,8 +253,7 @@ impl RequestRecorder {
         }
     }
 
-    /// Stores the key in the slow-request log or the call that is waiting for it, if that wait belongs to this
-    /// request.
+    /// Stores `key` in the slow-request log or in a long read's call, if either is waiting for this request's key.
     #[cold]
     fn deliver_key(&mut self, origin: &CallOrigin, calls: &mut CallTable, key: Option<&[u8]>) {
         let (Some((of, target)), Some(key)) = (self.key_target.take(), key) else { return };
@@ -405,7 +404,7 @@ impl RequestRecorder {
         }
     }
 
-    /// Completes the access log lines whose responses the connection's finished send has delivered.
+    /// Handles a completed send: finishes the access log lines of the responses that are now fully sent.
     #[inline]
     pub(crate) fn sent(&mut self, connection: &mut ClientConnection, now: Monotonic) {
         self.access_log.complete(connection, false, now);

@@ -98,7 +98,7 @@ impl SlowLog {
         }
     }
 
-    /// Slow requests that have to be reported now, if there are any.
+    /// Takes the report of slow requests, if there were any and the last report is at least a second old.
     pub(crate) fn poll(&mut self, now: Monotonic) -> Option<SlowRequests> {
         if self.slowest.is_none() || self.reported_at.is_some_and(|at| now.since(at) < REPORT_INTERVAL) {
             return None;

@@ -45,7 +45,7 @@ impl RequestTracer {
         }
     }
 
-    /// Begins the span of a request, if it is recorded.
+    /// Begins the span of a request, if it is sampled. `client` is the trace context that came with the request.
     pub(crate) fn begin(
         &mut self,
         origin: &CallOrigin,
@@ -104,8 +104,8 @@ impl RequestTracer {
         }
     }
 
-    /// Completes a span that was taken out of `open`, and queues it for export. Only a server fault keeps its
-    /// message.
+    /// Completes a span that was taken out of `open`, and queues it for export. The status message is included only for
+    /// a server error.
     fn finish(&mut self, mut span: TraceSpan, status: &Status, now: Monotonic) {
         self.open_state_bytes -= span.state.len();
         span.ended = now;

@@ -73,7 +73,7 @@ pub(crate) struct ClientScheduler {
 
 /// Accounting: the scheduler's inputs.
 impl ClientScheduler {
-    /// Samples the CPU time and the CPU waits of the shard's thread, if pacing needs them.
+    /// Samples the CPU time and the run-queue waits of the shard's thread, if throttling greedy clients needs them.
     #[inline]
     pub(crate) fn read_clocks(
         &mut self,
@@ -86,13 +86,14 @@ impl ClientScheduler {
         }
     }
 
+    /// Passes the current time to the pacer, which throttles greedy clients.
     #[inline]
     pub(crate) fn set_time(&mut self, now: Monotonic) {
         self.pace.iter_mut().for_each(|pace| pace.set_time(now));
     }
 
-    /// Resets the work of the turn, and applies `--greedy-client-percent`. The pacer is created when that is first
-    /// set.
+    /// Resets the work counters for a new event loop turn, and applies `--greedy-client-percent`. The pacer is created
+    /// when that flag is first set.
     pub(crate) fn begin_turn(&mut self, view: &View, usage_stats: &UsageStats, now: Monotonic) {
         self.units_of_turn = 0;
         self.has_users = view.auth.is_enabled();
@@ -112,9 +113,8 @@ impl ClientScheduler {
         self.work = WorkBudget::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
-    /// Accounts for the work that the connection has used, and returns it in units. A request may have moved the
-    /// connection to another client: the turn's share is charged to the client `at_beginning`, and pacing to the
-    /// one `at_end`.
+    /// Accounts for the work units that the connection has used, and returns them. A request may have attributed the
+    /// connection to another client: the turn's share is charged to `at_beginning`, and throttling to `at_end`.
     #[inline]
     pub(crate) fn end_connection_work(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
@@ -125,14 +125,15 @@ impl ClientScheduler {
         units
     }
 
-    /// Records a request to the sequencer.
+    /// Charges a request to the sequencer to its client's in-flight share, and a proposal also to its throttle.
     #[inline]
     pub(crate) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
         self.charge_pace(client, if bytes.payload > 0 { PROPOSAL_UNITS } else { 0 });
         self.shares.note_request(client, bytes);
     }
 
-    /// Records the reply to such a request. `nanoseconds` is its latency, and `units` the sequencer's work for it.
+    /// Records the sequencer's reply to a client's request. `nanoseconds` is the latency, and `units` the sequencer's
+    /// work for the request.
     #[inline]
     pub(crate) fn note_response(
         &mut self,
@@ -145,12 +146,12 @@ impl ClientScheduler {
         self.shares.note_response(client, bytes, nanoseconds, units);
     }
 
-    /// Charges a slice of a long read to the client's pacing bucket, if it lists keys.
+    /// Charges the work of a long read's time slice to the client's throttle, if the RPC lists keys.
     pub(crate) fn charge_read_slice(&mut self, client: ClientKey, class: SchedulingClass, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
 
-    /// Puts a connection into the queue, so that the next turn with credits handles its events.
+    /// Queues a connection, so that its events are handled in the next turn in which its client may work.
     pub(crate) fn queue_connection(&mut self, connection: &mut ClientConnection) {
         if !connection.is_in_input {
             connection.is_in_input = true;
@@ -159,8 +160,8 @@ impl ClientScheduler {
         }
     }
 
-    /// Adds work to the client's pacing bucket, if there is a pacer. With authentication, only users are paced,
-    /// because a greedy user's login or new connection would otherwise look like a modest client.
+    /// Charges work to the leaky bucket that throttles a greedy client, if there is a pacer. With authentication on,
+    /// only users are charged, or a greedy user's login or new connection would look like a modest client.
     #[inline]
     fn charge_pace(&mut self, client: ClientKey, units: u32) {
         if let Some(pace) = self.pace.as_mut()
@@ -174,16 +175,16 @@ impl ClientScheduler {
 
 /// Decisions: the scheduler's outputs.
 impl ClientScheduler {
-    /// True if the current connection may start another request: it has work budget left, and its client has
-    /// credits.
+    /// True if the current connection may start another request: it has work budget left, and its client is within its
+    /// limit of requests in flight to the sequencer.
     #[inline]
     pub(crate) fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
         !self.work.is_spent() && self.shares.has_space(client, link)
     }
 
-    /// True if the connection may continue although its client's share is used up: its next event is urgent, such
-    /// as a keepalive, and the client has credit for that. Having no event counts as urgent too, because a queued
-    /// connection is not read, so its next keepalive would wait.
+    /// True if the connection may continue although its client's fair share is used up: its next event is urgent, such
+    /// as a keepalive, and the client is within the limit for urgent requests. Having no event counts as urgent too,
+    /// because a queued connection is not read, so its next keepalive would wait.
     pub(crate) fn may_bypass_share(
         &self,
         connection: &ClientConnection,
@@ -228,16 +229,16 @@ impl ClientScheduler {
         key
     }
 
-    /// True if a queued connection is ready: its client has credits and is not paused.
+    /// True if a queued connection can run: its client may send more to the sequencer, and is not throttled.
     pub(crate) fn has_input(&self, link: &SequencerLink) -> bool {
         self.waiting
             .owners()
             .any(|client| self.shares.has_space(client, link) && self.pause_end(client).is_none())
     }
 
-    /// Decides whether long reads yield this turn to large sends and waiting requests (`has_bulk`). A turn does
-    /// only one of the two, so that new requests do not wait for both. Reads yield for a limited number of
-    /// consecutive turns.
+    /// Decides whether long reads skip this turn in favour of large sends and waiting requests (`has_bulk`). A turn
+    /// does only one of the two, so that new requests do not wait for both. Reads skip only a limited number of
+    /// consecutive turns. `is_reading` is true if a long read is ready to run.
     pub(crate) fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
         if !is_reading {
             self.units_since_reads = 0;
@@ -256,20 +257,20 @@ impl ClientScheduler {
         self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
     }
 
-    /// True if a long read of this client may get a slice. Only reads that list keys pause with their client. The
+    /// True if a long read of this client may run now. Reads that list keys wait while their client is throttled. The
     /// others, such as a backup, come from operators, and should not be throttled.
     pub(crate) fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
 
-    /// When the first paused client may run again, among those with a queued connection and those in `listing`,
-    /// whose lists wait for a slice.
+    /// When the first throttled client may run again, among those with a queued connection and those in `listing`,
+    /// which have a list request waiting to run.
     pub(crate) fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
         self.active_pace()?;
         self.waiting.owners().chain(listing).filter_map(|client| self.pause_end(client)).min()
     }
 
-    /// The sum of the pauses of all clients since the start.
+    /// The total time for which clients have been throttled since startup.
     pub(crate) fn paused(&self) -> Duration {
         self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.paused)
     }

@@ -50,6 +50,7 @@ pub(crate) struct ClientPacer {
 }
 
 impl ClientPacer {
+    /// A pacer that throttles no client yet. `crowding` has the flags by which shards signal CPU contention.
     pub(crate) fn new(crowding: Arc<CrowdingState>, now: Monotonic) -> ClientPacer {
         ClientPacer {
             crowding,
@@ -66,8 +67,8 @@ impl ClientPacer {
         }
     }
 
-    /// Samples the CPU time and the CPU waits of the shard's thread, each only if it is needed. It updates the cost
-    /// of a unit, and signals to the other shards if the thread waits too long.
+    /// Samples the CPU time and the run-queue waits of the shard's thread, each only if needed. Updates the CPU cost
+    /// per work unit, and signals to the other shards if the thread waits too long for a CPU.
     #[inline]
     pub(crate) fn measure(
         &mut self,
@@ -114,7 +115,7 @@ impl ClientPacer {
         self.unit_nanoseconds * 100 / self.percent.unwrap_or(100)
     }
 
-    /// The units that a client may use at a time while greedy clients pause.
+    /// The work units that a client may use at a time while greedy clients are being throttled.
     #[inline]
     pub(crate) fn slice_units(&self) -> u32 {
         (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32

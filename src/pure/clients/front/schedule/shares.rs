@@ -131,6 +131,7 @@ impl ClientShares {
         self.forget_if_gone(client);
     }
 
+    /// Removes a client that has no connection and no request in flight.
     fn forget_if_gone(&mut self, client: ClientKey) {
         let is_gone = |share: &ClientShare| share.connections == 0 && share.in_flight.requests == 0;
         if self.clients.get(client).is_some_and(is_gone) {
@@ -139,7 +140,7 @@ impl ClientShares {
         }
     }
 
-    /// Records a request to the sequencer.
+    /// Counts a request to the sequencer as in flight for its client. A proposal also marks the client as a writer.
     #[inline]
     pub(super) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
         let Some(share) = self.clients.get_mut(client) else { return };
@@ -194,15 +195,16 @@ impl ClientShares {
             })
     }
 
-    /// True if the client may send an urgent request, such as a keepalive. These get more credits, and ignore the
-    /// limits on proposals in flight.
+    /// True if the client may send an urgent request, such as a keepalive, to the sequencer. Urgent requests have a
+    /// higher in-flight limit, and ignore the limits on proposals.
     pub(crate) fn has_space_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
         self.clients
             .get(client)
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
     }
 
-    /// True if the client holds fewer than `for_each_free_one` credits for each one that is still free.
+    /// True if the client has fewer than `for_each_free_one` requests in flight for each one that the shard may still
+    /// send to the sequencer, and likewise for bytes.
     #[inline]
     fn has_credit(&self, share: &ClientShare, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
@@ -210,6 +212,7 @@ impl ClientShares {
             && share.in_flight.bytes < for_each_free_one * free.bytes
     }
 
+    /// Starts a new event loop turn, in which each client's work counts from zero.
     pub(super) fn begin_turn(&mut self) {
         self.turn += 1;
     }

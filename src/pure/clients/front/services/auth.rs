@@ -39,12 +39,14 @@ pub(crate) fn propose_operation<T: Decode + Default>(
     propose(request.admit(RequiredAccess::Propose)?, operation)
 }
 
+/// Proposes an auth operation as a Raft entry, or fails if the entry is too large.
 fn propose(mut admitted: AdmittedRequest<'_, '_>, operation: AuthOperation) -> HandlerResult {
     let entry = admitted.entry_of(LogOperation::Auth(operation));
     admitted.check_size(&entry)?;
     Ok(admitted.propose(entry))
 }
 
+/// Sends the response of an Auth RPC, with `revision` in its header.
 pub(crate) fn respond(to: &mut Responder<'_>, revision: Revision, response: &AuthOutcome) {
     to.respond(&AuthResponse { header: to.header(revision), response });
 }
@@ -110,7 +112,7 @@ fn check_password(mut admitted: AdmittedRequest<'_, '_>, request: AuthenticateRe
     Ok(admitted.start_credential_job(job, state))
 }
 
-/// Resumes a login or a password change whose credential job has finished.
+/// Resumes a login or a new password after a worker thread has checked or hashed the password, or signed the token.
 ///
 /// # Errors
 /// Returns the status that ends the request.

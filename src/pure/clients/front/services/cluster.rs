@@ -16,6 +16,7 @@ use etchd_state::api::responses::{MemberAddResponse, MemberListResponse};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 
+/// Handles MemberAdd: validates the peer URLs, derives a member id, and requests the membership change.
 pub(crate) fn member_add(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberAddRequest { peer_urls, is_learner } = decode_request(request.message)?;
     let peer_urls = checked_urls(&peer_urls)?;
@@ -31,6 +32,7 @@ pub(crate) fn member_remove(request: &mut IncomingRequest<'_>) -> HandlerResult 
     change_members(request, ConfChangeKind::RemoveNode, id, Vec::new())
 }
 
+/// Handles MemberUpdate: validates the member's new peer URLs, and requests the change.
 pub(crate) fn member_update(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let MemberUpdateRequest { id, peer_urls } = decode_request(request.message)?;
     let context = context::encode(&Member { id, peer_urls: checked_urls(&peer_urls)?, ..Member::default() });
@@ -87,7 +89,7 @@ pub(crate) fn member_list(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.respond(&response))
 }
 
-/// The freshness that MemberList requires.
+/// How fresh the state must be for a MemberList request: linearizable only if the request sets that flag.
 pub(crate) fn freshness_of_member_list(message: &Bytes, _: usize) -> ViewFreshness {
     let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
     if is_linearizable { ViewFreshness::Linearizable } else { ViewFreshness::ANY }

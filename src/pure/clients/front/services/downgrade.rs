@@ -57,8 +57,8 @@ fn response(to: &Responder<'_>) -> DowngradeResponse {
     }
 }
 
-/// The storage version in Snapshot responses. It follows the cluster version down to 3.6, the first release that
-/// has one.
+/// The storage version for Snapshot responses: the cluster version if that is at least 3.6, the first release with a
+/// storage version, and otherwise the configured one.
 pub(crate) fn storage_version(to: &Responder<'_>) -> String {
     let cluster = to.view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
     cluster.unwrap_or(to.context.config.storage_version).to_owned()

@@ -18,6 +18,7 @@ pub(crate) fn check(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.respond(&HealthCheckResponse { status: ServingStatus::Serving }))
 }
 
+/// Handles Health.List: reports that the server is `SERVING`.
 pub(crate) fn list(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request

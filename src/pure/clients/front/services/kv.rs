@@ -87,7 +87,8 @@ pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(St
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
-/// The freshness that a range requires. Undecodable requests are rejected by their handlers.
+/// How fresh the state must be for a Range request: linearizable, or at the revision that a serializable one names. An
+/// undecodable request needs none, because its handler rejects it.
 pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> ViewFreshness {
     let of = |serializable, revision| {
         if serializable { ViewFreshness::Revision(revision) } else { ViewFreshness::Linearizable }
@@ -99,7 +100,7 @@ pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> ViewFreshness {
     }
 }
 
-/// The revision that a range reads, checked as in etcd.
+/// The revision that a range reads, or etcd's error if `requested` is compacted or in the future.
 fn resolve_revision(requested: Revision, kv: &KvView) -> Result<Revision, Status> {
     kv.resolve(requested).map_err(unreadable_revision_status)
 }
@@ -132,8 +133,8 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
     read_response(to, call, work)
 }
 
-/// Runs a slice of sending a long response. One that has not begun sends nothing while other long responses of its
-/// connection are ahead of it.
+/// Runs one time slice of sending a long response. Sending does not begin while other long responses of the connection
+/// are ahead of it.
 pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced {
@@ -149,13 +150,13 @@ fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
     respond_with_records(to, body);
 }
 
-/// Sends a response that may have records in files. If they are not resident, a call waits for them.
+/// Sends a response. If some of its records must first be paged in from files, a call waits for them.
 #[inline]
 fn respond_with_records(to: &mut Responder<'_>, body: BodyBuilder) {
     if body.has_unread() { respond_from_files(to, body) } else { to.respond_with_body(body) }
 }
 
-/// Sends as much as it can of a response with records in files, and keeps a call for the rest.
+/// Sends as much of a response as is possible without waiting for its records' files. A call sends the rest.
 #[cold]
 fn respond_from_files(to: &mut Responder<'_>, body: BodyBuilder) {
     let (mut response, mut work) =
@@ -212,13 +213,14 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
     }
 }
 
-/// The capacity for a response with these records.
+/// The buffer size to allocate for encoding a response with these records.
 fn capacity_for(records: &[RecordRef]) -> usize {
     let copied = records.iter().filter(|record| record.is_copied());
     // Each record also needs a few bytes for its field's tag and length.
     SMALL_BYTES + 8 * records.len() + copied.map(RecordRef::kv_len).sum::<usize>()
 }
 
+/// Handles RangeStream: validates and authorizes the range, and starts sending it in chunks.
 pub(crate) fn range_stream(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let range: RangeRequest = decode(request.message).map_err(Status::undecodable_message)?;
     validate::validate_range(&range)?;
@@ -272,6 +274,7 @@ pub(crate) fn put(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
+/// Responds to an applied put. `previous` is the overwritten record, if the client requested `prev_kv`.
 pub(crate) fn respond_to_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
     let header = to.header(revision);
     if previous.is_none() {
@@ -303,8 +306,8 @@ pub(crate) fn respond_to_delete_range(
     respond_with_records(to, body);
 }
 
-/// Runs a read-only transaction locally, and proposes any other. One that writes reserves memory for its response
-/// or, if that has no bound, runs as its connection's only long response.
+/// Handles Txn: runs a read-only transaction locally, and proposes any other. A proposal reserves memory for its
+/// response. If the response size has no bound, it runs as its connection's only long response instead.
 pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, ops_max) = (request.message, request.config().txn_ops_max);
     let txn = decode_txn(message, ops_max)?;
@@ -328,8 +331,8 @@ pub(crate) fn txn(request: &mut IncomingRequest<'_>) -> HandlerResult {
     })
 }
 
-/// The freshness that a read-only transaction requires. Any other one needs none, because it runs when it is
-/// applied, or is rejected.
+/// How fresh the state must be for a read-only transaction. Any other transaction needs no freshness, because it runs
+/// when it is applied, or is rejected.
 pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> ViewFreshness {
     let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
         return ViewFreshness::ANY;
@@ -350,8 +353,8 @@ pub(crate) fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
         .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
 }
 
-/// Approximate bytes that a transaction's ranges and previous values hold while its response is unread.
-/// Returns `None` if one of them may have more than [`WHOLE_RECORDS_MAX`] records.
+/// Estimates the memory that a transaction's ranges and previous values hold until the client reads the response.
+/// `None` if an operation may return more than [`WHOLE_RECORDS_MAX`] records.
 fn response_bytes(txn: &TxnRequest) -> Option<usize> {
     let of_op = |op: &RequestOp| match op {
         RequestOp::Range(range) if range.range_end.is_empty() || range.count_only => {
@@ -419,6 +422,7 @@ fn record_count(response: &TxnResponse) -> usize {
     lists.sum()
 }
 
+/// Encodes a transaction's response in one piece, and sends it.
 fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     let lists = response.responses.iter().map(|response| match response {
         ResponseOp::Range(range) => capacity_for(&range.records),
@@ -429,7 +433,7 @@ fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     respond_with_records(to, body);
 }
 
-/// Proposes a compaction. With `physical`, the response waits until the cleaner has finished.
+/// Proposes a compaction. With `physical`, the response waits until the compacted history has been cleaned up.
 pub(crate) fn compact(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
     let mut admitted = request.admit(RequiredAccess::Propose)?;

@@ -24,6 +24,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 /// The approximate size in bytes of a pending keepalive response.
 const KEEPALIVE_RESPONSE_BYTES: usize = 64;
 
+/// Handles LeaseGrant by proposing the lease.
 pub(crate) fn grant(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let LeaseGrantRequest { ttl, id, .. } = decode_request(request.message)?;
     let grant = grant_entry(request, ttl, id);
@@ -53,6 +54,7 @@ pub(crate) fn respond_to_grant(to: &mut Responder<'_>, revision: Revision, id: L
     to.respond(&LeaseGrantResponse { header: to.header(revision), id, ttl });
 }
 
+/// Handles LeaseRevoke by proposing the revocation.
 pub(crate) fn revoke(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let (message, revoke): (_, LeaseRevokeRequest) = (request.message, decode_request(request.message)?);
     let mut admitted = request.admit(RequiredAccess::Propose)?;
@@ -102,8 +104,8 @@ pub(crate) fn respond_with_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
     to.respond(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
 }
 
-/// Begins a stream of keepalives. It authenticates once, because some clients would open the next stream with
-/// the same expired token, and lose their leases.
+/// Creates the call of a LeaseKeepAlive stream. The stream authenticates only once: if token expiry ended it, some
+/// clients would open the next stream with the same token, and lose their leases.
 pub(crate) fn open_keepalives(request: &mut IncomingRequest<'_>) -> SlabKey {
     let user = request.logged_in_user().map(Arc::new);
     let meta = std::mem::take(&mut request.meta);

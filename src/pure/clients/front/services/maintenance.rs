@@ -210,6 +210,7 @@ pub(crate) fn read_snapshot(
     SliceOutcome::More
 }
 
+/// Sends one Snapshot response without copying `blob`. `remaining_bytes` of the database file follow it.
 fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_bytes: u64) {
     let (before, after) = SnapshotResponse { remaining_bytes, blob: &blob, version }.around_blob();
     to.context.recorder.note_response(&to.origin, 1, before.len() + blob.len() + after.len());

@@ -53,7 +53,7 @@ pub(crate) enum RpcHandler {
     ),
 }
 
-/// The table of handlers.
+/// The function that handles an RPC.
 pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
     use RpcHandler::{Call, Read, Stream};
     match rpc {
@@ -184,6 +184,7 @@ pub(crate) fn respond(to: &mut Responder<'_>, state: &mut CallState, reply: Sequ
     }
 }
 
+/// Responds to a proposal with the result of applying its Raft entry.
 fn respond_with_outcome(to: &mut Responder<'_>, outcome: ApplyOutcome) {
     #[cfg(any(test, feature = "testing"))]
     // Tests inject a NOSPACE error for an entry that was in fact applied.
@@ -212,7 +213,7 @@ fn respond_with_outcome(to: &mut Responder<'_>, outcome: ApplyOutcome) {
     }
 }
 
-/// Runs a slice of a read. The last slice completes the call.
+/// Runs one time slice of a long read, by dispatching on the call's state. The last slice completes the call.
 pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let slice = match &mut call.state {
         CallState::Range { .. } => kv::read_range(to, call, work),
@@ -250,7 +251,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     slice.or_fetch(work)
 }
 
-/// Continues a contender or an observer whose search is complete.
+/// Continues a Lock, Campaign or Observe call whose search among the lock's or election's keys is complete.
 pub(crate) fn resume(to: &mut Responder<'_>, state: CallState) {
     match state {
         CallState::Contender(call) => steps::resume(to, call),

@@ -10,6 +10,8 @@ use etchd_state::api::requests::EmptyRequest;
 use etchd_state::api::responses::BodyBuilder;
 use etchd_state::shadow::ShadowReport;
 
+/// Responds with what `etchd migrate` checks: the result of this member's comparison with etcd, the key count, the auth
+/// revision, a digest of the leases, the cluster version and the members.
 pub(crate) fn report(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;

@@ -53,6 +53,7 @@ fn member_health(view: &View) -> MemberState {
     }
 }
 
+/// The cluster's members, in the format of Usage and Shadow responses.
 pub(super) fn members(view: &View) -> Vec<ListedMember> {
     let listed = view.members.iter().map(|member| ListedMember {
         id: member.id,
@@ -72,7 +73,7 @@ pub(crate) fn size(request: &mut IncomingRequest<'_>) -> HandlerResult {
     Ok(admitted.read(CallState::Size(Box::new(walk))))
 }
 
-/// Runs a slice of Size.
+/// Runs one time slice of adding up the stored size by prefix, and responds after the last one.
 pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut WorkBudget) -> SliceOutcome {
     let SliceStep::Done(response) = walk.step(&to.view.kv, work) else { return SliceOutcome::More };
     respond(to, &response);
@@ -83,6 +84,7 @@ fn decode<M: Message + Default>(message: &[u8]) -> Result<M, Status> {
     M::decode(message).map_err(|error| invalid(&error.to_string()))
 }
 
+/// An `InvalidArgument` status with this reason.
 fn invalid(why: &str) -> Status {
     Status::with(Code::InvalidArgument, format!("etchd: {why}"))
 }

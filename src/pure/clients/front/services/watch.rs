@@ -21,7 +21,7 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 /// stream then holds few copies, and an active one still has messages queued while others are being sent.
 pub(crate) const REFILL_PARTS: usize = 8;
 
-/// Begins a stream of watches.
+/// Creates the call and the hub stream for a new Watch RPC, and returns the call's key.
 pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
     let meta = std::mem::take(&mut request.meta);
     let to = request.without_admission();
@@ -66,7 +66,8 @@ pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -
     Ok(())
 }
 
-/// Notifies the hub of a read, if the connection has recently requested progress.
+/// Notifies the watch hub of a Range on a connection that has recently requested watch progress. Its client probably
+/// waits for its watch to reach the revision that it has read, so it gets an early progress notification.
 #[inline]
 pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     if let Some(stream) = scope.connection.progress_requester
@@ -76,6 +77,7 @@ pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     }
 }
 
+/// The watch hub's stream for `call`, or `None` if that is not an open Watch call.
 fn hub_stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey> {
     match scope.context.calls.get(call) {
         Some(Call { state: CallState::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
@@ -125,7 +127,7 @@ fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), Stri
     admitted.map_err(|status| status.message.into_owned())
 }
 
-/// Sends the messages of a watch stream, and then holds back its requests while responses to them are unsent.
+/// Sends a watch stream's queued messages. While too many remain unsent, it also stops handling the stream's requests.
 /// Events have their own limit.
 pub(crate) fn deliver_with_backpressure(scope: &mut ConnectionScope<'_>, call: SlabKey) {
     let has_space = deliver(scope, call);
