@@ -265,7 +265,8 @@ pub enum FileJob {
 }
 
 impl FileJob {
-    /// The bytes by which the WAL may grow before this job must run at full speed.
+    /// The bytes by which the WAL may grow before this job must run unthrottled: 0 for at once, `u64::MAX` for
+    /// never.
     pub fn urgent_after(&self) -> u64 {
         match self {
             FileJob::MakeLogSegment { urgent_after, .. } => *urgent_after,

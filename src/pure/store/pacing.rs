@@ -56,7 +56,7 @@ impl BackgroundPace {
 }
 
 impl WritePacing {
-    /// Records a WAL write that has just become durable. It updates the baseline, and a slow one throttles
+    /// Records a WAL write that has just become durable, and updates the baseline latency. A slow write throttles
     /// background work for a period.
     pub fn note_wal_write(&mut self, bytes: usize, took: Duration, now: Monotonic) {
         self.wal_bytes += bytes as u64;

@@ -317,7 +317,8 @@ impl<'a> EtcdImport<'a> {
         &self.consumed
     }
 
-    /// The next record of the source. After the last one follows the marker record of a revision bump, if any.
+    /// The next record of the source database. If the revision is to be raised, a record that marks the new
+    /// revision comes last.
     fn next_pair(&mut self) -> Result<Option<DecodedPair<'a>>, ImportError> {
         if self.next.is_some() {
             return Ok(self.next.take());
@@ -397,6 +398,7 @@ fn check_cluster(membership: &EtcdMembership, own: MemberId) -> Result<(), Impor
     }
 }
 
+/// Converts a decoded etcd record to the form that the store imports. `message` is its encoded `KeyValue`.
 fn foreign_record<'a>(record: &KeyRecord<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
     let (create, version, lease, value) = match record.change {
         ChangeKind::Put { create, version, value, lease } => (create, version, lease, value),

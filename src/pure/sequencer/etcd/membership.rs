@@ -30,8 +30,8 @@ impl EtcdMembership {
         (result != Err(MembershipError::Unreadable)).then_some(())
     }
 
-    /// Makes the list match Raft's configuration on who is a member and who votes. A member that only Raft knows
-    /// gets no name and no URL.
+    /// Corrects the member list to match Raft's configuration on who is a member and who votes. A member that only
+    /// Raft knows gets no name and no URL.
     pub fn correct(&mut self, conf_state: &ConfState) {
         let corrected = |id: &MemberId| {
             let listed = self.members.iter().find(|member| member.id == id.0).cloned().unwrap_or_default();
@@ -42,8 +42,8 @@ impl EtcdMembership {
         self.removed.retain(|id| !conf_state.contains(MemberId(*id)));
     }
 
-    /// Applies `change` to `conf_state`, unless etcd rejected it. This list must already reflect the change,
-    /// because that is how a rejection is detected.
+    /// Returns `conf_state` with `change` applied, unless etcd rejected the change. Call it after `apply`, because
+    /// a rejection is detected by comparing the change with the member list.
     pub fn replay(&self, mut conf_state: ConfState, change: &ConfChange) -> ConfState {
         let id = change.member;
         let is_listed = self.members.iter().any(|member| member.id == id.0);

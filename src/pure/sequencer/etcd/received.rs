@@ -131,7 +131,7 @@ impl DatabaseReceiver {
         self.outcome = None;
     }
 
-    /// The next job, unless one is in flight.
+    /// Takes the next queued job and marks it as in flight. `None` if there is none, or another is still in flight.
     #[inline]
     pub fn poll_job(&mut self) -> Option<ReceiveJob> {
         if self.is_waiting {
@@ -182,7 +182,7 @@ pub struct InstallMark {
 }
 
 impl fmt::Display for InstallMark {
-    /// `schema/disk/directory.md` has the format.
+    /// Writes the text of the marker file, in the format of `schema/disk/directory.md`.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let wal::WalIdentity { cluster_id, member_id } = self.identity;
         formatter.write_str(if self.keeps_wal { KEEP_WAL } else { "" })?;
@@ -224,12 +224,12 @@ impl InstallMark {
         Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message, keeps_wal })
     }
 
-    /// The hard state with which the member continues after the snapshot's last entry.
+    /// The Raft hard state with which the member continues, given the term and index of the snapshot's last entry.
     pub fn hard_state(&self, (term, index): (Term, LogIndex)) -> HardState {
         HardState { term: self.term.max(term), vote: self.vote, commit: index }
     }
 
-    /// The position of the snapshot according to its message.
+    /// The term and index of the snapshot's last entry. `None` if the marker lacks the snapshot message.
     pub fn position(&self) -> Option<(Term, LogIndex)> {
         self.message.as_ref().map(|message| (message.metadata.term, message.metadata.index))
     }
@@ -278,13 +278,13 @@ pub trait StateReplacer {
     /// Why a call failed.
     type Error;
 
-    /// Reads the marker; `None` if no accepted snapshot is waiting to be installed.
+    /// Reads the marker file of an accepted snapshot; `None` if no such snapshot is waiting to be installed.
     fn mark(&self) -> Result<Option<InstallMark>, Self::Error>;
 
     /// Writes the marker atomically and durably.
     fn write_mark(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
-    /// Makes the marker durable. The process may have been killed just before it did that.
+    /// Fsyncs an existing marker file, because the process that wrote it may have been killed before its fsync.
     fn sync_mark(&self) -> Result<(), Self::Error>;
 
     /// Replaces the WAL with an empty one that follows `position`, with the marker's term and vote.
@@ -294,8 +294,8 @@ pub trait StateReplacer {
         position: (Term, LogIndex),
     ) -> Result<wal::WalWriter, Self::Error>;
 
-    /// Converts the database to a checkpoint next to the member's own, then removes the database. Does nothing if
-    /// it is already gone. Deletes the old records first if their disk space is needed.
+    /// Converts the received database to a checkpoint next to the member's own, then removes the database. Does
+    /// nothing if the database is already gone. Deletes the old records first if their disk space is needed.
     fn convert(&self, mark: &InstallMark) -> Result<(), Self::Error>;
 
     /// The term and index of the converted checkpoint; `None` if it has already replaced the member's own.

@@ -158,7 +158,7 @@ impl RollbackData {
         }
     }
 
-    /// The name and contents of the Raft snapshot, from which etcd 3.5 reads the members.
+    /// The file name and contents of the Raft snapshot (`.snap`) file, from which etcd 3.5 reads the members.
     pub fn snap(&self) -> (String, Vec<u8>) {
         let (view, meta) = (&self.view, self.snapshot_meta());
         let version = view.cluster_version.as_deref().unwrap_or_default();

@@ -28,8 +28,8 @@ pub fn database_at(index: u64) -> Vec<u8> {
     database(|bucket| if bucket == "meta" { vec![position.clone()] } else { Vec::new() }, &["key", "meta"])
 }
 
-/// A database whose records fill some segments, with values made of the byte `value`. Every third transaction also
-/// deletes a key.
+/// A database large enough to fill several segments, with values made of the byte `value`. Every third transaction
+/// also deletes a key.
 pub fn long_database(value: u8) -> Vec<u8> {
     let message = |key: &[u8], numbers: [i64; 3], bytes: usize| {
         let mut message = Vec::new();

@@ -40,8 +40,8 @@ impl EtcdSource<'_> {
 
     /// Estimates the memory of the keys and the unapplied entries, plus the records unless they `stay_in_files`.
     /// The database size is no guide, because most of its pages may be free, so this reads all records up to the
-    /// first corrupt one, which an import then reports. For one key in `rarity` the version list is sized exactly,
-    /// and that sample corrects the estimate.
+    /// first corrupt one, which an import then reports. One key in `rarity` is sampled: its version list is sized
+    /// exactly, to correct the estimate.
     fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();

@@ -26,7 +26,7 @@ pub struct RaftSnapshot {
 }
 
 impl RaftSnapshot {
-    /// Decodes a file, and also returns the JSON of its v2 store; `None` if it is corrupt.
+    /// Decodes a `.snap` file, and also returns the JSON of its v2 store; `None` if the file is corrupt.
     pub(super) fn decode(file: &[u8]) -> Option<(RaftSnapshot, &[u8])> {
         let (mut sum, mut data): (u64, &[u8]) = (0, &[]);
         let mut reader = FieldReader::new(file);
@@ -66,7 +66,7 @@ impl RaftSnapshot {
     }
 }
 
-/// Encodes a file. `store` comes from [`encode_store`].
+/// Encodes a `.snap` file. `store` is the JSON of the v2 store, from [`encode_store`].
 pub(super) fn encode(meta: &SnapshotMeta, store: &[u8]) -> Vec<u8> {
     let (mut data, mut file) = (Vec::new(), Vec::new());
     encode_snapshot(meta, store, &mut data);
@@ -92,9 +92,11 @@ fn decode_metadata(message: &[u8]) -> Option<SnapshotMetadata> {
 /// Encodes the members in the format of etcd's v2 store, which releases before 3.8 need in a snapshot. This is the
 /// smallest form that they accept.
 pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u8> {
+    /// A key node of the v2 store.
     fn leaf(path: String, value: &str) -> Json {
         json!({ "Path": path, "Value": value })
     }
+    /// A directory node of the v2 store.
     fn directory(path: &str, children: serde_json::Map<String, Json>) -> Json {
         json!({ "Path": path, "Children": children })
     }

@@ -178,8 +178,8 @@ impl SnapshotParts {
     }
 
     /// Generates the next part, and returns it with the number of bytes that follow it. After the last part it
-    /// returns an empty one. `None` means that the work budget ran out first. `note` is called with all bytes of
-    /// the file, once and in order.
+    /// returns an empty one. `None` means that the work budget ran out first. The callback sees every byte of the
+    /// file, once and in order.
     pub fn step(
         &mut self,
         view: &KvView,
@@ -228,6 +228,7 @@ enum NextPair {
     End,
 }
 
+/// The key of `record` in etcd's `key` bucket.
 #[inline]
 fn key_of(record: &RecordRef) -> RevisionKey {
     RevisionKey::new(record.main(), record.sub(), record.is_tombstone())
@@ -294,7 +295,8 @@ impl SnapshotPairs {
         SnapshotPairs { tables, leases: view.leases.clone(), records, bucket: 0, small: None, next_lease: 1 }
     }
 
-    /// The next pair or end of a bucket. Only the key space can return `More`, when the slice is over.
+    /// The next key-value pair, or the end of a bucket or of the file. Returns `More` if the work budget runs out
+    /// in the `key` bucket.
     fn next(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<NextPair> {
         let Some(name) = BUCKETS.get(self.bucket) else { return SliceStep::Done(NextPair::End) };
         let pair = match *name {
@@ -320,14 +322,15 @@ impl SnapshotPairs {
         })
     }
 
+    /// Moves on to the next bucket, and returns the end marker of the finished bucket `name`.
     fn end_bucket(&mut self, name: &'static str) -> NextPair {
         self.bucket += 1;
         self.small = None;
         NextPair::EndOfBucket(name)
     }
 
-    /// Finds the next lease. Leases are ordered by their ids as unsigned numbers, so negative ids
-    /// come last.
+    /// Encodes the next lease as a key-value pair; `None` after the last. Leases are ordered by their ids as
+    /// unsigned numbers, so negative ids come last.
     fn next_lease(&mut self) -> Option<TablePair> {
         if self.next_lease == 0 {
             return None;

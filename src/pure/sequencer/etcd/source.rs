@@ -279,8 +279,8 @@ impl<'a> EtcdSource<'a> {
         Some(conf_state).filter(|conf_state| !conf_state.voters.is_empty())
     }
 
-    /// Applies an entry to `membership` if it changes the members or the cluster version. If it `is_new`, that is,
-    /// not in the database yet, it is also added to `entries`, with a payload only if it changes other state.
+    /// Applies an entry to `membership` if it changes the members or the cluster version. An entry that the
+    /// database lacks (`is_new`) is also added to `entries`, with a payload only if it changes other state.
     fn replay_entry(
         &mut self,
         entry: Entry,

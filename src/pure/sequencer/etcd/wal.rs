@@ -263,7 +263,8 @@ impl EtcdWal {
         self.written.last().map_or(snapshot, |last| last.index.max(snapshot))
     }
 
-    /// The entries after a snapshot that have not been overwritten. Those beyond `hard_state.commit` still may be.
+    /// The entries after index `snapshot`, without those that later entries have overwritten. Entries beyond
+    /// `hard_state.commit` are included, although they may be uncommitted.
     ///
     /// # Errors
     /// An entry is missing.

@@ -69,6 +69,7 @@ struct RunningEntry {
 }
 
 impl ApplyProgress {
+    /// Starts with all entries up to index `applied` already applied.
     pub(super) fn new(applied: LogIndex) -> ApplyProgress {
         ApplyProgress {
             prefetched: applied,
@@ -87,12 +88,12 @@ impl ApplyProgress {
         self.running.is_some()
     }
 
-    /// True if a slice would find work.
+    /// True if an entry is half applied or committed, and applying is not paused.
     pub(super) fn has_work(&self, core: &SharedNodeState) -> bool {
         (self.is_running() || !core.committed.is_empty()) && self.may_continue()
     }
 
-    /// False while records are being fetched from disk for the next entry, or a test has suspended applying.
+    /// False while records are being read from disk for the next entry, or a test has suspended applying.
     pub(super) fn may_continue(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_held {
@@ -107,7 +108,7 @@ impl ApplyProgress {
     }
 
     /// Applies committed entries until there is a step for the node to handle. Returns `None` if the work budget is
-    /// spent, no entry is left, or the next one has to wait for memory or for a fetch.
+    /// spent, no entry is left, or the next entry has to wait for memory or for a disk read.
     pub(super) fn next(
         &mut self,
         core: &mut SharedNodeState,
@@ -203,7 +204,8 @@ impl ApplyProgress {
         Some(self.apply_other(core, entry, request, work))
     }
 
-    /// Continues the entry that is half applied. Returns `Applied` once it has ended.
+    /// Continues the half-applied entry. Returns `Applied` once it has ended, and `None` if it needs more work
+    /// budget.
     fn step(
         &mut self,
         core: &mut SharedNodeState,
@@ -265,8 +267,8 @@ impl ApplyProgress {
         ApplyStep::Applied { index, id, outcome }
     }
 
-    /// Begins an operation that may take several slices. Returns `Applied` if it has finished at once, and `None`
-    /// if `step` has to continue it.
+    /// Begins an operation that may exceed one work budget. Returns `Applied` if it has finished at once, and
+    /// `None` if `step` has to continue it.
     fn begin(
         &mut self,
         core: &mut SharedNodeState,

@@ -33,12 +33,12 @@ pub struct ApplyTimes {
 }
 
 impl ApplyTimes {
-    /// Counts an entry. `took` is zero if it ended within the turn in which it began.
+    /// Records how long an entry took to apply. `took` is zero if that needed only one event loop iteration.
     pub(super) fn add(&mut self, operation: &'static str, outcome: &ApplyOutcome, took: Duration) {
         self.add_many(operation, !matches!(outcome, ApplyOutcome::Failed(_)), took, 1);
     }
 
-    /// Counts a put. Successful ones are batched, and appear only after [`ApplyTimes::end_slice`].
+    /// Records an applied put. Successful ones are batched, and appear only after [`ApplyTimes::end_slice`].
     #[inline]
     pub(super) fn add_put(&mut self, outcome: &ApplyOutcome) {
         match outcome {
@@ -55,6 +55,7 @@ impl ApplyTimes {
         }
     }
 
+    /// Records that `entries` entries each took `took` to apply, or `short_apply` if that is longer.
     fn add_many(&mut self, operation: &'static str, success: bool, took: Duration, entries: u64) {
         self.count += entries;
         let is_same = |kind: &ApplyStats| kind.operation == operation && kind.success == success;
@@ -66,13 +67,13 @@ impl ApplyTimes {
         self.kinds[place].seconds.observe_many(took.max(self.short_apply).as_secs_f64(), entries);
     }
 
-    /// Sets the duration assumed for entries that finish within a turn. Reading the clock for each entry would
-    /// cost more than applying most of them, so the event loop samples a turn occasionally.
+    /// Sets the duration assumed for entries that are applied within one event loop iteration. Reading the clock
+    /// for each entry would cost more than applying most of them, so the loop only times an occasional iteration.
     pub(super) fn set_short_apply(&mut self, time: Duration) {
         self.short_apply = time;
     }
 
-    /// The durations for each operation.
+    /// The duration histograms, one for each operation and outcome (success or failure).
     pub fn kinds(&self) -> &[ApplyStats] {
         &self.kinds
     }

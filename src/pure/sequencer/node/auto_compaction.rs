@@ -41,7 +41,8 @@ impl AutoCompactor {
         AutoCompactor::new(AutoCompaction::Off, 0, Monotonic(0))
     }
 
-    /// Starts with `revision` as the only sample, because the times of older revisions are not known.
+    /// Starts with `revision` as the only sample, because the times of older revisions are not known. `kept` says
+    /// how much history to retain.
     fn new(kept: AutoCompaction, revision: Revision, now: Monotonic) -> AutoCompactor {
         let mut compactor = AutoCompactor {
             kept,
@@ -66,7 +67,7 @@ impl AutoCompactor {
         );
     }
 
-    /// The time between two checks.
+    /// The time between two checks for a due compaction.
     fn interval(&self) -> Duration {
         match self.kept {
             AutoCompaction::Off | AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,
@@ -86,9 +87,9 @@ impl AutoCompactor {
         }
     }
 
-    /// If a check is due, samples `revision`, schedules the next check, and returns the revision to compact to.
-    /// `None` if there is none or `leads` is false. Later checks retry until [`AutoCompactor::succeeded`] is
-    /// called.
+    /// If a check is due, samples the current `revision`, schedules the next check, and returns the revision to
+    /// compact to. `None` if no compaction is due or `leads` is false. Later checks retry until
+    /// [`AutoCompactor::succeeded`] is called.
     fn poll(&mut self, revision: Revision, leads: bool, now: Monotonic) -> Option<Revision> {
         if self.next_timeout().is_none_or(|next| next > now) {
             return None;
@@ -113,6 +114,7 @@ impl AutoCompactor {
         self.succeeded_at = now;
     }
 
+    /// The time of the next check; `None` if automatic compaction is off.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         (self.kept != AutoCompaction::Off).then_some(self.next)
     }

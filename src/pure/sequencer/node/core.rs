@@ -113,8 +113,8 @@ impl SharedNodeState {
             || self.bugs().serves_during_repair && self.repair.is_some()
     }
 
-    /// Raft's state of a repair from the peers. `None` without a repair, or once the durable log has caught up to
-    /// the repair's `VoteFloor`.
+    /// Raft's state while this member replaces its corrupt data with its peers'. `None` without such a repair, or
+    /// once the durable log has caught up to the repair's `VoteFloor`.
     pub fn repair(&self) -> Option<&RepairState> {
         self.raft.repair()
     }
@@ -189,7 +189,8 @@ impl SharedNodeState {
         self.applier.removed_members().ids.iter().copied().map(MemberId).collect()
     }
 
-    /// Changes settings. Returns true if the auto-compaction setting changed, so the compactor must restart.
+    /// Applies an operator's change of the runtime settings, and logs it. Returns true if the auto-compaction
+    /// setting changed, so the compactor must restart.
     pub(super) fn change_settings(&mut self, (change, by): (SettingsChange, Operator)) -> bool {
         let before = self.config.settings;
         let settings = before.changed(change);
@@ -228,6 +229,7 @@ impl SharedNodeState {
         &self.bugs
     }
 
+    /// No bugs. A constant lets the compiler remove the injected bugs from a release.
     #[cfg(not(any(test, feature = "testing")))]
     pub(super) const fn bugs(&self) -> &'static InjectedBugs {
         &InjectedBugs::NONE
@@ -277,7 +279,8 @@ impl SharedNodeState {
         Monotonic(at.0.saturating_add_signed(-self.bugs().wall_ahead))
     }
 
-    /// Reports what the entry `index` has changed, unless it was already in the log when the process started.
+    /// Logs `effect`, a change made by the entry at `index`, unless that entry was already in the log when the
+    /// process started.
     pub(super) fn report_effect(&mut self, index: LogIndex, effect: NodeReport) {
         if index > self.reported_to {
             self.report(effect);
@@ -289,21 +292,24 @@ impl SharedNodeState {
         self.replies.push(FromSequencer::new(ticket, reply));
     }
 
+    /// Queues an error reply for the client request that `ticket` identifies.
     pub(super) fn reject(&mut self, ticket: Ticket, rejection: RequestRejection) {
         self.reply(ticket, SequencerReply::Rejected(rejection));
     }
 
+    /// Queues a message for the operator's log.
     pub(super) fn report(&mut self, report: NodeReport) {
         self.effects.push_back(NodeEffect::Report(report));
     }
 
+    /// Queues a file job for a background thread. `token` comes back with its result.
     pub(super) fn start_job(&mut self, token: JobToken, job: FileJob) {
         self.file_jobs += 1;
         self.effects.push_back(NodeEffect::File(token, job));
     }
 
     /// If `work` has stopped at records that must be read from disk, starts that read and sets `wait` to track it.
-    /// The operation gets no further slice until `wait` is over.
+    /// The caller must not continue the operation until `wait` is over.
     #[inline]
     pub(super) fn fetch(&mut self, work: &mut WorkBudget, wait: &mut FetchWait) {
         if let Some(fetch) = work.take_fetch() {
@@ -353,7 +359,8 @@ impl SharedNodeState {
         (self.raft.log_bytes() + if self.raft.is_alone() { committed.sum() } else { 0 }) as u64
     }
 
-    /// Proposes an operation of the member itself.
+    /// Queues a Raft proposal of the member's own, not a client's. `waiter` is notified when it is applied or
+    /// abandoned.
     pub(super) fn propose(&mut self, operation: LogOperation, waiter: Option<RequestWaiter>) {
         let (id, payload) = self.encode(operation);
         self.requests.push(id, payload);
@@ -362,9 +369,9 @@ impl SharedNodeState {
         }
     }
 
-    /// Encodes an operation that the member itself proposes, and returns its request id and log payload. It runs as
-    /// root, who may do anything. That user exists whenever authentication is enabled, even if it is enabled just
-    /// before the entry is applied.
+    /// Encodes an operation that the member itself proposes, and returns its request id and log payload. The
+    /// operation runs as root, who may do anything. That user exists whenever authentication is enabled, even if it
+    /// is enabled just before the entry is applied.
     pub(super) fn encode(&mut self, operation: LogOperation) -> (u64, Bytes) {
         let id = self.requests.next_id();
         let (username, auth_revision) = (ROOT.to_owned(), self.applier.auth().revision());
@@ -372,7 +379,7 @@ impl SharedNodeState {
         (id, log_payload::encode(&request).into())
     }
 
-    /// The time of the last turn.
+    /// The time that the event loop passed with its latest call.
     pub fn now(&self) -> Monotonic {
         self.now
     }

@@ -65,6 +65,7 @@ struct RunningComparison {
 type PeerHash = (Revision, HistoryHash);
 
 impl RunningComparison {
+    /// This member's hash. Panics if it has not been computed yet.
     fn own_hash(&self) -> HistoryHash {
         self.own.expect("the others are asked with it")
     }
@@ -78,6 +79,7 @@ impl RunningComparison {
     }
 }
 
+/// True if both hashes have the same compact revision. Otherwise they may differ even for equal data.
 fn is_comparable(own: &HistoryHash, theirs: &HistoryHash) -> bool {
     own.compact_revision == theirs.compact_revision
 }
@@ -88,6 +90,7 @@ fn has_others(core: &SharedNodeState) -> bool {
 }
 
 impl CorruptionChecker {
+    /// When the next comparison is due; `None` while one is running or none is scheduled.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let next = [self.present_at, self.compactions_at, self.alarm_at.map(|(at, _)| at)]
             .into_iter()
@@ -171,11 +174,12 @@ impl CorruptionChecker {
         }
     }
 
+    /// The comparison in progress. Panics if there is none.
     fn running(&mut self) -> &mut RunningComparison {
         self.running.as_mut().expect("only a comparison asks for this")
     }
 
-    /// Compares the newest compaction that is left, or ends the comparison if there is none.
+    /// Compares the hashes of the newest compaction not yet compared, or ends the comparison if there is none.
     fn compare_next(&mut self, core: &mut SharedNodeState) {
         match self.running().earlier.pop() {
             Some(own) => self.compare(core, own),
@@ -197,7 +201,8 @@ impl CorruptionChecker {
         }
     }
 
-    /// Handles a member's response; `None` if the query failed. The last response leads to the evaluation.
+    /// Records a member's response to the HashKV query; `None` if the query failed. After the last response, the
+    /// comparison is evaluated.
     pub(super) fn handle_hash(
         &mut self,
         core: &mut SharedNodeState,
@@ -314,6 +319,7 @@ impl CorruptionChecker {
         self.end(core);
     }
 
+    /// Ends the running comparison, and logs how many members returned a hash.
     fn end(&mut self, core: &mut SharedNodeState) {
         let RunningComparison { what, count, responses, .. } =
             self.running.take().expect("it has not ended before");
@@ -355,6 +361,7 @@ fn is_outvoted(core: &SharedNodeState, running: &RunningComparison) -> bool {
     core.policy.self_repair && !is_mixed && has_majority
 }
 
+/// Proposes to deactivate every CORRUPT alarm.
 fn clear_alarms(core: &mut SharedNodeState) {
     for alarm in core.applier.alarms().list(kind::CORRUPT) {
         core.report(NodeReport::ClearingCorruptAlarm);
@@ -364,6 +371,7 @@ fn clear_alarms(core: &mut SharedNodeState) {
     }
 }
 
+/// Proposes a CORRUPT alarm for this member id.
 fn raise_alarm(core: &mut SharedNodeState, member_id: u64) {
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::CORRUPT };
     core.propose(LogOperation::Alarm(alarm), None);

@@ -37,8 +37,8 @@ impl DataAge {
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
-    /// Requests a ReadIndex through `read_index` if one is due, and checks the age against the limit. Reports when
-    /// the data becomes too stale or fresh again.
+    /// Requests a ReadIndex through `read_index` if one is due, and checks the data's age against the limit.
+    /// Reports when the data becomes too stale or fresh again. With `None`, only checks the age.
     pub(crate) fn turn(&mut self, core: &mut SharedNodeState, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);

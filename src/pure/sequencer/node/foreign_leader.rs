@@ -43,12 +43,14 @@ impl ForeignLeader {
         self.silence.is_some()
     }
 
+    /// While this member rejects clients, the time at which it next counts an election timeout of the other
+    /// leader's silence.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.silence.as_ref().map(|silence| silence.next_tick)
     }
 
-    /// Handles a message that Raft has ignored as the sole voter. It is counted and logged at intervals. One from
-    /// a leader makes this member superseded, unless it was restored or forced to continue.
+    /// Counts and periodically logs a message that Raft has ignored as the sole voter. If the sender is a leader,
+    /// this member starts rejecting clients, unless it was restored or forced to continue.
     pub(super) fn handle_ignored_message(
         &mut self,
         core: &mut SharedNodeState,

@@ -51,8 +51,9 @@ pub(super) enum HashRequester {
 pub(super) type HashResult = Result<HistoryHash, OutOfReach>;
 
 impl KeySpaceHasher {
-    /// True if a compaction should be hashed. No member requests the hashes of replayed ones. A hash reads all
-    /// records, so with records in files it is computed only if members or a shadow compare such hashes.
+    /// True if a compaction should be hashed. Replayed compactions are not, because no member requests their
+    /// hashes. Hashing reads all records, so if some are only on disk, it is done only if a corruption check or
+    /// `--shadow` compares these hashes.
     pub(super) fn should_hash_compaction(core: &SharedNodeState) -> bool {
         let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
         core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
@@ -89,15 +90,16 @@ impl KeySpaceHasher {
         self.taking.is_some() || !self.requested.is_empty()
     }
 
-    /// True if cleaning must wait: a hash is being computed, or one is queued and it is not the cleaner's turn.
+    /// True if the removal of compacted history must wait: a hash is being computed, or one is queued and the
+    /// cleaner has had a pass since the last.
     pub(super) fn blocks_cleaner(&self) -> bool {
         self.taking.is_some()
             || self.walk.is_some()
             || !self.requested.is_empty() && !self.lets_cleaner_go_first
     }
 
-    /// Continues for a slice. The hash of a compaction goes first, and is only stored. Returns a requested hash
-    /// when it is complete.
+    /// Hashes until `work` is spent. The hash of a compaction goes first, and is only stored. Returns a requested
+    /// hash with its requester when it is complete.
     pub(super) fn step(
         &mut self,
         store: &mut Store,

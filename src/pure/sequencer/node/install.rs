@@ -60,7 +60,7 @@ impl InstallProgress {
         core.is_view_outdated = true;
     }
 
-    /// The store's generation and the progress of the install, for views.
+    /// How many times the store has been replaced, and the phase of the current install. Views show both.
     pub(super) fn generation_and_phase(&self) -> (u32, InstallPhase) {
         let install = match self.stage {
             None => InstallPhase::None,
@@ -75,11 +75,13 @@ impl InstallProgress {
         matches!(self.stage, Some(InstallStage::Draining(_)))
     }
 
+    /// When to check again whether a replaced state can be or has been freed; `None` if nothing waits for that.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let polls = self.is_freeing() || matches!(self.stage, Some(InstallStage::Releasing(_)));
         polls.then(|| core.now + POLL_INTERVAL)
     }
 
+    /// True until every replaced state has been freed.
     fn is_freeing(&self) -> bool {
         !self.replaced.is_empty() || self.freeing.is_some()
     }
@@ -193,7 +195,7 @@ impl InstallProgress {
         }
     }
 
-    /// The replaced states that are still in memory.
+    /// The number of replaced states that have not yet been passed to the background thread to be freed.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn replaced(&self) -> usize {
         self.replaced.len()

@@ -72,6 +72,7 @@ struct LeaderServices<'a> {
 }
 
 impl LeaderQueries {
+    /// The earliest time at which a query times out or must be sent to the leader.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let waiting = self.waiting.iter().map(|waiting| waiting.until.min(waiting.send_at));
         waiting.chain(self.requested.values().take(1).map(|requested| requested.until)).min()
@@ -183,7 +184,8 @@ impl LeaderQueries {
         leader.listing.is_spent()
     }
 
-    /// Passes the leader's response on to the client. A failed query is retried, unless its client has gone.
+    /// Passes the leader's response to the query with this `number` on to the client. A failed query is retried,
+    /// unless its client has gone.
     pub(super) fn handle_response(
         &mut self,
         core: &mut SharedNodeState,

@@ -55,6 +55,7 @@ struct TransferAttempts {
 }
 
 impl LeaderTransfer {
+    /// The deadline of the oldest pending MoveLeader call.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.calls.first().map(|call| call.until)
     }
@@ -108,8 +109,8 @@ impl LeaderTransfer {
         voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
     }
 
-    /// Transfers leadership if the disk is stuck, if memory `is_exhausted`, or if this member avoids leading. Call
-    /// it after each Raft tick.
+    /// Transfers leadership if the disk is stuck, if memory is exhausted, or if this member has `--avoid-leading`.
+    /// Call it after each Raft tick.
     pub(super) fn tick(&mut self, core: &mut SharedNodeState, is_exhausted: bool) {
         // If writes resumed before the successor's vote requests arrived, it would depose this leader and then
         // lose.
@@ -154,9 +155,9 @@ impl LeaderTransfer {
         });
     }
 
-    /// True if a voluntary transfer may be attempted. The first waits an election timeout, because the previous
-    /// leader may be stopping. Later ones back off exponentially, because a failed one blocks all writes for an
-    /// election timeout.
+    /// True if a voluntary transfer may be attempted. The first attempt waits an election timeout, because the
+    /// previous leader may be stopping. Later attempts back off exponentially, because each failure blocks all
+    /// writes for an election timeout.
     fn has_led_long_enough(&self, core: &SharedNodeState) -> bool {
         let (since, doublings) = match self.attempts {
             Some(TransferAttempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
@@ -217,7 +218,7 @@ impl LeaderTransfer {
     }
 }
 
-/// Starts a transfer in Raft, and reports it unless it is to this member or already in progress.
+/// Starts a leadership transfer in Raft. Logs it, unless `to` is this member or already the target.
 fn transfer(
     core: &mut SharedNodeState,
     to: MemberId,

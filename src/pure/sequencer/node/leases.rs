@@ -36,6 +36,8 @@ pub(super) struct LeaseExpiry {
 }
 
 impl LeaseExpiry {
+    /// When a lease next expires or needs a TTL checkpoint; `None` unless this member tracks deadlines as the
+    /// leader.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let next = self.deadlines.as_ref().and_then(LeaseDeadlines::next_timeout);
         next.map(|at| core.lease_time_to_monotonic(at))
@@ -124,7 +126,7 @@ impl LeaseExpiry {
         });
     }
 
-    /// Keeps a keepalive until its lease is revoked.
+    /// Defers the reply to a keepalive for an expired lease until that lease is revoked.
     pub(super) fn wait_for_revoke(&mut self, ticket: Ticket, id: LeaseId) {
         self.keepalives.push((ticket, id));
     }
@@ -137,8 +139,8 @@ impl LeaseExpiry {
         }
     }
 
-    /// Extends all leases by up to `time`, the duration of a stall until `now` in which keepalives could not be
-    /// processed. Those that arrived in time may still be queued. Overlapping stalls count once.
+    /// Extends all leases by up to `time`, the length of a stall that lasted until `now`. Keepalives that arrived
+    /// during the stall may still be queued. Overlapping stalls count once.
     pub(super) fn extend_for_stall(&mut self, time: Duration, now: Monotonic) {
         let since_last = now.since(std::mem::replace(&mut self.stalled_until, now));
         if let Some(deadlines) = &mut self.deadlines {
@@ -147,8 +149,8 @@ impl LeaseExpiry {
     }
 
     /// Extends all leases if the WAL write that started at `began`, in flight or just completed, is slow and may be
-    /// delaying keepalives. That is assumed if backpressure holds a local connection with keepalives, or if the log
-    /// has a long backlog, which is the only sign of it for the clients of other members.
+    /// delaying keepalives. A delay is assumed if backpressure has paused a local connection with keepalives, or if
+    /// the log has a long backlog (the only sign for clients of other members).
     pub(super) fn extend_for_slow_write(&mut self, core: &SharedNodeState, began: Monotonic) {
         let time = core.now.since(began);
         let has_backlog = || {
@@ -178,8 +180,8 @@ impl LeaseExpiry {
         self.listers.push_back(ticket);
     }
 
-    /// Serves queued requests for the ids of all leases, up to a turn's work budget. Returns true if some are left.
-    /// The ids are sorted by deadline if this member knows the deadlines.
+    /// Serves queued requests for the ids of all leases, up to a fixed work budget. Returns true if requests are
+    /// left. The ids are sorted by deadline if this member knows the deadlines.
     pub(super) fn list_ids(&mut self, core: &mut SharedNodeState) -> bool {
         let mut work = WorkBudget::new(LEASE_LIST_UNITS);
         while !work.is_spent()

@@ -43,6 +43,7 @@ pub(super) struct ListCheck {
 }
 
 impl ListCheck {
+    /// When the other members are next queried for their member lists; `None` unless the check is running.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.send_at
     }
@@ -60,7 +61,8 @@ impl ListCheck {
         self.reported.extend(list.map(|list| (member, list)));
     }
 
-    /// Handles the end of a linearizable read. `requested` is its start time, if it succeeded.
+    /// Handles the end of the linearizable read with which this member catches up. `requested` is the read's start
+    /// time, or `None` if it failed.
     pub(super) fn read_ended(&mut self, requested: Option<Monotonic>) {
         self.is_reading = false;
         self.caught_up_to = requested;
@@ -119,9 +121,9 @@ impl ListCheck {
         }
     }
 
-    /// Handles that the list of `reporter` contradicts the local one about `member`. This member first catches up
-    /// with a linearizable read, in case it only lacks an entry. If the difference outlasts that and the timeout,
-    /// it is fatal.
+    /// Handles a disagreement about `member` between the local member list and that of `reporter`. This member
+    /// first catches up with a linearizable read, in case it only lacks an entry. A difference that outlasts both
+    /// the read and the timeout is fatal.
     fn dispute(
         &mut self,
         core: &mut SharedNodeState,

@@ -64,6 +64,7 @@ impl PendingChange {
 }
 
 impl MembershipChanges {
+    /// The earliest time at which to resend a change, to exit after removal, or to retry this learner's promotion.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let again =
             self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| resend_time(core, since));
@@ -98,9 +99,9 @@ impl MembershipChanges {
         }
     }
 
-    /// On the leader, queues two kinds of forwarded membership change instead of passing them to Raft, and returns
-    /// true for them. The leader's own removal must wait for a leadership transfer. A URL update must wait for the
-    /// previous change, because Raft would drop it, and its sender does not retry.
+    /// On the leader, queues two kinds of forwarded membership change instead of passing them to Raft. Returns true
+    /// if it has consumed `message`. The leader's own removal must wait for a leadership transfer. A URL update
+    /// must wait for the previous change, because Raft would drop it, and its sender does not retry.
     pub(super) fn take_forwarded(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
@@ -248,8 +249,9 @@ impl MembershipChanges {
         }
     }
 
-    /// Stops resending changes that a leader already has, because the snapshot may contain them. Also stops
-    /// removing the other members after `prepare_forced_cluster`: the snapshot's sender must not be removed.
+    /// Prepares for a snapshot install. Stops resending changes that a leader already has, because the snapshot may
+    /// contain them. Also stops removing the other members for `--force-new-cluster`: the snapshot's sender must
+    /// stay.
     pub(super) fn begin_install(&mut self) {
         self.wanted.retain(|wanted| wanted.given.is_none());
         self.former = None;
@@ -339,6 +341,7 @@ impl MembershipChanges {
     }
 }
 
+/// A copy of the current member with this id.
 fn member(core: &SharedNodeState, id: MemberId) -> Option<Member> {
     core.members().iter().find(|member| member.id == id.0).cloned()
 }
@@ -357,6 +360,7 @@ fn report_change(core: &mut SharedNodeState, index: LogIndex, change: &ConfChang
     core.report_effect(index, changed);
 }
 
+/// True if `change` removes this member from the cluster.
 fn removes_itself(core: &SharedNodeState, change: &ConfChange) -> bool {
     change.kind == ConfChangeKind::RemoveNode && change.member == core.own_id()
 }

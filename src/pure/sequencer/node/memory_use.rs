@@ -12,7 +12,7 @@ const KEY_BYTES: u64 = 130;
 pub const START_BYTES_PER_KEY: u64 = 32;
 
 /// The memory that a restart would need beyond what the keys take now: space to sort them, plus what an unfinished
-/// cleaning pass has freed.
+/// cleaning pass (the removal of compacted history) has freed.
 pub(super) fn start_bytes(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }
@@ -49,7 +49,7 @@ impl MemoryUse {
         (self.limit / MARGIN_PART).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX).min(self.limit / 4)
     }
 
-    /// The used bytes plus the margin. A lower limit is a shortage.
+    /// The used bytes plus those that are kept free. Memory is short if the limit is below this.
     pub fn needed(self) -> u64 {
         self.used.saturating_add(self.margin())
     }
@@ -60,7 +60,8 @@ impl MemoryUse {
         self.limit / 8
     }
 
-    /// The bytes that responses may take. They may use most of the margin, because their memory is freed again.
+    /// The bytes that responses may take. They may use most of the memory that is otherwise kept free, because they
+    /// release it again.
     pub fn response_budget(self) -> u64 {
         self.hard_limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
@@ -72,7 +73,7 @@ impl MemoryUse {
         !self.can_spare(most)
     }
 
-    /// True if `bytes` more would still leave a quarter of the budget free.
+    /// True if `bytes` more would still leave a quarter of the budget free, or of the limit if there is no budget.
     pub fn can_spare(self, bytes: u64) -> bool {
         bytes.saturating_add(self.used) <= self.budget.unwrap_or(self.limit) / 4 * 3
     }
@@ -84,7 +85,8 @@ impl MemoryUse {
     }
 
     /// The bytes of WAL that startup may hold in memory, in addition to `keys` keys and two copies of the segment
-    /// being read. A member rarely writes more between two checkpoints, unless it had a higher limit then.
+    /// being read. Unlimited without a budget. A member rarely writes more between two checkpoints, unless it had a
+    /// higher limit then.
     pub fn replay_budget(self, keys: u64) -> u64 {
         let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
         let left =
@@ -97,7 +99,7 @@ impl MemoryUse {
         self.margin() / 4
     }
 
-    /// True if less than the margin is left.
+    /// True if less memory is left than should be kept free.
     pub fn is_short(self) -> bool {
         self.needed() > self.limit
     }

@@ -251,15 +251,15 @@ impl SequencerNode {
         self.storage.identity()
     }
 
-    /// Makes this member a shadow (`--shadow`), which continues from the `verdict` that earlier runs have stored.
-    /// This has to be called before the first turn.
+    /// Makes this member a shadow (`--shadow`): a learner that only compares its data with the voters'. `verdict`
+    /// is the result that earlier runs have stored. This has to be called before the first turn.
     pub fn start_shadow(&mut self, config: ShadowConfig, verdict: ShadowVerdict) {
         self.core.started_as_shadow = true;
         self.shadow = Some(Box::new(ShadowVerifier::new(config, verdict)));
     }
 
-    /// Resumes the repair from the peers that `marker` describes. Raft must have been created with the marker's
-    /// floor. This has to be called before the first turn.
+    /// Resumes the repair from the peers that the marker file describes. Raft must have been created with
+    /// `marker.floor`. This has to be called before the first turn.
     pub fn start_repair(&mut self, marker: RepairMarker) {
         self.core.counters.corrupt_files += u64::from(marker.file.is_some());
         self.core.repair = Some(marker);
@@ -290,7 +290,7 @@ impl SequencerNode {
         &self.core
     }
 
-    /// Handles a request of a shard.
+    /// Handles a request from a shard (a thread that serves clients). The reply follows as an effect.
     pub fn handle_sequencer_request(&mut self, request: ToSequencer, now: Monotonic) {
         self.core.now = now;
         let ToSequencer { ticket, request: query } = request;
@@ -464,7 +464,7 @@ impl SequencerNode {
         None
     }
 
-    /// Handles an event from outside.
+    /// Passes an event from the event loop to the component that it concerns.
     pub fn handle_event(&mut self, event: NodeEvent, now: Monotonic) {
         self.core.now = now;
         let core = &mut self.core;
@@ -604,8 +604,8 @@ impl SequencerNode {
         self.storage.log.prove_end(&mut self.core)
     }
 
-    /// Runs one turn, which does what is due, proposes new requests, and applies a slice of the committed
-    /// entries. Returns true if there is more to do at once.
+    /// Runs one iteration of the state machine: fires due timers, proposes new requests, and applies a bounded
+    /// batch of committed entries. Returns true if there is more to do at once.
     pub fn turn(&mut self, now: Monotonic) -> bool {
         self.core.now = now;
         let lists_wait = self.leases.list_ids(&mut self.core);
@@ -719,7 +719,7 @@ impl SequencerNode {
         self.core.effects.pop_front()
     }
 
-    /// The current state.
+    /// Builds an immutable view of the current state, for readers on other threads.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
@@ -788,7 +788,8 @@ impl SequencerNode {
         (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
     }
 
-    /// True if [`SequencerNode::clean`] can run now and has cleaning or hashing to do. `oldest_pinned` is as there.
+    /// True if [`SequencerNode::clean`] can run now and has cleaning or hashing to do. `oldest_pinned` is the
+    /// lowest revision that a running read or watch still needs.
     #[inline]
     pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_hashing() || self.storage.wants_cleaning(&self.core, oldest_pinned);
@@ -798,16 +799,16 @@ impl SequencerNode {
             && !self.core.is_installing()
     }
 
-    /// A counter of the segments that readers have kept alive after the store replaced them.
+    /// How many segments have so far been kept alive by readers after the store replaced them.
     #[inline]
     pub fn orphans_created(&self) -> u64 {
         self.core.applier.store().orphans().created()
     }
 
-    /// Runs one slice of cleaning, or of a pending hash, whose result goes to its requester. `oldest_pinned` is
-    /// the lowest revision that a running read or watch still needs. The caller has waited until every shard has
-    /// seen the view with the current compact revision. Returns true if the next slice needs no pause: a client or
-    /// the quota waits for the space, or no client is served yet.
+    /// Does a bounded amount of cleaning (the removal of compacted history), or of a pending hash, whose result
+    /// goes to its requester. `oldest_pinned` is the lowest revision that a running read or watch still needs. The
+    /// caller has waited until every shard has seen the view with the current compact revision. Returns true if the
+    /// next call needs no pause: a client or the quota waits for the space, or no client is served yet.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
@@ -872,7 +873,7 @@ impl SequencerNode {
         self.membership.has_left(now)
     }
 
-    /// The methods with which tests change and observe the member.
+    /// A handle with which tests change and observe the member.
     #[cfg(any(test, feature = "testing"))]
     pub fn testing(&mut self) -> TestNode<'_> {
         let (waiting, keepalives_of_others) = self.core.requests.waiting();
@@ -934,7 +935,8 @@ impl SequencerNode {
         }
     }
 
-    /// Runs the timers that act on the replicated state. They pause during a snapshot install, when it is outdated.
+    /// Runs the timers that act on the replicated state. They pause during a snapshot install, because that state
+    /// is then outdated.
     fn run_state_timers(&mut self) {
         let core = &mut self.core;
         self.auto_compactor.turn(core);
@@ -1024,8 +1026,8 @@ impl SequencerNode {
         }
     }
 
-    /// Stops all work on the old state. Requests keep waiting: those whose entries follow the snapshot
-    /// complete, and the others time out, because the snapshot may contain them.
+    /// Stops all work on the old state, because a leader's snapshot will replace it. Requests keep waiting: those
+    /// whose entries follow the snapshot complete, and the others time out, because the snapshot may contain them.
     fn begin_install(&mut self, hard_state: HardState, snapshot_bytes: u64) {
         let core = &mut self.core;
         core.committed.clear();
@@ -1044,7 +1046,7 @@ impl SequencerNode {
         }
     }
 
-    /// Continues with the state of the leader's snapshot.
+    /// Swaps in the state loaded from the leader's snapshot, and notifies the components that depend on it.
     fn replace_state(&mut self, state: RestoredState) {
         // This names every component, so that the compiler reports a new one that is missing.
         let SequencerNode {
@@ -1118,12 +1120,12 @@ impl SequencerNode {
         leader_queries.serve_or_queue(core, leases, read_index, membership, recipient, query);
     }
 
-    /// True if a slice of applying would find work.
+    /// True if there are entries to apply, and neither a disk read nor a lack of memory blocks them.
     fn may_apply(&self) -> bool {
         self.apply.has_work(&self.core) && !self.storage.memory.is_blocking()
     }
 
-    /// Applies committed entries for one slice, which is limited by work units and by the growth of the store.
+    /// Applies a batch of committed entries, which is limited by work units and by the growth of the store.
     fn apply_entries(&mut self) {
         if !self.apply.may_continue() || self.storage.memory.is_blocking() {
             return;
@@ -1205,7 +1207,8 @@ impl SequencerNode {
         }
     }
 
-    /// Completes the waiter of an entry with its outcome.
+    /// Passes an applied entry's outcome to whoever waits for it: a client, a peer or a component of this member.
+    /// `stages` are the timings for the access log.
     fn complete(&mut self, waiter: RequestWaiter, outcome: ApplyOutcome, stages: Option<StageTimes>) {
         let core = &mut self.core;
         match waiter {

@@ -21,7 +21,8 @@ pub(super) struct MessageOutbox {
 }
 
 impl MessageOutbox {
-    /// Sends a message as soon as `after` is on disk, unless it is a redundant acknowledgement.
+    /// Sends a message once the WAL write with ticket `after` is durable, or at once for `None`. Drops a redundant
+    /// acknowledgement.
     pub(super) fn send(
         &mut self,
         core: &mut SharedNodeState,
@@ -37,10 +38,10 @@ impl MessageOutbox {
         }
     }
 
-    /// True if `message` is an append response that repeats the previous one, and was caused only by a new commit
-    /// index. It would wake the leader for nothing. If the previous one was lost, the leader resends after its next
-    /// heartbeat, without a new commit, and gets a response. Also records `message` and `committed` for the next
-    /// call.
+    /// True if `message` is an append response that repeats the previous response and was caused only by a new
+    /// commit index, so it would wake the leader for nothing. Dropping it is safe: if the previous response was
+    /// lost, the leader resends after its next heartbeat, without a new commit, and gets a response. Also records
+    /// `message` and `committed` for the next call.
     fn acknowledges_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
         let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
         if message.kind != MessageKind::AppendResponse {

@@ -11,6 +11,7 @@ pub(super) struct RaftClock {
 }
 
 impl RaftClock {
+    /// The time of Raft's next tick; `None` while this member leads alone.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.next_tick
     }

@@ -77,6 +77,7 @@ struct ReadIndexRound {
 }
 
 impl ReadIndex {
+    /// The earliest time at which a reader or an open round times out, or another round may begin.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let oldest =
             self.rounds.front().map(|round| round.readers.first().map_or(round.until, |(until, _)| *until));
@@ -108,6 +109,7 @@ impl ReadIndex {
         self.next_round_at().map_or(self.needs_round(), |at| at <= core.now) && core.has_leader()
     }
 
+    /// Queues a linearizable read for the next round. It times out after the request timeout.
     pub(super) fn add(&mut self, core: &SharedNodeState, reader: ReadIndexRequester) {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
@@ -203,7 +205,7 @@ impl ReadIndex {
         self.waiting.make_contiguous().sort_by_key(|(until, _)| *until);
     }
 
-    /// The next readers whose index is applied.
+    /// Removes and returns the readers of the oldest confirmed round, if its index is at most `applied`.
     pub(super) fn take_applied(
         &mut self,
         applied: LogIndex,
@@ -229,7 +231,7 @@ impl ReadIndex {
     }
 
     /// True if a quorum has confirmed this member's leadership in a round that began at `time` or later, or it is
-    /// the only member. Otherwise requests such a round, unless a recent one is open.
+    /// the only member. Otherwise requests such a round, unless a recent one is in flight.
     pub(super) fn has_led_since(&mut self, core: &SharedNodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
         let is_useless =

@@ -23,6 +23,7 @@ pub(super) struct SelfRepair {
 }
 
 impl SelfRepair {
+    /// When this member has to stop because it has found its data corrupt; `None` if it has not.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         core.found_corruption.as_ref().map(|_| self.stops_at.unwrap_or(core.now))
     }
@@ -50,8 +51,8 @@ impl SelfRepair {
         }
     }
 
-    /// Rewrites the marker if Raft's floor has changed. Ends the repair and removes the marker once the member is
-    /// ready and, after a hash mismatch, the CORRUPT alarm is cleared.
+    /// Rewrites the repair marker file if Raft's vote floor has changed. Ends the repair and removes the marker
+    /// once the member is ready and, after a hash mismatch, the CORRUPT alarm is cleared.
     #[cold]
     fn update_marker(&mut self, core: &mut SharedNodeState) {
         let is_ready = core.is_ready();
@@ -74,8 +75,8 @@ impl SelfRepair {
         core.start_job(JobToken::RepairMarker, FileJob::WriteRepairMarker(content));
     }
 
-    /// Handles the end of the job. If the disk was full, the previous marker stays, which is only stricter. The
-    /// job that removes the marker completes the repair.
+    /// Handles the end of the job that writes or removes the repair marker file. A removal completes the repair. If
+    /// the disk was full, the previous marker stays, which is safe because it is stricter.
     pub(super) fn marker_written(&mut self, core: &mut SharedNodeState) {
         self.is_writing = false;
         if core.repair.is_none() {

@@ -111,7 +111,7 @@ impl ReportedAlarms {
     }
 }
 
-/// The alarms of `others` that are not among `these`.
+/// The alarms in `others` that are not in `known`.
 fn missing_from(these: &[AlarmMember], others: &[AlarmMember]) -> Vec<AlarmMember> {
     others.iter().filter(|alarm| !these.contains(alarm)).copied().collect()
 }

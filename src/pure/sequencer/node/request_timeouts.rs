@@ -33,6 +33,7 @@ impl RequestTimeouts {
         self.queue.pop_front().map(|(_, id)| id)
     }
 
+    /// The earliest request deadline.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.queue.front().map(|(until, _)| *until)
     }
@@ -45,9 +46,9 @@ impl RequestTimeouts {
         }
     }
 
-    /// Once per leader, returns the time at which it became known; requests from before then that are still
-    /// unapplied are lost. `None` until this member has applied all entries of earlier terms (`is_settled`), and
-    /// `transit`, the longest time that a request may be in flight to the leader, has passed.
+    /// Once per leader, returns the time at which that leader became known. Requests sent earlier and still
+    /// unapplied are lost. `None` until this member has applied all entries of earlier terms (`is_settled`) and
+    /// `transit` has passed, which is the longest that a request may be in flight to the leader.
     pub(super) fn take_settled(
         &mut self,
         is_settled: bool,

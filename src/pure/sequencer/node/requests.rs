@@ -86,11 +86,12 @@ impl PendingRequests {
         }
     }
 
+    /// Generates a new request id.
     pub(super) fn next_id(&mut self) -> u64 {
         self.ids.next()
     }
 
-    /// Proposes an encoded request in the next turn.
+    /// Queues an encoded request for the next call of `propose`.
     pub(super) fn push(&mut self, id: u64, payload: Bytes) {
         self.queue.push_back((id, payload));
     }
@@ -122,6 +123,7 @@ impl PendingRequests {
         ids.into_iter().for_each(|id| self.timeouts.add(id, deadline));
     }
 
+    /// Who waits for the request with this id; `None` if no one on this member does.
     pub(super) fn waiter(&self, id: u64) -> Option<&RequestWaiter> {
         self.waiters.get(&id).map(|(waiter, _)| waiter)
     }
@@ -162,8 +164,8 @@ impl PendingRequests {
         None
     }
 
-    /// Removes the client requests that Raft has not taken yet and whose ticket `is_chosen`, and returns them in
-    /// order.
+    /// Removes the client requests that Raft has not taken yet and whose ticket matches `is_chosen`. Returns them
+    /// in order.
     pub(super) fn withdraw(&mut self, is_chosen: impl Fn(Ticket) -> bool) -> Vec<(Ticket, Proposal)> {
         let mut withdrawn = Vec::new();
         self.queue.retain(|(id, payload)| match self.waiters.get(id) {
@@ -212,7 +214,7 @@ impl PendingRequests {
         !self.queue.is_empty() && !self.is_raft_full
     }
 
-    /// True if Raft has rejected the queued requests.
+    /// True if requests are queued that Raft could not accept, for lack of a leader or of capacity.
     pub(super) fn are_held(&self) -> bool {
         !self.queue.is_empty() && self.is_raft_full
     }

@@ -101,7 +101,7 @@ pub struct SettingsChange {
 }
 
 impl RuntimeSettings {
-    /// The settings after a change.
+    /// A copy of these settings with `change` applied.
     pub fn changed(self, change: SettingsChange) -> RuntimeSettings {
         RuntimeSettings {
             log_level: change.log_level.unwrap_or(self.log_level),
@@ -124,8 +124,8 @@ impl RuntimeSettings {
 }
 
 impl SettingsChange {
-    /// Reads the message of a request, in which zero and the empty text leave a setting as it is. A negative
-    /// number removes a limit or turns a feature off.
+    /// Validates and converts the message of an `etchd set` request. Zero or an empty string leaves a setting as it
+    /// is. A negative number removes a limit or turns a feature off.
     ///
     /// # Errors
     /// The status for an invalid message.

@@ -89,8 +89,8 @@ struct PendingComparison {
 }
 
 impl PendingComparison {
-    /// The result from the responses so far. Only `Behind` and `OtherMembers` can still change, as the shadow
-    /// catches up.
+    /// The result of this comparison from the responses so far. Only `Behind` and `OtherMembers` can still change,
+    /// as the shadow catches up.
     fn finding(&self, core: &SharedNodeState) -> ShadowFinding {
         let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
         match (classify(self.own, &self.responses), self.lists.iter().find(has_other_list)) {
@@ -121,8 +121,8 @@ pub(super) fn may_send(message: &Message) -> bool {
 }
 
 impl ShadowVerifier {
-    /// Continues with the verdict of earlier processes. The first comparison is delayed, so that a shadow that
-    /// keeps restarting does not keep a follower reading its database.
+    /// Continues from `verdict`, the comparison results that earlier runs have stored. The first comparison is
+    /// delayed, so that a shadow that keeps restarting does not keep a follower reading its database.
     pub(super) fn new(config: ShadowConfig, verdict: ShadowVerdict) -> ShadowVerifier {
         let began = config.began.0;
         ShadowVerifier {
@@ -139,6 +139,7 @@ impl ShadowVerifier {
         }
     }
 
+    /// The accumulated results of all comparisons, including those of earlier runs.
     pub(super) fn verdict(&self) -> &Arc<ShadowVerdict> {
         &self.verdict
     }
@@ -148,6 +149,8 @@ impl ShadowVerifier {
         self.is_writing
     }
 
+    /// The earliest time at which to start a comparison, to stop waiting to catch up with the voters, or to write
+    /// the verdict file.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         let present = match self.present {
             LiveComparison::Paused(_, at) | LiveComparison::Hashed(OwnHash { due: at, .. }) => Some(at),
@@ -211,14 +214,15 @@ impl ShadowVerifier {
         }
     }
 
+    /// The current Unix time, derived from the monotonic time since startup.
     fn unix_seconds(&self, core: &SharedNodeState) -> u64 {
         let (began, began_unix) = self.config.began;
         (began_unix + core.now.since(began)).as_secs()
     }
 
     /// Stores the local hash of the current data, and schedules its comparison two heartbeats from now, because a
-    /// follower may learn the commit index only with the next one. `has_keys` is true if a key is live at that
-    /// revision.
+    /// follower may learn the commit index only with the next heartbeat. `has_keys` is true if a key is live at the
+    /// hashed revision.
     pub(super) fn handle_current_data_hash(
         &mut self,
         core: &SharedNodeState,
@@ -241,8 +245,8 @@ impl ShadowVerifier {
         }
     }
 
-    /// Starts comparing `own` with the voters' hashes. For a compaction, all voters are queried. For the current
-    /// data (`is_of_present`), which etcd must hash first, only one follower is queried at first.
+    /// Starts comparing this member's hash `own` with the voters'. For a compaction, all voters are queried. For
+    /// the current data, which etcd must hash on demand, only one follower is queried at first.
     fn compare(&mut self, core: &mut SharedNodeState, own: OwnHash, is_of_present: bool) {
         let mut voters: Vec<MemberId> = voters(core).collect();
         let mut spared = Vec::new();
@@ -354,6 +358,7 @@ impl ShadowVerifier {
         self.write_verdict_if_due(core);
     }
 
+    /// Adds the result of one comparison to the accumulated totals. `own` is this member's hash that was compared.
     fn update_verdict(&mut self, core: &SharedNodeState, own: HistoryHash, finding: ShadowFinding) {
         let time = self.unix_seconds(core);
         let (verdict, revision) = (Arc::make_mut(&mut self.verdict), own.revision.unsigned_abs());
@@ -390,10 +395,9 @@ impl ShadowVerifier {
         }
     }
 
-    /// Schedules the next comparison of the current data, after any comparison has ended. `is_of_present` is true
-    /// if that one was of the current data, too; unless it `is_decided`, the next comes sooner. These comparisons
-    /// stand in for those of compactions, whose hashes older releases of etcd do not store, and newer ones lose at
-    /// a restart.
+    /// Schedules the next comparison of the current data, after any comparison has ended. The flags describe the
+    /// comparison that has ended; if it was inconclusive, the next comes sooner. Comparing the current data is the
+    /// fallback for compaction hashes, which older releases of etcd do not store, and newer ones lose at a restart.
     fn schedule_live_comparison(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
         self.present = match (self.present, is_of_present, is_decided) {

@@ -35,11 +35,13 @@ impl CommitTimeline {
         }
     }
 
+    /// Records that the entries up to index `to` were committed at `now`.
     pub(super) fn committed(&mut self, to: LogIndex, now: Monotonic) {
         self.commits.push_back((to, now));
     }
 
-    /// Discards the records before an applied entry, and returns its stages if they are known.
+    /// Returns when the applied entry `index` was written and committed, if known. Discards the times of earlier
+    /// entries.
     #[inline]
     pub(super) fn applied(&mut self, index: LogIndex) -> Option<StageTimes> {
         while self.commits.front().is_some_and(|(to, _)| *to < index) {

@@ -114,7 +114,7 @@ impl<'a> TestNode<'a> {
         self.queues
     }
 
-    /// Reduces the part of the log that is kept in memory for members that lag a little.
+    /// Sets how many bytes of the log are kept in memory for members that lag a little.
     pub fn keep_log_bytes(self, bytes: usize) {
         self.core.raft.keep_log_bytes(bytes);
     }

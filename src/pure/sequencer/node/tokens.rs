@@ -31,6 +31,7 @@ impl MemberTokens {
         }
     }
 
+    /// When the tokens must next be checked for expiry.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.0.next_timeout()
     }
@@ -40,6 +41,7 @@ impl MemberTokens {
         core.is_view_outdated |= self.0.expire_idle(core.now);
     }
 
+    /// The valid tokens with their users, for the view.
     pub(super) fn table(&self) -> &TokenTable {
         self.0.table()
     }
@@ -72,8 +74,8 @@ impl MemberTokens {
         }
     }
 
-    /// True if authentication is off, or the user of a token has the role root. `signed_for` is the user of a
-    /// signed token. Without it, `token` is looked up as a simple token.
+    /// True if authentication is off, or the caller has the role root. `signed_for` is the user of an already
+    /// verified signed token. If it is `None`, `token` is looked up as a simple token.
     pub(super) fn is_admin(&self, core: &SharedNodeState, signed_for: Option<&str>, token: &str) -> bool {
         let auth = core.applier.auth();
         let user = signed_for.or_else(|| self.table().find(token).map(|(_, user)| &**user));

@@ -36,6 +36,7 @@ pub(super) struct PeerVersions {
 }
 
 impl PeerVersions {
+    /// When the leader next polls the other members' versions.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.send_at
     }
@@ -127,7 +128,7 @@ pub(super) fn downgrade_applied(core: &mut SharedNodeState) {
     }
 }
 
-/// Reports a new cluster version, set by the entry `index`, and runs [`check_own_version`]. `from` is the previous
+/// Logs a new cluster version, set by the entry `index`, and runs [`check_own_version`]. `from` is the previous
 /// version.
 pub(super) fn cluster_version_applied(core: &mut SharedNodeState, index: LogIndex, from: Option<Arc<str>>) {
     if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {

@@ -117,6 +117,7 @@ impl Cleaner {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
 
+    /// Takes the chains of version chunks that cleaning has unlinked but not yet freed.
     pub(crate) fn take_detached(&mut self) -> Vec<ChunkChain> {
         std::mem::take(&mut self.detached)
     }
@@ -134,7 +135,8 @@ impl Store {
         self.cleaner.pass.as_ref().map_or(0, |pass| pass.freed_bytes)
     }
 
-    /// Subtracts freed bytes from the footprint, and credits them to the current pass. It frees nothing itself.
+    /// Subtracts freed bytes from the store's memory count, and adds them to the current pass's total. It frees
+    /// nothing itself.
     pub(super) fn count_freed_key_bytes(&mut self, bytes: u64) {
         self.footprint.key_bytes -= bytes;
         self.cleaner.pass.iter_mut().for_each(|pass| pass.freed_bytes += bytes);
@@ -191,8 +193,8 @@ impl Store {
         }
     }
 
-    /// Marks the next record of the pass as dead if it is. After the last record, ends the pass and starts the
-    /// scan for sparse segments.
+    /// Visits the next record of the cleaning pass, and marks it as dead if no read needs it. After the last
+    /// record, ends the pass and starts the scan for mostly dead segments.
     fn step_pass(&mut self, work: &mut WorkBudget) {
         work.charge(1);
         let pass = self.cleaner.pass.as_ref().expect("the caller looked");

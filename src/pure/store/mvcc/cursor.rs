@@ -125,7 +125,8 @@ impl LogCursor {
         SliceStep::Done(slot.as_ref().map(|record| (addr, record)))
     }
 
-    /// The segment and offset of the cursor's next record. `None` if no segment is left, or it is in a mapped file.
+    /// The segment and offset of the cursor's next record. `None` if no segment is left, or the segment has been
+    /// evicted to its file.
     pub(super) fn position_in_memory(mut self, table: &SegmentTable) -> Option<(Arc<AppendBuf>, usize)> {
         let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
         let offset = offset_after(&buffer, self.hint?.offset, self.after);
@@ -143,9 +144,9 @@ impl LogCursor {
         }
     }
 
-    /// Looks up the segment to read next, and points the hint at it: the one that contains `self.after`, or the
-    /// following one if that was read to its end. `hinted` is the current hint's segment, whose offset is kept if
-    /// it is chosen again.
+    /// Looks up the segment to read next, and points the hint at it. That is the segment that contains
+    /// `self.after`, or its successor if it was read to its end. `hinted` is the current hint's segment, whose
+    /// offset is kept if it is chosen again.
     fn find_segment(
         &mut self,
         table: &SegmentTable,
@@ -168,6 +169,7 @@ impl LogCursor {
         Some(self.set_hint(segment))
     }
 
+    /// Points the cursor's cached position at the first record of `segment`, and returns the segment's buffer.
     fn set_hint(&mut self, segment: &Segment) -> Arc<AppendBuf> {
         let (buffer, required) = (Arc::downgrade(&segment.buffer), RequiredOffset::default());
         self.hint = Some(OffsetHint {
@@ -216,8 +218,8 @@ impl RequiredOffset {
         SliceStep::Done(RecordRef::open(buffer, offset))
     }
 
-    /// Passes the record at `offset` and some read-ahead to `WorkBudget::require`, unless an earlier call covered
-    /// it. Returns false if it must first be fetched from disk.
+    /// Checks that the record at `offset` and some read-ahead can be read without blocking, unless an earlier call
+    /// covered them. Returns false if they must first be fetched from disk, which `work` then records.
     fn require_record(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut WorkBudget) -> bool {
         let mut require = |bytes: usize| {
             let from = self.0.max(offset);

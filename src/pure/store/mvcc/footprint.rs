@@ -37,6 +37,7 @@ pub(super) struct MemoryFootprint {
 }
 
 impl MemoryFootprint {
+    /// Counts memory that was allocated for keys or their version lists.
     pub(crate) fn add_key_bytes(&mut self, bytes: u64) {
         self.key_bytes += bytes;
         self.grown_bytes += bytes;
@@ -53,7 +54,7 @@ impl MemoryFootprint {
         self.grown_bytes += RECORD_BYTES + (key.len() + value.len()) as u64;
     }
 
-    /// Counts a key that was loaded.
+    /// Counts a key that was loaded from a checkpoint, with all its versions.
     pub(crate) fn add_entry(&mut self, entry: KeyEntry<'_>) {
         self.key_bytes += entry.bytes();
         self.key_length_max = self.key_length_max.max(entry.key().len());

@@ -37,8 +37,8 @@ pub enum HashKv {
 }
 
 impl HashKv {
-    /// Begins to hash the history up to the revision `requested`; 0 means the current one. `taken` are the hashes
-    /// that compactions have stored.
+    /// Begins to hash the history up to the revision `requested`; 0 means the current one. If `taken`, the hashes
+    /// that compactions have stored, has that revision, the result is known at once.
     ///
     /// # Errors
     /// Returns an error if that revision cannot be read.
@@ -95,7 +95,7 @@ impl HashWalk {
         self.compact_revision
     }
 
-    /// True if a key is live at the revision. This is known when the walk is complete.
+    /// True if any key is live at the hashed revision. Valid only once the walk is complete.
     pub fn has_keys(&self) -> bool {
         matches!(self.stage, HashStage::Hash { keep_is_empty: false, .. })
     }
@@ -156,7 +156,7 @@ impl CompactionHashWalk {
         CompactionHashWalk { hash, cursor: LogCursor::default(), ahead: 0, has_keys: false }
     }
 
-    /// True if a key is live at the revision. This is known when the walk is complete.
+    /// True if any key is live at the hashed revision. Valid only once the walk is complete.
     pub fn has_keys(&self) -> bool {
         self.has_keys
     }

@@ -55,12 +55,14 @@ impl GarbageGenerations {
         holds
     }
 
+    /// Starts a new current generation, to which later views and later garbage belong.
     fn begin_generation(&mut self) {
         let hold = Arc::new(GenerationHold { _heap: Arc::clone(&self.heap) });
         let nodes = std::mem::take(&mut self.spare);
         self.generations.push_back(GarbageGeneration { hold, garbage: Vec::new(), nodes });
     }
 
+    /// The newest generation, which collects newly unlinked memory.
     fn current(&mut self) -> &mut GarbageGeneration {
         self.generations.back_mut().expect("there is always a current generation")
     }
@@ -93,6 +95,7 @@ impl GarbageGenerations {
         &mut self.unreachable_nodes
     }
 
+    /// True if any view of the store still exists.
     pub(crate) fn has_views(&mut self) -> bool {
         self.generations.iter_mut().any(|generation| Arc::get_mut(&mut generation.hold).is_none())
     }

@@ -61,6 +61,7 @@ fn spread(kept: u32) -> u64 {
     u64::from(kept) << 32 | u64::from(kept)
 }
 
+/// The 64-bit hash with which a table places `item`, without reading its key.
 fn rehash(item: &KeyTableItem) -> u64 {
     spread(item.hash)
 }
@@ -82,6 +83,7 @@ impl KeyMap {
         EntryRef::alloc(key, version, &self.pool)
     }
 
+    /// Hashes a key with this map's seed.
     #[inline]
     pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
         let mut hasher = self.state.build_hasher();
@@ -93,6 +95,7 @@ impl KeyMap {
         self.find_hashed(self.hash(key), key)
     }
 
+    /// Finds the entry of `key`, whose `hash` the caller has already computed.
     pub(crate) fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
         let kept = hash.stored_bits();
         let same = |item: &KeyTableItem| item.hash == kept && { item.entry }.entry().key() == key;

@@ -40,7 +40,8 @@ pub(super) struct SegmentOrigin {
 }
 
 impl SegmentOrigin {
-    /// Records the source of the copy's next record.
+    /// Records that the next copied record, at offset `in_copy`, came from offset `in_original` of `original`.
+    /// Calls must be in offset order.
     pub(crate) fn add(&mut self, in_copy: usize, original: &OriginalSegment, in_original: usize) {
         if self.originals.last().is_none_or(|last| last.file != original.file) {
             self.originals.push(original.clone());
@@ -68,7 +69,7 @@ impl SegmentOrigin {
         }
     }
 
-    /// Like [`SegmentOrigin::find`], but returns the index of the original.
+    /// For the record at offset `in_copy`, the index of its source in `originals` and its offset there.
     fn locate(&self, in_copy: usize) -> Option<(usize, usize)> {
         let after = self.runs.partition_point(|run| run.in_copy as usize <= in_copy);
         Some(self.runs[after.checked_sub(1)?].follow(in_copy))
@@ -76,7 +77,8 @@ impl SegmentOrigin {
 }
 
 impl CopiedRun {
-    /// The original's index and the offset there, assuming that the run extends to this offset of the copy.
+    /// Maps the offset `in_copy` to (index of the source segment, offset there), assuming that the run extends that
+    /// far.
     fn follow(self, in_copy: usize) -> (usize, usize) {
         (self.original as usize, self.in_original as usize + (in_copy - self.in_copy as usize))
     }

@@ -161,6 +161,7 @@ impl RangeWalk {
         found + self.response.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
+    /// Evaluates a query for exactly one key. Returns `More` if its record must first be fetched from disk.
     fn read_single_key(
         &mut self,
         view: &KvView,
@@ -219,8 +220,8 @@ impl RangeWalk {
         SliceStep::Done(())
     }
 
-    /// Calls `require` on the record of `entry`, in one batch with those of the following keys. Returns false if
-    /// some of them must first be fetched from disk.
+    /// Checks that the records of `entry` and of a batch of following keys can be read without blocking. Returns
+    /// false if some must first be fetched from disk, which `work` then records.
     fn require_values(&mut self, view: &KvView, entry: KeyEntry<'_>, work: &mut WorkBudget) -> bool {
         let RangeQuery { keys, revision, .. } = &self.query;
         if entry.at(*revision).is_none_or(|version| !version.is_live()) {
@@ -386,6 +387,7 @@ fn prefetched<'a>(
     })
 }
 
+/// The inclusive start of an interval.
 pub(super) fn start(keys: &KeyRange) -> &[u8] {
     match keys {
         KeyRange::Point(key) | KeyRange::From(key) | KeyRange::Between(key, _) => key,

@@ -62,7 +62,7 @@ impl SmallBuffer {
         SmallBuffer { bytes: [0; SmallBuffer::MAX], len: 0 }
     }
 
-    /// Appends a field's tag and a varint.
+    /// Appends a protobuf field: its one-byte `tag`, and `value` as a varint.
     #[inline]
     fn field(&mut self, tag: u8, mut value: u64) {
         let [first, number @ ..] = self.bytes[self.len..].first_chunk_mut::<11>().expect("a field has room");
@@ -158,7 +158,7 @@ impl Clone for RecordRef {
 }
 
 impl RecordRef {
-    /// Refers to the record at `offset`, and reads it.
+    /// Refers to the record at `offset`, and reads it at once, so that a record in a file is verified.
     #[inline]
     pub(super) fn open(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
         let length = u32_at(&segment.bytes()[offset..], 0);
@@ -177,7 +177,7 @@ impl RecordRef {
         RecordRef::at(segment, offset, length)
     }
 
-    /// Refers to a record whose length is known.
+    /// Refers to the record of `length` bytes at `offset`, without reading it.
     #[inline]
     pub(super) fn at(segment: Arc<AppendBuf>, offset: usize, length: usize) -> RecordRef {
         assert!(offset < CHECKED as usize, "a request is smaller than 2 GiB");
@@ -190,6 +190,7 @@ impl RecordRef {
         }
     }
 
+    /// The record's byte offset in its segment.
     #[inline]
     fn offset(&self) -> usize {
         (self.start.load(Ordering::Relaxed) & !CHECKED) as usize
@@ -250,7 +251,7 @@ impl RecordRef {
         self.segment.is_in_file() && self.start.load(Ordering::Relaxed) & CHECKED == 0
     }
 
-    /// Tells `work` that the record is about to be read, so that it can request a fetch from disk instead of
+    /// Announces to `work` that the record is about to be read, so that it can request a fetch from disk instead of
     /// blocking. See [`WorkBudget::require`].
     #[inline]
     pub fn require(&self, work: &mut WorkBudget) {
@@ -323,6 +324,7 @@ impl RecordRef {
         self.length as usize
     }
 
+    /// The record's main revision and sub-revision.
     #[inline]
     pub(super) fn position(&self) -> HistoryPosition {
         HistoryPosition { main: self.main(), sub: self.sub() }
@@ -371,6 +373,7 @@ impl RecordRef {
         key_of(self.kv_bytes()).expect(WHOLE).0
     }
 
+    /// Decodes the fields of the record's `KeyValue` message.
     fn fields(&self) -> RecordFields<'_> {
         RecordFields::read(self.kv_bytes()).expect(WHOLE)
     }
@@ -420,7 +423,8 @@ impl RecordRef {
     }
 }
 
-/// Calls `require` on the first records, as many as fit in one fetch from disk, and returns their number.
+/// Announces the first `records` to `work` as about to be read, as many as fit in one fetch from disk. Returns
+/// their number.
 pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut WorkBudget) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
@@ -445,7 +449,8 @@ pub struct RecordArena {
 impl RecordArena {
     pub(crate) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 
-    /// Builds a record without a value from the index's data on a version. It stands in for a record in a file.
+    /// Builds a record without a value from a key and its version in the index. It stands in for a record in a
+    /// file, which saves a disk read.
     pub(crate) fn stub(&mut self, key: &[u8], version: KeyVersion) -> RecordRef {
         let change = RecordParts { sub: 0, version, key, value: &[] };
         let block = self.block_for(change.bytes_max());
@@ -453,8 +458,8 @@ impl RecordArena {
         RecordRef::at(Arc::clone(block.buffer()), offset, length)
     }
 
-    /// Copies a record into the arena, and charges the memory to `orphans`. The caller must have called `require`
-    /// on it.
+    /// Copies a record into the arena, so that the reader no longer keeps its whole segment alive. The copy's
+    /// memory is counted in `orphans`. The caller must have called `require` on the record.
     pub fn copy(&mut self, record: &RecordRef, orphans: &Arc<OrphanRegistry>) -> RecordRef {
         let block = self.block_for(record.stored_bytes());
         let offset = block.append(&[record.bytes()]);
@@ -492,12 +497,12 @@ impl<'a> RecordFields<'a> {
         RecordFields::read(&record[HEADER_BYTES..]).expect(WHOLE)
     }
 
-    /// The version that a record with these fields stands for.
+    /// The key version for a record with these fields, the revision `main` and the address `addr`.
     pub(crate) fn version(&self, main: Revision, addr: RecordAddress) -> KeyVersion {
         KeyVersion { main, create: self.create, version: self.version, lease: self.lease, addr }
     }
 
-    /// Returns `None` if the message is not in the form that [`RecordParts::append`] writes.
+    /// Decodes a `KeyValue` message. `None` if it is not in the form that [`RecordParts::append`] writes.
     #[inline]
     fn read(message: &'a [u8]) -> Option<RecordFields<'a>> {
         let (key, mut rest) = key_of(message)?;

@@ -74,16 +74,19 @@ impl RecordAddress {
         (self.0 & WITH_LENGTH != 0).then_some((self.0 >> shift & ((1 << bits) - 1)) as usize)
     }
 
+    /// The number of the record's segment.
     #[inline]
     pub(super) fn number(self) -> u32 {
         self.packed_field(LENGTH_BITS + OFFSET_BITS, NUMBER_BITS).unwrap_or((self.0 >> 32) as usize) as u32
     }
 
+    /// The record's byte offset in its segment.
     #[inline]
     pub(super) fn offset(self) -> usize {
         self.packed_field(LENGTH_BITS, OFFSET_BITS).unwrap_or(self.0 as u32 as usize)
     }
 
+    /// The record's length in bytes; `None` if it did not fit into the address.
     #[inline]
     fn length(self) -> Option<usize> {
         self.packed_field(0, LENGTH_BITS)
@@ -165,6 +168,7 @@ pub(super) struct SegmentLog {
 }
 
 impl SegmentLog {
+    /// An empty log whose segments have at least `segment_bytes` bytes, allocated from `pages`.
     pub(crate) fn new(segment_bytes: usize, pages: PageSource) -> SegmentLog {
         SegmentLog {
             segment_bytes,
@@ -182,6 +186,7 @@ impl SegmentLog {
         }
     }
 
+    /// The bytes of the records that are not dead, and of all records.
     pub(crate) fn bytes(&self) -> RecordSizes {
         RecordSizes { retained: self.bytes_total - self.bytes_dead, total: self.bytes_total }
     }
@@ -284,7 +289,7 @@ impl SegmentLog {
     }
 
     /// Seals the active segment, so that the next record starts a new one. Returns all segments in order. Each
-    /// segment's span is recorded, so that reads from its file can be verified.
+    /// segment's range of revisions is recorded, so that reads from its file can be verified.
     pub(crate) fn seal(&mut self) -> Vec<SealedSegment> {
         self.active = None;
         let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
@@ -301,6 +306,7 @@ impl SegmentLog {
         self.table.iter().map(|(_, segment)| seal(segment)).collect()
     }
 
+    /// The (main revision, sub-revision) just after the last record, as an exclusive upper bound.
     fn after_end(&self) -> (Revision, i64) {
         (self.end.main, self.end.sub + 1)
     }
@@ -325,7 +331,7 @@ impl SegmentLog {
         assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
     }
 
-    /// Continues after a checkpoint. `next_file` is the number of the next segment's file.
+    /// Sets the number of the next segment's file, which must be above all in use.
     pub(crate) fn resume(&mut self, next_file: u64) {
         assert!(
             self.table.iter().all(|(_, segment)| segment.file < next_file),
@@ -347,7 +353,8 @@ impl SegmentLog {
         segments
     }
 
-    /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
+    /// Makes an empty log continue after the position `end`, with the file number `next_file`. `bytes_total` counts
+    /// the earlier records, which are held elsewhere.
     pub(crate) fn continuing_after(
         self,
         end: HistoryPosition,
@@ -376,8 +383,8 @@ impl SegmentLog {
         }
     }
 
-    /// For each rewritten segment, forgets the files that it was copied from, unless `is_usable` is true for all
-    /// their numbers.
+    /// For each segment that cleaning has rewritten, forgets its source files unless `is_usable` is true for all
+    /// their file numbers. A checkpoint can then no longer name them in place of the segment.
     pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost = |dead: &&mut DeadRecordSet| {
             !dead.origin.originals.iter().all(|original| is_usable(original.file))
@@ -398,7 +405,8 @@ impl SegmentLog {
         unwritten.map(|(_, segment)| segment.buffer.len() as u64).sum()
     }
 
-    /// The bytes of the segments that cleaning has rewritten, and that have no file yet.
+    /// The bytes of the segments that cleaning has rewritten, and that have no file yet. `has_file` returns whether
+    /// the file with a number exists.
     pub(crate) fn rewritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         let is_copy = |segment: &Segment| !self.dead[segment.number as usize].origin.originals.is_empty();
         let copies = self.table.iter().filter(|(_, segment)| is_copy(segment) && !has_file(segment.file));

@@ -44,14 +44,16 @@ impl SnapshotWalk {
         self.compact_revision
     }
 
-    /// The next record, or `None` after the last one.
+    /// The next record, or `Done(None)` after the last one. `More` if `work` runs out or a record must be fetched
+    /// from disk.
     #[inline]
     pub fn next(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<Option<RecordRef>> {
         let mut slot = None;
         self.advance(&mut slot, view, work).map(|has_next| slot.filter(|_| has_next))
     }
 
-    /// Passes records to `visit` for one slice. This is faster than calling `next` for each.
+    /// Passes the next records to `visit` until the walk ends or `work` is spent. This is faster than calling
+    /// `next` for each.
     pub fn visit(
         &mut self,
         view: &KvView,

@@ -333,8 +333,7 @@ impl Store {
         StoreSnapshot { marks, segments }
     }
 
-    /// Notes that files of segments with numbers up to `last` already exist, so that new segments get higher
-    /// ones.
+    /// Makes new segments get file numbers above `last`, because files up to that number already exist.
     pub fn skip_files(&mut self, last: u64) {
         let next = self.log.next_file().max(last + 1);
         self.log.resume(next);
@@ -346,18 +345,20 @@ impl Store {
         self.cleaner.forget_rewrite_origin();
     }
 
-    /// For each rewritten segment, forgets the files that it was copied from, unless all of them still exist.
-    /// `has_file` returns that for a file number.
+    /// For each segment that cleaning has rewritten, forgets its source files unless all of them still exist.
+    /// `has_file` returns whether the file with a number exists.
     pub fn keep_originals(&mut self, has_file: impl Fn(u64) -> bool) {
         self.log.keep_originals(has_file);
     }
 
-    /// The minimum number of record bytes that a checkpoint has to write.
+    /// The minimum number of record bytes that a checkpoint has to write. `has_file` returns whether the file with
+    /// a number exists.
     pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         self.log.unwritten_bytes(has_file)
     }
 
-    /// The bytes of the segments that cleaning has rewritten, and that have no file yet.
+    /// The bytes of the segments that cleaning has rewritten, and that have no file yet. `has_file` returns whether
+    /// the file with a number exists.
     pub fn rewritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         self.log.rewritten_bytes(has_file)
     }
@@ -406,8 +407,8 @@ impl Store {
         empty
     }
 
-    /// Shares the registry of orphans (dropped segments that readers keep alive) of the store that this one
-    /// replaces, so that its present and future orphans still count.
+    /// Takes over the `replaced` store's registry of dropped segments that readers keep alive, so that their memory
+    /// is still counted, even if they are dropped later.
     pub fn adopt_orphans(&mut self, replaced: &Store) {
         self.log.orphans = Arc::clone(&replaced.log.orphans);
     }
@@ -426,8 +427,8 @@ impl Store {
         segments.into_iter().for_each(|segment| orphan_if_shared(segment, &orphans));
     }
 
-    /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Only existing views count,
-    /// so whoever lends a view to readers under an epoch must keep it alive while they use it.
+    /// Takes the unlinked memory that no view can reach any more. Dropping it frees it. Only existing `KvView`s
+    /// protect memory, so a view that is lent to readers must be kept alive while they use it.
     pub fn take_retired(&mut self) -> Vec<RetiredMemory> {
         self.holds.take_unreachable().into_iter().map(|garbage| RetiredMemory { _garbage: garbage }).collect()
     }
@@ -458,6 +459,7 @@ pub(super) fn add_version(
 }
 
 impl Drop for Store {
+    /// Leaves the key entries and unlinked memory to be freed with the last view.
     fn drop(&mut self) {
         let entries = self.keys.drain().chain(self.index.take_removed_separators());
         let garbage = entries.map(|entry| UnlinkedMemory::Entry { entry }).collect();

@@ -51,6 +51,7 @@ struct VersionSlot {
 }
 
 impl VersionSlot {
+    /// Stores all fields of `version` in this slot.
     fn fill(&self, version: KeyVersion) {
         self.main.store(version.main, Ordering::Relaxed);
         self.fill_rest(version);
@@ -64,6 +65,7 @@ impl VersionSlot {
         self.addr.store(version.addr.0, Ordering::Release);
     }
 
+    /// The main revision of the version in this slot.
     fn main(&self) -> Revision {
         self.main.load(Ordering::Relaxed)
     }
@@ -98,16 +100,19 @@ struct VersionChunk {
 }
 
 impl VersionChunk {
+    /// The memory layout of a chunk with `capacity` slots.
     fn layout(capacity: u16) -> Layout {
         let slots = Layout::array::<VersionSlot>(usize::from(capacity)).expect("some thousand slots");
         Layout::new::<VersionChunk>().extend(slots).expect("some thousand slots").0.pad_to_align()
     }
 
+    /// The allocation size of a chunk with `capacity` slots.
     fn bytes(capacity: u16) -> u64 {
         VersionChunk::layout(capacity).size() as u64
     }
 
-    /// Allocates a chunk without used slots. The caller owns it.
+    /// Allocates a chunk of `capacity` empty slots that links to the `older` chunk, which may be null. The caller
+    /// owns it.
     fn alloc(capacity: u16, older: *mut VersionChunk, pool: &impl Allocate) -> *mut VersionChunk {
         let layout = VersionChunk::layout(capacity);
         let (memory, place) = pool.alloc(layout);
@@ -134,6 +139,8 @@ impl VersionChunk {
         chunk
     }
 
+    /// Frees a single chunk, not the older ones that it links to.
+    ///
     /// # Safety
     /// `chunk` came from `alloc`, is unreachable for all other code, and is not used again.
     unsafe fn free(chunk: *mut VersionChunk) {
@@ -158,6 +165,8 @@ struct ChunkRef<'a> {
 }
 
 impl<'a> ChunkRef<'a> {
+    /// Borrows the chunk behind a pointer; `None` if it is null.
+    ///
     /// # Safety
     /// `chunk` is null, or it came from `VersionChunk::alloc` and is not freed during `'a`.
     unsafe fn new(chunk: *mut VersionChunk) -> Option<ChunkRef<'a>> {
@@ -167,6 +176,7 @@ impl<'a> ChunkRef<'a> {
         Some(ChunkRef { chunk, header })
     }
 
+    /// The next older chunk of the list; `None` for the oldest.
     fn older(self) -> Option<ChunkRef<'a>> {
         // SAFETY: the chunk that a live chunk links to stays alive as long as a reader may follow the link (fact
         // 2), because it is unlinked together with this chunk or later, never before.
@@ -179,6 +189,7 @@ impl<'a> ChunkRef<'a> {
         chunks.map(|chunk| VersionChunk::bytes(chunk.header.capacity)).sum()
     }
 
+    /// The number of slots that have been filled, including those before `first`.
     fn len(self) -> usize {
         usize::from(self.header.len.load(Ordering::Acquire))
     }
@@ -187,6 +198,7 @@ impl<'a> ChunkRef<'a> {
         usize::from(self.header.capacity) - self.len()
     }
 
+    /// The index of the oldest slot that cleaning has not cut off.
     fn first(self) -> usize {
         usize::from(self.header.first.load(Ordering::Acquire))
     }
@@ -204,7 +216,8 @@ impl<'a> ChunkRef<'a> {
         unsafe { &*slot }
     }
 
-    /// The newest slot of this chunk that belongs to the list and whose main revision is at most `revision`.
+    /// The index of the newest slot of this chunk that belongs to the list and whose main revision is at most
+    /// `revision`.
     fn newest_at(self, revision: Revision) -> Option<usize> {
         let (first, len) = (self.first(), self.len());
         if first >= len || self.slot(first).main() > revision {
@@ -278,6 +291,7 @@ struct KeyEntryHeader {
 const CUT: Revision = Revision::MAX;
 
 impl KeyEntryHeader {
+    /// The memory layout of an entry: the header, followed by a key of this length.
     fn layout(key_length: usize) -> Layout {
         let size = offset_of!(KeyEntryHeader, key) + key_length;
         let size = size.max(size_of::<KeyEntryHeader>());
@@ -312,6 +326,7 @@ pub(super) struct CutResult {
 }
 
 impl<'a> KeyEntry<'a> {
+    /// A plain pointer to this entry, without its lifetime.
     pub(crate) fn reference(self) -> EntryRef {
         EntryRef(self.whole)
     }
@@ -323,12 +338,14 @@ impl<'a> KeyEntry<'a> {
         unsafe { slice::from_raw_parts((&raw const (*self.whole.as_ptr()).key).cast(), length) }
     }
 
+    /// The newest chunk of the version list; `None` if the key has only the version stored in the entry itself.
     fn head(self) -> Option<ChunkRef<'a>> {
         self.front.life.look();
         // SAFETY: like every chunk of the list, the head lives as long as a reader may access it (fact 2).
         unsafe { ChunkRef::new(self.front.head.load(Ordering::Acquire)) }
     }
 
+    /// The oldest chunk of the version list, if there is any chunk. Only for the writer.
     fn tail(self) -> Option<ChunkRef<'a>> {
         let tail = self.head()?.header.tail.load(Ordering::Relaxed);
         // SAFETY: the tail lives as long as the head. Only the writer reads this pointer, and it moves the tail
@@ -336,6 +353,7 @@ impl<'a> KeyEntry<'a> {
         unsafe { ChunkRef::new(tail) }
     }
 
+    /// Records `tail` as the oldest chunk of the version list. Panics if the list has no chunk.
     fn set_tail(self, tail: *mut VersionChunk) {
         let head = self.head().expect("a list with a tail has a head");
         head.header.tail.store(tail, Ordering::Relaxed);
@@ -354,6 +372,7 @@ impl<'a> KeyEntry<'a> {
         (first.main() <= revision).then(|| first.read())
     }
 
+    /// The slot of the newest version: the last one in the newest chunk, or else the one in the entry itself.
     fn newest_slot(self) -> &'a VersionSlot {
         self.head().map_or(&self.front.first, |head| head.slot(head.len() - 1))
     }
@@ -427,8 +446,8 @@ impl<'a> KeyEntry<'a> {
         former
     }
 
-    /// Cuts off everything that no read at or above `up_to` needs: the versions older than the newest one at that
-    /// revision, and that one, too, if it is a tombstone (its record may stay). A second cut at the same revision
+    /// Cuts off the versions that no read at or above `up_to` needs: all that are older than the version visible at
+    /// `up_to`, and that version too if it is a tombstone (its record may stay). A second cut at the same revision
     /// changes nothing. `former` is the `up_to` of the store's previous cut. Only for the writer. The chunks that
     /// were cut off are added to `garbage`.
     pub(crate) fn cut(
@@ -584,7 +603,8 @@ impl ChunkChain {
         unsafe { ChunkRef::new(self.0) }.map_or(0, ChunkRef::bytes_with_older)
     }
 
-    /// Splits off a piece at the front that is small enough to be freed at once.
+    /// Splits off the first few chunks, so that a long chain can be freed in small steps. `None` if the chain is
+    /// empty.
     pub(crate) fn split_off_piece(&mut self) -> Option<ChunkChain> {
         let piece = self.0;
         // SAFETY: the chain owns its chunks.
@@ -676,6 +696,8 @@ impl EntryRef {
         KeyEntry { whole: self.0, front }
     }
 
+    /// Frees the entry and all chunks of its version list.
+    ///
     /// # Safety
     /// The entry was removed from the index and the map, exactly once, and is now unreachable.
     unsafe fn free(mut self) {

@@ -75,6 +75,7 @@ impl KvView {
         }
     }
 
+    /// The entry of a key with its versions, whether the key is live or deleted.
     fn entry(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
         self.index.as_index_ref().find(key)
     }
@@ -168,7 +169,7 @@ impl KvView {
         cursor.next(&self.table, self.end, self.revision, work).map(|next| next.map(|(_, record)| record))
     }
 
-    /// Passes the records after the cursor to `visit`, up to the revision `last`, until the slice ends. This is
+    /// Passes the records after the cursor to `visit`, up to the revision `last`, or until `work` is spent. This is
     /// faster than [`KvView::step_record`] for long walks. `visit` has to charge the work for each record.
     pub fn visit_records(
         &self,
@@ -204,7 +205,8 @@ impl KvView {
         (&self.table, self.end)
     }
 
-    /// True if some records are in files. Takes time linear in the number of segments.
+    /// True if some records have been evicted from memory to their files. Takes time linear in the number of
+    /// segments.
     pub fn has_files(&self) -> bool {
         self.table.iter().any(|(_, segment)| segment.buffer.is_in_file())
     }

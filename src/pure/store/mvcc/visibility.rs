@@ -46,8 +46,8 @@ impl VisibilityLookahead {
         }
     }
 
-    /// Queues the results for `first` and for the records that follow it in memory, up to [`LOOK_AHEAD`] in all
-    /// and not beyond the revision `last`.
+    /// Determines and queues the visibility at `revision` of `first` and of the records that follow it in memory,
+    /// up to [`LOOK_AHEAD`] in all and not beyond the revision `last`.
     fn look_up(
         &mut self,
         view: &KvView,

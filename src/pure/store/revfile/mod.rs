@@ -89,8 +89,8 @@ impl DeadRecords {
         &self.bits
     }
 
-    /// Returns the marks as a list, which is shorter than the bits where records are long. For each mark it
-    /// has the number of unmarked pieces before it, as a varint.
+    /// Encodes the marks as a list, which is shorter than the bitmap where records are long. Each mark becomes a
+    /// varint: the number of clear bits since the previous mark.
     pub fn to_list(&self) -> Vec<u8> {
         let (mut list, mut next) = (Vec::new(), 0);
         for (at, bytes) in self.bits.chunks(8).enumerate() {
@@ -146,7 +146,7 @@ impl DeadRecords {
         self.bits.get(byte).is_some_and(|bits| bits >> bit & 1 == 1)
     }
 
-    /// The position in the bitmap of the record at this file offset.
+    /// The (byte index, bit index) in the bitmap of the record at this file offset.
     fn byte_and_bit(offset: usize) -> (usize, usize) {
         let piece = (offset - HEADER_BYTES) / RECORD_BYTES_MIN;
         (piece / 8, piece % 8)

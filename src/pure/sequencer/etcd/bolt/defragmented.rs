@@ -20,7 +20,7 @@ pub struct DefragEstimate {
 }
 
 impl DefragEstimate {
-    /// Adds the next pair.
+    /// Adds the next key-value pair of the database, given the lengths of its key and value.
     pub fn add_pair(&mut self, key_bytes: usize, value_bytes: usize) {
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
         if self.leaf.0 >= PAIRS_MIN && PAGE_HEADER_BYTES + self.leaf.1 + bytes > FILLED_BYTES {

@@ -32,6 +32,7 @@ impl FileLayout {
 
 /// What is known of a key: only its length when a file is measured, and the whole key when it is written.
 pub(super) trait BoltKey: Clone {
+    /// The length of the key in bytes.
     fn length(&self) -> usize;
 }
 
@@ -99,8 +100,8 @@ impl<K: BoltKey> PagePacker<K> {
         self.next_page
     }
 
-    /// Adds the next pair. Returns the pages that were completed before it, in page number order. `key` is called
-    /// only for the first pair of a leaf.
+    /// Adds the next key-value pair. Returns the pages that are complete because the pair starts a new leaf, in
+    /// page number order. `key` is called only for the first pair of a leaf.
     pub(crate) fn add(
         &mut self,
         key: impl FnOnce() -> K,
@@ -241,7 +242,7 @@ impl Default for LayoutPlan {
 }
 
 impl LayoutPlan {
-    /// Adds the next pair of the current bucket, of which only the lengths are needed.
+    /// Adds the next key-value pair of the current bucket, given the lengths of its key and value.
     pub fn pair(&mut self, key_bytes: usize, value_bytes: usize) {
         // Only the numbers of the pages matter here.
         drop(self.packer.add(|| key_bytes, key_bytes, value_bytes));

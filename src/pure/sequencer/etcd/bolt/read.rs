@@ -152,7 +152,7 @@ impl<'a> BoltDatabase<'a> {
         self.transaction_id
     }
 
-    /// All buckets with their names, in order.
+    /// All buckets with their names, in name order.
     ///
     /// # Errors
     /// A page on the path to them is corrupt.
@@ -299,8 +299,8 @@ impl<'a> PageCursor<'a> {
         Ok(data)
     }
 
-    /// Returns slices of these lengths, starting at `position` relative to the next element, and advances
-    /// `data_at` past them. Fails if they leave the page or overlap earlier data.
+    /// Returns the next element's key and value, which have these `lengths` and start `position` bytes after the
+    /// start of the element. Advances `data_at`. Fails if they leave the page or overlap earlier data.
     fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], BoltError> {
         let page = &self.page;
         let error = BoltError::Page { page: page.id, error: PageError::Element(self.next) };
@@ -323,6 +323,8 @@ struct LeafElement<'a> {
 }
 
 impl LeafElement<'_> {
+    /// Builds an error that names this element and its page. `error` is the variant, which takes the element's
+    /// index.
     fn error(&self, error: fn(u16) -> PageError) -> BoltError {
         BoltError::Page { page: self.page, error: error(self.number) }
     }

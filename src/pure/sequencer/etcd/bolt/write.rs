@@ -111,7 +111,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         self.finished = true;
     }
 
-    /// Appends the next bytes of the file to `target`, at most `bytes_max`, and returns their number.
+    /// Moves up to `bytes_max` bytes of pending output to the end of `target`. Returns how many were moved.
     pub fn take(&mut self, target: &mut Vec<u8>, bytes_max: usize) -> usize {
         let mut left = bytes_max;
         while left > 0
@@ -140,7 +140,7 @@ impl<V: AsRef<[u8]>> BoltWriter<V> {
         self.finished && self.is_empty()
     }
 
-    /// The large values that are still waiting to be written. Small ones were copied, and are not included.
+    /// The large values that are still waiting to be written. Small values are left out, because they were copied.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.output.iter_mut().chain(&mut self.leaf.data).filter_map(|piece| match piece {
             FilePiece::Bytes(_) => None,
@@ -175,6 +175,7 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
         OpenLeaf { elements: Vec::new(), data: Vec::new(), data_bytes: 0 }
     }
 
+    /// Appends a key-value pair with these bbolt element flags. A large value is kept without being copied.
     fn add(&mut self, flags: u32, key: &[u8], value: V) {
         let value_bytes = value.as_ref().len();
         append(&mut self.data, key);
@@ -197,7 +198,8 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
         self.elements.push((flags, length_u32(key_bytes), length_u32(value_bytes)));
     }
 
-    /// Takes all pairs as one page, zero-padded to the page size unless it is an inline page (`id` 0).
+    /// Encodes the collected pairs as leaf page `id`, and leaves `self` empty. The page is zero-padded to the page
+    /// size, unless it is an inline page (`id` 0).
     fn take(&mut self, id: u64) -> Vec<FilePiece<V>> {
         let count = self.elements.len();
         let data_at = PAGE_HEADER_BYTES + count * ELEMENT_BYTES;
@@ -220,7 +222,7 @@ impl<V: AsRef<[u8]>> OpenLeaf<V> {
     }
 }
 
-/// Copies bytes into the last piece, or into a new one if the last piece is a held value.
+/// Copies `bytes` to the end of `pieces`: into the last buffer, or into a new one after an uncopied value.
 fn append<V>(pieces: &mut Vec<FilePiece<V>>, bytes: &[u8]) {
     if let Some(FilePiece::Bytes(last)) = pieces.last_mut() {
         return last.extend_from_slice(bytes);
@@ -246,6 +248,7 @@ fn page_header(id: u64, flags: u16, count: usize, bytes: usize) -> Vec<u8> {
     header
 }
 
+/// Encodes branch page `id` from the first key and the page number of each child.
 fn branch_page(id: u64, children: &[(Vec<u8>, u64)]) -> Vec<u8> {
     let keys_bytes: usize = children.iter().map(|(key, _)| key.len()).sum();
     let bytes = PAGE_HEADER_BYTES + children.len() * ELEMENT_BYTES + keys_bytes;

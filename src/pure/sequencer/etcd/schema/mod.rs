@@ -67,7 +67,8 @@ impl fmt::Display for SchemaError {
 
 impl std::error::Error for SchemaError {}
 
-/// Decodes all buckets except `key`, and returns a cursor over that one. Each of its pairs is a [`KeyRecord`].
+/// Decodes all buckets except `key` into tables. Also returns a cursor over the `key` bucket, each of whose pairs
+/// is a [`KeyRecord`].
 ///
 /// # Errors
 /// The file is corrupt, or is not etcd's.

@@ -80,8 +80,8 @@ pub struct StoredDowngrade {
 }
 
 impl EtcdTables {
-    /// Reads a pair of a bucket other than the key space; `None` if it cannot be decoded. Unknown keys belong to
-    /// later releases and are ignored, as in etcd.
+    /// Decodes a key-value pair of any bucket but `key` into these tables; `None` if it cannot be decoded. Unknown
+    /// keys belong to later releases and are ignored, as in etcd.
     pub(super) fn read(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Option<()> {
         match (bucket, key) {
             ("meta", b"consistent_index") => self.consistent_index = LogIndex(decode_u64(value)?),
@@ -150,6 +150,7 @@ impl EtcdTables {
     }
 }
 
+/// Converts named optional values to key-value pairs, omitting those that are `None`.
 fn present_pairs<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<TablePair> {
     pairs.into_iter().filter_map(|(key, value)| Some((key.as_bytes().to_vec(), value?))).collect()
 }
@@ -193,6 +194,7 @@ impl AuthTables {
         auth::AuthState::restore(self.is_enabled, self.revision, self.users, self.roles)
     }
 
+    /// The key-value pairs of the `auth` bucket.
     fn settings_pairs(&self) -> Vec<TablePair> {
         present_pairs([
             ("authEnabled", Some(vec![u8::from(self.is_enabled)])),
@@ -236,7 +238,7 @@ impl StoredDowngrade {
     }
 }
 
-/// An id as etcd writes it in keys: hexadecimal and without leading zeros.
+/// Encodes a member id as etcd writes it in keys: hexadecimal and without leading zeros.
 fn hex(id: u64) -> Vec<u8> {
     format!("{id:x}").into_bytes()
 }
@@ -246,10 +248,12 @@ fn decode_member_pair(key: &[u8], text: &[u8]) -> Option<Member> {
     decode_member(member_id(key)?, &[&serde_json::from_slice(text).ok()?])
 }
 
+/// Parses a member id from a hexadecimal key.
 fn member_id(key: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
 }
 
+/// The number as 8 big-endian bytes, or `None` for 0.
 fn encode_nonzero(number: u64) -> Option<Vec<u8>> {
     (number != 0).then(|| number.to_be_bytes().to_vec())
 }
@@ -258,6 +262,7 @@ fn decode_u64(value: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(value.try_into().ok()?))
 }
 
+/// Decodes a UTF-8 string.
 fn text(value: &[u8]) -> Option<String> {
     String::from_utf8(value.to_vec()).ok()
 }

@@ -29,6 +29,7 @@ pub(super) enum AdmissionRequest {
 }
 
 impl AdmissionRequest {
+    /// The size of the request's encoded proposals.
     fn bytes(&self) -> u64 {
         match self {
             AdmissionRequest::Own(_, proposal) => proposal.payload.len() as u64,
@@ -42,8 +43,8 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// True while memory is tight and a new leader has not yet applied the entries of previous terms. Nothing is
-/// reserved for those, so it cannot admit requests.
+/// True while memory is tight and a new leader has not yet applied the entries of previous terms. No memory is
+/// reserved for those entries, so the leader cannot admit requests.
 fn awaits_previous_terms(core: &SharedNodeState, space: &RemainingBudget) -> bool {
     space.needs_exact_admission() && core.leads() && core.applied_term != core.raft.term()
 }
@@ -82,8 +83,8 @@ pub(crate) struct WriteAdmission {
 }
 
 impl WriteAdmission {
-    /// Decides whether a client's request fits in memory. It is decoded for an exact estimate only if it is not
-    /// plain or little memory is left.
+    /// Decides whether the request of a local client fits in memory. The request is decoded for an exact estimate
+    /// only if little memory is left, or it may need far more than its size (`is_plain` is false).
     #[inline]
     pub(super) fn check_own(
         &self,
@@ -99,9 +100,9 @@ impl WriteAdmission {
         }
     }
 
-    /// Checks another member's proposals, and reserves their bytes if they fit. A message with several that need an
-    /// exact estimate gets `Waits`, so that they are queued and checked one by one: each can change what the next
-    /// needs.
+    /// Checks whether the proposals that another member has forwarded fit in memory, and if so reserves their
+    /// bytes. If several proposals need an exact estimate, returns `Waits`, so that they are queued and checked one
+    /// by one: each can change what the next needs.
     pub(super) fn check_forwarded(
         &mut self,
         core: &SharedNodeState,
@@ -192,7 +193,8 @@ impl WriteAdmission {
         !self.waiting.is_empty()
     }
 
-    /// Queues a request behind all others. A forwarded message is split into single proposals.
+    /// Queues a request that must wait for memory, behind all others. A forwarded message is split into single
+    /// proposals.
     pub(super) fn hold(&mut self, request: AdmissionRequest, now: Monotonic) {
         self.waiting_bytes += request.bytes();
         let AdmissionRequest::Forwarded(mut message) = request else {
@@ -243,7 +245,7 @@ impl WriteAdmission {
         self.has_waiting() && self.checked_at != core.applied
     }
 
-    /// The latest time at which the first request must be checked again.
+    /// When the first queued request times out.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         self.waiting.front().map(|(since, _)| *since + core.request_timeout())
     }

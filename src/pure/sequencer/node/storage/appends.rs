@@ -93,7 +93,8 @@ impl AppendReservations {
         (bytes, None)
     }
 
-    /// Ends the reservations of entries that are applied, or that Raft has rejected or overwritten.
+    /// Releases the memory reserved for entries up to `applied`, and for entries beyond `last`, the end of the log,
+    /// which Raft has rejected or overwritten.
     fn release(&mut self, applied: LogIndex, last: LogIndex) {
         while let Some(oldest) = self.reservations.front().filter(|oldest| oldest.last <= applied) {
             self.reserved_bytes -= oldest.bytes;
@@ -106,6 +107,7 @@ impl AppendReservations {
     }
 }
 
+/// The memory needed to apply `entry`; zero unless it holds a decodable request.
 fn memory_estimate_of(
     core: &SharedNodeState,
     entry: &Entry,

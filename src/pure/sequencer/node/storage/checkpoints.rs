@@ -168,8 +168,8 @@ impl CheckpointScheduler {
         self.taken.is_some() || self.writer.is_writing()
     }
 
-    /// The approximate memory that a restart would need to replay the WAL, as (from the last durable checkpoint,
-    /// from the last one that has begun).
+    /// The approximate memory that a restart would need to replay the WAL. The first number counts from the last
+    /// durable checkpoint, the second from the last checkpoint that has begun.
     pub(super) fn replayed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
@@ -177,15 +177,18 @@ impl CheckpointScheduler {
         (since(self.durable), since((self.begun_at, self.applied)))
     }
 
-    /// Retries at once a checkpoint that lacked space, because some may have been freed.
+    /// If a checkpoint has failed for lack of disk space, makes its retry due now, because space may have been
+    /// freed.
     pub(super) fn retry_now(&mut self, now: Monotonic) {
         self.retry_at = self.retry_at.map(|_| now);
     }
 
+    /// Handles the end of a WAL segment's removal, so that the next removal may start.
     pub(super) fn log_segment_removed(&mut self) {
         self.is_removing = false;
     }
 
+    /// When to retry a failed checkpoint, or else when a pause in writes makes a checkpoint due.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         self.retry_at.or(self.pause_at)
     }
@@ -278,7 +281,7 @@ impl CheckpointScheduler {
         });
     }
 
-    /// Requests another checkpoint at once, and makes this one's clients wait for that.
+    /// Requests another checkpoint at once, and moves the clients that wait for the current checkpoint over to it.
     fn request_follow_up(&mut self) {
         self.waiting.append(&mut self.served);
         self.want();

@@ -36,6 +36,8 @@ struct ScheduledPass {
 }
 
 impl CleanerDriver {
+    /// Starts with compacted versions already removed up to revision `cleaned_to`. If that is above 0, schedules a
+    /// pass to finish any work that a restart has interrupted.
     pub(super) fn new(cleaned_to: Revision) -> CleanerDriver {
         CleanerDriver {
             cleaned_to,
@@ -81,8 +83,8 @@ impl CleanerDriver {
         self.space_demanded = true;
     }
 
-    /// Calls `demand_space` once for each new value of `to`, which is the compact revision while memory is short,
-    /// and otherwise `None`.
+    /// Requests a pass that removes all dead records, once for each new value of `to`. Pass the compact revision
+    /// while memory is short, and otherwise `None`.
     pub(super) fn clean_all(&mut self, to: Option<Revision>) {
         self.space_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
@@ -119,7 +121,8 @@ impl CleanerDriver {
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }
 
-    /// Runs one slice of cleaning, and returns the replies to clients whose wait is over.
+    /// Removes compacted versions until `work` is spent, keeping what reads at `oldest_pinned` or later need.
+    /// Returns the replies to clients whose wait is over.
     pub(super) fn clean(
         &mut self,
         store: &mut Store,
@@ -136,8 +139,8 @@ impl CleanerDriver {
         }
     }
 
-    /// Ends a pass, and returns the replies to the compactions that it covers. Only a forced pass completes
-    /// defragmentations and demands for space.
+    /// Ends a pass, and returns the replies to the compactions that it covers. Only a forced pass, which removes
+    /// all dead records, also completes defragmentations and `demand_space` requests.
     fn finish_pass(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);

@@ -77,6 +77,7 @@ impl WalDriver {
         }
     }
 
+    /// The earliest time at which an empty batch, a segment retry or the end mark is due.
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let idle_batch = match self.idle_since {
             Some(since) if self.writer.needs_idle_batch() => Some(since + IDLE_BATCH_AFTER),
@@ -85,10 +86,12 @@ impl WalDriver {
         [idle_batch, self.retry_segment_at, self.next_end_mark_at()].into_iter().flatten().min()
     }
 
+    /// When to write the end mark next; `None` if none is needed, one is in flight, or the WAL is closed.
     fn next_end_mark_at(&self) -> Option<Monotonic> {
         self.mark_at.filter(|_| !self.is_marking && self.queued.is_none())
     }
 
+    /// Starts the job that updates the end mark, a file that records how far the WAL is durable.
     #[cold]
     fn write_end_mark(&mut self, core: &mut SharedNodeState) {
         (self.marked_to, self.mark_at, self.is_marking) = (self.writer.acknowledged_to(), None, true);
@@ -110,8 +113,8 @@ impl WalDriver {
         }
     }
 
-    /// Starts the jobs that create the WAL's next segments. `owed` returns the disk bytes that a new one must leave
-    /// free. Also starts the idle timer if an empty batch is needed.
+    /// Starts the jobs that create the WAL's next segments. The callback returns the disk bytes that a new segment
+    /// must leave free. Also starts the idle timer if an empty batch is needed.
     pub(super) fn request_segments(
         &mut self,
         core: &mut SharedNodeState,

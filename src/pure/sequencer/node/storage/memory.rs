@@ -53,7 +53,8 @@ impl RemainingBudget {
         core.applier.store().grown_bytes() - self.grown_bytes_before + self.received_bytes
     }
 
-    /// The bytes that entries at the stage `step` may take, as of the measurement. `spent` is not subtracted.
+    /// The bytes that entries may take at the stage `step`, as of the last measurement. Memory used since then is
+    /// not subtracted.
     fn for_entry(&self, step: EntryStage) -> u64 {
         match step {
             EntryStage::Append(_) => self.budget.append_max,
@@ -63,7 +64,8 @@ impl RemainingBudget {
     }
 
     /// The bytes still available to requests that are admitted now. `adds_data` is false for requests such as
-    /// deletes, which may use more of the margin. `is_local` is false for those that another member has forwarded.
+    /// deletes, which may use more of the memory that is kept free. `is_local` is false for requests that another
+    /// member has forwarded.
     pub(crate) fn for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
@@ -76,9 +78,9 @@ impl RemainingBudget {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
-    /// A cheap upper bound on the memory that plain requests (see `need::is_plain`) of size `bytes` need. `None` if
-    /// memory is tight or the bound does not fit beside the `reserved` bytes; they must then be decoded for an
-    /// exact figure.
+    /// A cheap upper bound on the memory that simple requests (see `need::is_plain`) of size `bytes` need. `None`
+    /// if memory is tight or the bound does not fit beside the `reserved` bytes; the requests must then be decoded
+    /// for an exact figure.
     #[inline]
     pub(crate) fn estimate(&self, bytes: u64, reserved: u64) -> Option<u64> {
         let AdmissionMode::Estimated { reserved_max } = self.budget.admission else { return None };
@@ -173,10 +175,13 @@ pub(super) struct StorageConditions<'a> {
 }
 
 impl MemoryPolicy {
+    /// How writes and the cleaner are treated in the current memory state.
     pub(super) fn rules(&self) -> StateRules {
         self.state.rules()
     }
 
+    /// True if the removal of compacted history must wait, because it copies records into memory that only a
+    /// checkpoint can free.
     pub(super) fn pauses_cleaner(&self) -> bool {
         self.is_cleaner_ahead || self.rules().cleaning == CleaningPolicy::Paused
     }
@@ -192,7 +197,8 @@ impl MemoryPolicy {
         if self.rules().put == WritePolicy::Rejected { Some(space.budget.permanent) } else { None }
     }
 
-    /// True if this member has stopped applying entries.
+    /// True if this member has stopped applying entries, because the next one does not fit and no memory can be
+    /// freed.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.state == MemoryState::Exhausted
     }
@@ -202,17 +208,19 @@ impl MemoryPolicy {
         self.blocked.is_some()
     }
 
-    /// Forgets the last measurement, so that the next one is not subject to the limit on overhead growth.
+    /// Forgets the last measurement, so that the next one may count any amount of unaccounted memory as permanent.
     #[cfg(test)]
     pub(crate) fn forget_measurement(&mut self) {
         self.space = None;
     }
 
-    /// Forgets the blocked entry, because a snapshot of this size supersedes it.
+    /// Prepares for installing a leader's snapshot of this size: forgets the entry that waits for memory, which the
+    /// snapshot supersedes, and makes a measurement due.
     pub(super) fn begin_install(&mut self, snapshot_bytes: u64) {
         (self.blocked, self.snapshot_bytes, self.is_outdated) = (None, snapshot_bytes, true);
     }
 
+    /// The size of the last snapshot that Raft has accepted.
     pub(super) fn snapshot_bytes(&self) -> u64 {
         self.snapshot_bytes
     }
@@ -223,7 +231,8 @@ impl MemoryPolicy {
         (self.auth_size, self.is_store_replaced, self.is_outdated) = (None, true, true);
     }
 
-    /// True if a measurement is due. `written` is the current value of `StorageManager::memory_write_counter`.
+    /// True if memory should be measured now. `written` is a counter that grows by at least the memory that writes
+    /// consume.
     pub(super) fn is_due(&self, core: &SharedNodeState, written: u64, now: Monotonic) -> bool {
         self.space.as_ref().is_none_or(|space| {
             written.abs_diff(self.marks.written).max(space.received_bytes)
@@ -243,7 +252,7 @@ impl MemoryPolicy {
         Some(if self.is_outdated { self.marks.at } else { self.marks.at + interval })
     }
 
-    /// Collects the inputs of the budget.
+    /// Adds up the memory that the member can account for, by consumer. The budget is computed from it.
     fn usage(
         &mut self,
         core: &SharedNodeState,
@@ -363,7 +372,7 @@ impl MemoryPolicy {
         core.raft.set_catch_up_budget(usize::try_from(budget.catch_up_max(log_max)).unwrap_or(usize::MAX));
     }
 
-    /// Changes the state, and reports to the operator any change that affects clients.
+    /// Switches to the memory state `state` and the budget `space`. Logs any change that affects clients.
     fn enter(&mut self, core: &mut SharedNodeState, state: MemoryState, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == WritePolicy::Rejected;
@@ -382,7 +391,7 @@ impl MemoryPolicy {
     }
 
     /// True if `bytes` of received entries or requests fit in memory, in which case they are charged to the budget.
-    /// They may use half of the reserve that applying entries leaves free.
+    /// They may use half of the memory that applying entries must leave free.
     #[inline]
     pub(super) fn may_receive(&mut self, core: &SharedNodeState, bytes: u64) -> bool {
         let Some(space) = &mut self.space else { return true };
@@ -404,9 +413,9 @@ impl MemoryPolicy {
         matches!(self.blocked, Some(BlockedEntry { step: EntryStage::Append(_), .. }))
     }
 
-    /// True if there is memory to apply a put whose log entry has size `bytes`. Otherwise it is blocked until a
-    /// measurement shows that it fits. A version chunk that it may allocate is not counted, because the reserve
-    /// covers it.
+    /// True if there is memory to apply a put whose log entry has size `bytes`. Otherwise the put is blocked until
+    /// a measurement shows that it fits. Growth of the key's version list is not counted, because the memory that
+    /// is kept free covers it.
     #[inline]
     pub(crate) fn may_put(&mut self, core: &SharedNodeState, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.memory_for_put(put, 0).data } else { bytes as u64 };
@@ -414,8 +423,8 @@ impl MemoryPolicy {
     }
 
     /// Decides whether there is memory to apply an entry other than a plain put. `has_response` returns whether a
-    /// client of this member waits for it. An entry that does not fit is blocked, and a large response is charged
-    /// to the budget.
+    /// client of this member waits for the entry. An entry that does not fit is blocked, and a large response is
+    /// charged to the budget.
     pub(crate) fn may_apply(
         &mut self,
         core: &SharedNodeState,

@@ -104,8 +104,8 @@ impl StorageManager {
         self.log.writer.identity()
     }
 
-    /// Resumes after a startup that replayed the WAL from `log_start`. `records_bytes` is the size of the last
-    /// checkpoint's records.
+    /// Resumes after a startup that replayed the WAL from `log_start`. Compacted versions are already removed up to
+    /// revision `cleaned_to`, and `records_bytes` is the size of the last checkpoint's records.
     pub(super) fn new(
         writer: WalWriter,
         checkpointer: Checkpointer,
@@ -179,8 +179,8 @@ impl StorageManager {
         memory.store_replaced(core);
     }
 
-    /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
-    /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
+    /// Decides whether a request may be written now, must wait, or is rejected. The quota and the disk reserve
+    /// apply only to requests that add data (`cost > 0`).
     fn may_write(&self, core: &SharedNodeState, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
         // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
@@ -239,6 +239,7 @@ impl StorageManager {
         }
     }
 
+    /// Whether checkpoints and the cleaner can currently free memory for a waiting request.
     #[inline]
     fn reclaim_status(&self) -> ReclaimStatus {
         ReclaimStatus {
@@ -259,7 +260,8 @@ impl StorageManager {
             && (is_wal_full || self.has_stopped_applying(core))
     }
 
-    /// True if the next entry, or the snapshot that supersedes it, does not fit.
+    /// True if the next entry does not fit in memory, or the leader's snapshot that supersedes it could not be
+    /// stored.
     pub(super) fn has_stopped_applying(&self, core: &SharedNodeState) -> bool {
         self.memory.is_exhausted() || core.applied < self.rejected_snapshot && !core.leads()
     }
@@ -299,6 +301,7 @@ impl StorageManager {
         }
     }
 
+    /// False if the leader's entries must be dropped for lack of memory. The leader resends them later.
     fn accepts_leader_entries(&self) -> bool {
         match self.memory.rules().entry {
             WritePolicy::Taken => true,
@@ -315,9 +318,8 @@ impl StorageManager {
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
 
-    /// Runs admission for a peer's proposals. `is_behind_held` is true if earlier requests wait for memory. If they
-    /// do not fit, this tries to transfer leadership to the sender, which has more memory. They then wait, or are
-    /// `TooLarge` if no transfer is in progress.
+    /// Checks whether a peer's forwarded proposals fit in memory. If not, tries to transfer leadership to the
+    /// sender, which has more memory. The result is then `Waits` during a transfer, and otherwise `TooLarge`.
     fn check_forwarded(
         &mut self,
         core: &mut SharedNodeState,
@@ -352,7 +354,8 @@ impl StorageManager {
         self.memory.budget().map(|space| space.budget.permanent)
     }
 
-    /// The bytes of memory that are free or could be evicted, beyond the margin.
+    /// The bytes of memory that are free or could be evicted, beyond those that must stay free. `u64::MAX` before
+    /// the first measurement.
     pub(super) fn spare_memory(&self) -> u64 {
         self.memory.budget().map_or(u64::MAX, |space| space.budget.spare)
     }
@@ -533,7 +536,8 @@ impl StorageManager {
         self.checkpoints.turn(core, &mut self.log, is_disk_full, delays_writes);
     }
 
-    /// Runs the work that is due at the end of a turn.
+    /// Runs the periodic work at the end of an event loop iteration: the disk reserve, the quota and its alarm, the
+    /// demand for cleaning, and the scrubber.
     pub(super) fn end_turn(&mut self, core: &mut SharedNodeState) {
         let lacks_space = self.lacks_space();
         self.reserve.turn(core, lacks_space);
@@ -545,6 +549,8 @@ impl StorageManager {
         self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 
+    /// The earliest timer of any storage component. During a snapshot install, only those of the WAL and of memory
+    /// count.
     pub(super) fn next_timeout(&self, core: &SharedNodeState) -> Option<Monotonic> {
         // This names every part, so that the compiler reports a new one that is missing.
         let StorageManager {
@@ -645,7 +651,8 @@ impl StorageManager {
         }
     }
 
-    /// Schedules a cleaning pass that frees all dead space, and a scrub of all files.
+    /// Schedules a pass that frees the space of all dead records, and a corruption check of all files. The client's
+    /// reply waits for the space to be freed.
     pub(super) fn defragment(&mut self, ticket: Ticket, now: Monotonic) {
         self.cleaner.defragment(ticket);
         self.scrubber.request(now);
@@ -686,7 +693,8 @@ impl StorageManager {
         is_new
     }
 
-    /// Starts replacing a file. This ends with a checkpoint that no longer needs it.
+    /// Starts replacing a corrupt or missing file from memory. The replacement is complete once a checkpoint no
+    /// longer needs the file.
     fn replace_file(&mut self, core: &mut SharedNodeState, file: StoredFile) {
         match file {
             StoredFile::Wal(number) if scrubber::is_needed(file, &self.checkpoints, &self.log) => {
@@ -712,14 +720,16 @@ impl StorageManager {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
-    /// True if the cleaner has work that `oldest_pinned` does not prevent, and the memory policy has not paused it.
+    /// True if compacted history can be removed now, and the memory policy has not paused that. `oldest_pinned` is
+    /// the lowest revision that a running read or watch still needs.
     pub(super) fn wants_cleaning(&self, core: &SharedNodeState, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
             && self.cleaner.wants_slice(core.applier.store().compact_revision(), oldest_pinned)
     }
 
-    /// Runs one slice of cleaning. Then proposes or rejects the requests that waited for quota, and replies to
-    /// those that waited for the pass. `hashes` are those of the newest compactions.
+    /// Removes compacted history until `work` is spent. Then proposes or rejects the requests that waited for
+    /// quota, and replies to those that waited for the pass. `hashes` are those of the newest compactions, for the
+    /// log.
     pub(super) fn clean(
         &mut self,
         core: &mut SharedNodeState,
@@ -755,6 +765,7 @@ impl StorageManager {
         core.is_view_outdated |= work.used() > 0;
     }
 
+    /// Logs the finished compaction with the data size, and with its hash if `hashes` has it.
     fn report_cleaned(&self, core: &mut SharedNodeState, hashes: &[HistoryHash]) {
         let revision = self.cleaner.cleaned_to();
         let hash = hashes.iter().find(|hash| hash.revision == revision).copied();
@@ -764,7 +775,7 @@ impl StorageManager {
     }
 }
 
-/// The rejection that corresponds to an alarm.
+/// The rejection for a write that an alarm blocks with `error`.
 pub(super) fn rejection_of(error: ApplyError) -> RequestRejection {
     match error {
         ApplyError::Corrupt => RequestRejection::Corrupt,

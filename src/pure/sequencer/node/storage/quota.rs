@@ -53,9 +53,9 @@ impl QuotaGate {
         }
     }
 
-    /// Raises the alarm if writes through other members, whose quota may be higher, have exceeded this member's, as
-    /// in etcd. Cleaning is tried first, and a non-voter only warns. This is checked only after a put, so that an
-    /// operator can clear the alarm and free space.
+    /// Raises the NOSPACE alarm if writes through other members, whose quota may be higher, have exceeded this
+    /// member's quota, as in etcd. Cleaning is tried first, and a non-voter only warns. The check runs only after a
+    /// put, so that an operator can clear the alarm and free space.
     pub(super) fn turn(&mut self, core: &mut SharedNodeState, cleaner: &mut CleanerDriver) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
@@ -119,6 +119,7 @@ impl QuotaGate {
         }
     }
 
+    /// Proposes the NOSPACE alarm for this member.
     fn raise_alarm(&mut self, core: &mut SharedNodeState) {
         self.is_raising = true;
         let member_id = core.config.member_id;

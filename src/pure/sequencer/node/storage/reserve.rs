@@ -39,8 +39,8 @@ impl DiskReserve {
         matches!(self, DiskReserve::Freeing | DiskReserve::Spent(_) | DiskReserve::Making(true))
     }
 
-    /// When [`DiskReserve::turn`] next has work. `lacks_space` is true if the WAL or a checkpoint waits for space.
-    /// They take priority over the reserve.
+    /// When to recreate the released reserve. `None` if it is not released, or if the WAL or a checkpoint waits for
+    /// disk space (`lacks_space`), because they take priority.
     pub(super) fn next_timeout(self, lacks_space: bool) -> Option<Monotonic> {
         match self {
             DiskReserve::Spent(at) if !lacks_space => Some(at),
@@ -52,7 +52,8 @@ impl DiskReserve {
         }
     }
 
-    /// Creates the reserve if it is missing and due.
+    /// Starts creating the reserve file if it is missing and due. A released reserve is not recreated while the WAL
+    /// or a checkpoint waits for disk space (`lacks_space`).
     pub(super) fn turn(&mut self, core: &mut SharedNodeState, lacks_space: bool) {
         let was_spent = match *self {
             DiskReserve::Wanted if core.is_ready() => false,

@@ -33,6 +33,7 @@ pub(super) struct Scrubber {
     replacing: Vec<StoredFile>,
 }
 
+/// The checkpoint files and WAL segments that a restart would read.
 fn needed_files<'a>(
     checkpoints: &'a CheckpointScheduler,
     log: &'a WalDriver,
@@ -139,6 +140,7 @@ impl Scrubber {
         }
     }
 
+    /// If no file is left to check, logs the end of the pass, and lets the next pass be scheduled at once.
     fn end_pass_if_done(&mut self, core: &mut SharedNodeState) {
         if self.queue.is_empty() {
             self.check_at = Some(core.now);

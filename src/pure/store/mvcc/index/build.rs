@@ -15,8 +15,8 @@ const CHILDREN: usize = CHILDREN_MAX - CHILDREN_MAX / 8;
 /// The number of leaves that a thread fills at a time.
 const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
 
-/// Fills the `nth` leaf with its keys, and returns their totals. Calls `each` with every entry and its newest
-/// version.
+/// Fills the `nth` leaf with its share of the `sorted` keys, and returns their totals. Calls `each` with every
+/// entry and its newest version.
 fn fill(
     leaf: &LeafNode,
     sorted: &[EntryRef],
@@ -43,9 +43,9 @@ fn fill(
 }
 
 impl KeyIndex {
-    /// Builds an index from entries in ascending key order. Reading all entries is slow, so `visit` shares the
-    /// pass: it gets each entry, its newest version, and an accumulator for that part of the keys. The
-    /// accumulators are returned in key order.
+    /// Builds an index from entries in ascending key order. Reading all entries is slow, so `visit` lets the caller
+    /// inspect them in the same pass: it gets an accumulator for the current chunk of keys, an entry, and its
+    /// newest version. The accumulators are returned in key order.
     pub(crate) fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,
@@ -76,7 +76,8 @@ impl KeyIndex {
         (index, notes)
     }
 
-    /// Builds the parent level. Each node gets about the same number of subtrees.
+    /// Builds the inner nodes above the subtrees in `level`, and returns them. Each gets about the same number of
+    /// children.
     fn build_parent_level(&mut self, level: &[ChildSubtree]) -> Vec<ChildSubtree> {
         let nodes = level.len().div_ceil(CHILDREN);
         let place = |nth: usize| level.len() * nth / nodes;

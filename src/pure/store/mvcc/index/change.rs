@@ -23,7 +23,7 @@ pub(super) struct FenceKeys {
 }
 
 impl FenceKeys {
-    /// The fences of child `at` of `inner`, where `self` are the fences of `inner`.
+    /// The lower and upper bound keys (fences) of child `at` of `inner`, where `self` are those of `inner`.
     pub(crate) fn of_child(self, inner: &InnerNode, at: usize) -> FenceKeys {
         let high = if at + 1 < inner.len() { inner.separator(at + 1) } else { self.high };
         FenceKeys { low: inner.separator(at).or(self.low), high }
@@ -53,13 +53,14 @@ impl KeyIndex {
         self.inners.get(id)
     }
 
-    /// Makes a node writable, copying it if a view can reach it. Returns its id.
+    /// Returns the id of a writable version of `node`, copying it if a view can reach it. `height` is 0 for a leaf.
     #[inline]
     fn make_writable(&mut self, node: NodeId, height: usize) -> NodeId {
         if height == 0 { self.leaves.make_writable(node) } else { self.inners.make_writable(node) }
     }
 
-    /// Makes a child writable, and points its parent at any copy. Returns its id.
+    /// Makes child `at` of `parent` writable, and points the parent at any copy. Returns the child's id. `height`
+    /// is that of the child, 0 for a leaf.
     #[inline]
     fn make_child_writable(&mut self, parent: NodeId, at: usize, height: usize) -> NodeId {
         let node = self.inner(parent).node(at);
@@ -70,11 +71,13 @@ impl KeyIndex {
         own
     }
 
+    /// Copies the root if a view can reach it, and returns the writable root's id.
     fn make_root_writable(&mut self) -> NodeId {
         self.root.node = self.make_writable(self.root.node, self.root.height);
         self.root.node
     }
 
+    /// True if `node` has no free slot. `height` is 0 for a leaf.
     #[inline]
     fn is_full(&self, node: NodeId, height: usize) -> bool {
         if height == 0 { self.leaf(node).is_full() } else { self.inner(node).is_full() }
@@ -112,8 +115,8 @@ impl KeyIndex {
         self.keys += 1;
     }
 
-    /// The fences of the subtree of this height that contains a key. They are computed on demand, because only a
-    /// split needs them, and they are in parts of the nodes that a search does not read.
+    /// The lower and upper bound keys (fences) of the subtree of this height that contains `key`. They are computed
+    /// on demand, because only a split needs them, and they are in parts of the nodes that a search does not read.
     fn fences(&self, key: &[u8], height: usize) -> FenceKeys {
         let (mut node, mut fences) = (self.root.node, FenceKeys::default());
         for _ in height..self.root.height {
@@ -292,8 +295,8 @@ impl KeyIndex {
     }
 }
 
-/// Fills two neighbouring nodes with subtrees. `middle` of them go to the first node. Returns the key that
-/// separates the nodes.
+/// Fills two neighbouring nodes with `children`: the first `middle` go to `left`, the rest to `right`. Returns the
+/// key that separates the nodes.
 fn distribute_children(
     left: &InnerNode,
     right: &InnerNode,

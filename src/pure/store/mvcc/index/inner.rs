@@ -29,6 +29,7 @@ pub(super) struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
+    /// The totals of both subtrees together.
     pub(crate) fn combined_with(self, other: SubtreeTotals) -> SubtreeTotals {
         SubtreeTotals { live: self.live + other.live, changed: self.changed.max(other.changed) }
     }
@@ -74,11 +75,13 @@ pub(super) struct InnerNode {
 const _: () = assert!(size_of::<InnerNode>() == 20 * 64);
 
 impl SlabNode for InnerNode {
+    /// The generation in which the node was created.
     #[inline]
     fn born(&self) -> u64 {
         self.born.get()
     }
 
+    /// Overwrites this node with a copy of `from` that belongs to the generation `born`.
     fn copy(&self, from: &InnerNode, born: u64) {
         let len = from.len();
         self.born.set(born);
@@ -93,6 +96,7 @@ impl SlabNode for InnerNode {
         copy_all(&self.changed[..len], &from.changed[..len]);
     }
 
+    /// Makes this an empty node of the generation `born`.
     fn clear(&self, born: u64) {
         self.born.set(born);
         self.fill(FenceKeys::default(), &[]);
@@ -100,6 +104,7 @@ impl SlabNode for InnerNode {
 }
 
 impl InnerNode {
+    /// The number of children.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len.get() as usize
@@ -134,15 +139,18 @@ impl InnerNode {
         prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
     }
 
+    /// The bytes of the key that separates child `at` from the previous child. Panics if `at` is 0.
     fn separator_key(&self, at: usize) -> &[u8] {
         self.firsts[at].entry().expect("a key separates two subtrees").key()
     }
 
+    /// The node id of child `at`.
     #[inline]
     pub(crate) fn node(&self, at: usize) -> NodeId {
         self.nodes[at].get()
     }
 
+    /// Points child slot `at` to `node`.
     pub(crate) fn set_node(&self, at: usize, node: NodeId) {
         self.nodes[at].set(node);
     }
@@ -167,6 +175,7 @@ impl InnerNode {
         self.rests[at].set(key_slice_u64(key, skipped + 8));
     }
 
+    /// The number of live keys below child `at`, and the last revision at which one was created or deleted.
     #[inline]
     pub(crate) fn totals(&self, at: usize) -> SubtreeTotals {
         SubtreeTotals { live: self.live[at].get(), changed: self.changed[at].get().cast_signed() }
@@ -182,6 +191,7 @@ impl InnerNode {
         (0..self.len()).fold(SubtreeTotals::default(), |sum, at| sum.combined_with(self.totals(at)))
     }
 
+    /// Overwrites slot `at` with the separating key, node id and totals of `child`.
     fn set(&self, at: usize, child: ChildSubtree) {
         self.set_separator(at, child.first);
         self.set_node(at, child.node);
@@ -196,7 +206,7 @@ impl InnerNode {
         })
     }
 
-    /// Replaces all subtrees.
+    /// Replaces all children. `fences` bound the node's keys, and determine the prefix that searches skip.
     pub(crate) fn fill(&self, fences: FenceKeys, children: &[ChildSubtree]) {
         self.skipped.set(fences.shared_prefix_len().unwrap_or(0) as u32);
         self.is_open.set(u32::from(fences.shared_prefix_len().is_none()));
@@ -237,6 +247,7 @@ impl InnerNode {
         }
     }
 
+    /// Removes child `at`, without freeing it.
     pub(crate) fn remove(&self, at: usize) {
         let len = self.len();
         move_down(&self.starts[at..len]);

@@ -54,11 +54,13 @@ pub(super) fn key_slice_u32(key: &[u8], skipped: usize) -> u32 {
 }
 
 impl SlabNode for LeafNode {
+    /// The generation in which the node was created.
     #[inline]
     fn born(&self) -> u64 {
         self.born.get()
     }
 
+    /// Overwrites this node with a copy of `from` that belongs to the generation `born`.
     fn copy(&self, from: &LeafNode, born: u64) {
         let len = from.len();
         self.born.set(born);
@@ -69,6 +71,7 @@ impl SlabNode for LeafNode {
         copy_all(&self.entries[..len], &from.entries[..len]);
     }
 
+    /// Makes this an empty node of the generation `born`.
     fn clear(&self, born: u64) {
         self.born.set(born);
         self.fill(0, iter::empty());
@@ -109,12 +112,14 @@ impl LeafNode {
         search(&self.starts[..self.len()], u64::from(start), |at| self.entry(at).key().cmp(key))
     }
 
-    /// The entry that probably has this key, without reading any entry.
+    /// The entry that probably has this key, found by comparing only the four stored bytes. The caller must verify
+    /// it.
     pub(crate) fn guess(&self, key: &[u8]) -> Option<KeyEntry<'_>> {
         let start = u64::from(key_slice_u32(key, self.skipped()));
         search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
     }
 
+    /// The stored key bytes, the entry and the live flag of the key at index `at`.
     pub(crate) fn item(&self, at: usize) -> LeafItem {
         let entry = self.entries[at].get().expect("each key has an entry");
         LeafItem { start: self.starts[at].get(), entry, is_live: self.live() >> at & 1 == 1 }
@@ -124,12 +129,14 @@ impl LeafNode {
         (0..self.len()).map(|at| self.item(at))
     }
 
+    /// Stores the key bytes and the entry of `item` at index `at`. The caller must update the live bit.
     fn set(&self, at: usize, item: LeafItem) {
         self.starts[at].set(item.start);
         self.entries[at].set(Some(item.entry));
     }
 
-    /// Replaces all keys. They may come from this leaf itself.
+    /// Replaces all keys with `items`, which may come from this leaf itself. `skipped` is the length of their
+    /// shared prefix.
     pub(crate) fn fill(&self, skipped: usize, items: impl Iterator<Item = LeafItem>) {
         let (mut live, mut len) = (0, 0);
         for item in items {
@@ -164,7 +171,7 @@ impl LeafNode {
         }
     }
 
-    /// Recomputes `starts` for the current skipped prefix.
+    /// Recomputes the four bytes stored for each key, after the length of the skipped prefix has changed.
     pub(crate) fn recompute_starts(&self) {
         let skipped = self.skipped();
         (0..self.len()).for_each(|at| self.starts[at].set(key_slice_u32(self.entry(at).key(), skipped)));
@@ -204,7 +211,7 @@ impl LeafNode {
         done
     }
 
-    /// One bit for each key in `from..to` that was live at a revision.
+    /// A bitmask of the keys at indices `from..to` that were live at `revision`.
     pub(crate) fn live_at(&self, revision: Revision, from: usize, to: usize) -> u32 {
         let is_live = |at: usize| self.entry(at).at(revision).is_some_and(|version| version.is_live());
         (from..to).fold(0, |live, at| live | u32::from(is_live(at)) << at)

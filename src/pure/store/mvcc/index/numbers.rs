@@ -44,10 +44,12 @@ impl Field64 {
 
 /// A slot in a node whose value can be copied from another slot.
 pub(super) trait CopyableSlot {
+    /// Overwrites this slot with the value of `from`.
     fn copy(&self, from: &Self);
 }
 
 impl CopyableSlot for Field32 {
+    /// Overwrites this slot with the value of `from`.
     #[inline]
     fn copy(&self, from: &Field32) {
         self.set(from.get());
@@ -55,6 +57,7 @@ impl CopyableSlot for Field32 {
 }
 
 impl CopyableSlot for Field64 {
+    /// Overwrites this slot with the value of `from`.
     #[inline]
     fn copy(&self, from: &Field64) {
         self.set(from.get());
@@ -62,6 +65,7 @@ impl CopyableSlot for Field64 {
 }
 
 impl CopyableSlot for EntryCell {
+    /// Overwrites this slot with the value of `from`.
     #[inline]
     fn copy(&self, from: &EntryCell) {
         self.set(from.get());
@@ -115,6 +119,7 @@ pub(in super::super) fn key_slice_u64(key: &[u8], skipped: usize) -> u64 {
 
 /// An integer that holds some bytes of a key.
 pub(super) trait KeyPrefixInt {
+    /// The key bytes as a big-endian integer, which orders like them.
     fn value(&self) -> u64;
 }
 

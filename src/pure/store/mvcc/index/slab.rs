@@ -69,12 +69,14 @@ impl<N: SlabNode> NodeSlab<N> {
         node_at(&self.blocks, id)
     }
 
+    /// The blocks that hold all nodes. A view clones this to keep them alive.
     #[inline]
     pub(crate) fn blocks(&self) -> &SlabBlocks<N> {
         &self.blocks
     }
 
-    /// Begins a generation, because a view was taken. It can reach all nodes, so none is changed any more.
+    /// Begins a generation, because a view was taken. The view can reach all existing nodes, so they must be copied
+    /// before any change.
     pub(crate) fn begin_generation(&mut self) {
         self.generation += 1;
     }

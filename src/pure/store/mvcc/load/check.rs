@@ -52,6 +52,7 @@ impl CheckedImage {
         &self.image
     }
 
+    /// The first record of the segment.
     pub(super) fn first_record(&self) -> RecordRef {
         RecordRef::open(Arc::clone(&self.image), HEADER_BYTES)
     }
@@ -75,6 +76,7 @@ pub(super) struct SegmentChecker {
 }
 
 impl SegmentChecker {
+    /// Starts before the first record of the segment file with this number.
     pub(crate) fn new(file: u64) -> SegmentChecker {
         SegmentChecker { file, offset: HEADER_BYTES, last: None, end: HistoryPosition::default() }
     }

@@ -30,6 +30,7 @@ pub struct ForeignRecord<'a> {
 }
 
 impl ForeignRecord<'_> {
+    /// The fields of this record in the form that the segment log appends.
     fn record_parts(&self) -> RecordParts<'_> {
         let ForeignRecord { main, sub, create, version, lease, key, value, .. } = *self;
         RecordParts {

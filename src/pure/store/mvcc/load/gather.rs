@@ -24,6 +24,7 @@ pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images:
     // The tables take ownership of the entries, so the notes must not free them, even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
     impl Drop for Disowned<'_> {
+        /// Drops the scan results without freeing their entries.
         fn drop(&mut self) {
             self.0.drain(..).for_each(NotesByTable::disown);
         }
@@ -40,11 +41,13 @@ pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images:
     });
 }
 
+/// The bytes from the record at `addr` to the end of its segment. `images` are all segments, by number.
 fn bytes_at<'a>(images: &[&'a [u8]], addr: RecordAddress) -> &'a [u8] {
     &images[addr.number() as usize][addr.offset()..]
 }
 
-/// Prefetches both ends of the records that will be read, but not the value between them.
+/// Prefetches the records that will be reread because the scan allocated no entry for them. Only both ends of each
+/// are prefetched, not the value between them.
 fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
     let records = notes.iter().filter_map(|note| match note {
         RecordNote::Made { .. } => None,

@@ -129,8 +129,8 @@ impl SegmentSalvage<'_> {
     }
 
     /// The offset of the next intact record, or of the file's end, after the corrupt record at `offset` whose
-    /// header claims `length`. If that is wrong, it searches byte by byte, and may mistake part of a lost record's
-    /// value for a record.
+    /// header claims `length`. If that length is wrong, searches byte by byte, and may mistake part of a lost
+    /// record's value for a record. `None` if the search finds nothing.
     fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
         let claimed =

@@ -24,6 +24,7 @@ pub(super) enum RecordNote {
 const _: () = assert!(TABLES <= 1 << u8::BITS);
 
 impl RecordNote {
+    /// The index of the hash table that the record's key belongs to.
     fn table(self) -> usize {
         let (RecordNote::Made { table, .. } | RecordNote::Later { table, .. }) = self;
         usize::from(table)
@@ -35,6 +36,7 @@ impl RecordNote {
 struct RecordNotes(Vec<RecordNote>);
 
 impl Drop for RecordNotes {
+    /// Frees the key entries that the scan has allocated and no hash table has taken over.
     fn drop(&mut self) {
         for note in &self.0 {
             if let RecordNote::Made { entry, .. } = *note {
@@ -54,6 +56,7 @@ pub(super) struct NotesByTable {
 }
 
 impl NotesByTable {
+    /// Groups a segment's scanned records by hash table, keeping their revision order within each.
     fn new(mut notes: RecordNotes) -> NotesByTable {
         let (mut ends, mut made) = (vec![0; TABLES], vec![0; TABLES]);
         for note in &notes.0 {
@@ -74,6 +77,7 @@ impl NotesByTable {
         NotesByTable { notes, ends, made }
     }
 
+    /// The scanned records whose keys belong to hash table number `table`, in revision order.
     pub(crate) fn notes_of_table(&self, table: usize) -> &[RecordNote] {
         let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.notes.0[begin as usize..self.ends[table] as usize]
@@ -84,7 +88,7 @@ impl NotesByTable {
         self.made[table] as usize
     }
 
-    /// Drops the notes without freeing their entries, which the caller now owns.
+    /// Drops the scanned records without freeing their key entries, which the caller now owns.
     pub(crate) fn disown(mut self) {
         self.notes.0.clear();
     }
@@ -117,8 +121,8 @@ struct NoteCollector<'a> {
 }
 
 impl NoteCollector<'_> {
-    /// Adds a note for a record, with a new entry if it is probably the oldest of its key. A dead record is only
-    /// counted in `dead_bytes`.
+    /// Remembers a record's key hash for filling the key map later, and allocates a key entry if the record is
+    /// probably the oldest of its key. A dead record is only counted in `dead_bytes`.
     #[inline]
     fn note(&mut self, offset: usize, record: &CheckedRecord<'_>) {
         if self.dead.as_ref().is_some_and(|dead| dead.is_marked(offset)) {
@@ -139,6 +143,8 @@ impl NoteCollector<'_> {
 }
 
 impl<'a> SegmentScan<'a> {
+    /// Starts scanning the segment file `file`. `number` is the segment's number in record addresses, and `dead`
+    /// marks the records to skip. Compacted versions are already removed up to `cleaned_revision`.
     pub(super) fn new(
         keys: &'a KeyMap,
         cleaned_revision: Revision,

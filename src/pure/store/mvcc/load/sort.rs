@@ -35,7 +35,7 @@ const PARTS_PER_THREAD: usize = 8;
 /// A key is prefetched this many keys before it is read.
 const AHEAD: usize = 32;
 
-/// Sorts `count` entries, whose keys must be different.
+/// Returns `entries` sorted by key. Their keys must be distinct, and `count` is how many there are.
 pub(super) fn by_key(
     entries: impl Iterator<Item = EntryRef>,
     count: usize,
@@ -63,6 +63,7 @@ struct SortPivot<'a> {
 }
 
 impl<'a> SortPivot<'a> {
+    /// Makes a pivot of `key`: at most `MIDDLE` bytes that follow the prefix which this round skips.
     fn new(key: &'a [u8], round: SortRound) -> SortPivot<'a> {
         let rest = key.get(round.skipped..).unwrap_or_default();
         SortPivot { bytes: &rest[..rest.len().min(MIDDLE)], round }
@@ -81,6 +82,7 @@ impl<'a> SortPivot<'a> {
         (rank as u64) << (8 * CODE_BYTES) | key_slice_u64(key, self.round.skipped + shared) >> 8
     }
 
+    /// Sets each entry's sort code relative to this pivot.
     fn assign_codes(self, all: &mut [CodedEntry]) {
         all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_for_pass(false));
         for at in 0..all.len() {

@@ -165,12 +165,14 @@ impl MemoryBudget {
         }
     }
 
+    /// This fraction of the bytes that are kept free.
     #[inline]
     pub(super) fn of_margin(&self, fraction: Fraction) -> u64 {
         fraction.of(self.permanent.margin())
     }
 
-    /// True if the headroom is too small for puts. With `was_short`, it takes extra headroom to end the shortage.
+    /// True if too little memory is free for puts. If memory `was_short` before, the threshold is higher, so that
+    /// the state does not flap.
     pub(super) fn is_short(&self, was_short: bool) -> bool {
         let hysteresis = if was_short { self.of_margin(SHORTAGE_HYSTERESIS) } else { 0 };
         self.headroom < self.permanent.margin() + hysteresis
@@ -194,7 +196,7 @@ impl MemoryBudget {
         }
     }
 
-    /// The limit of the in-memory Raft log. It includes [`LOG_MIN`] unless the memory `is_exhausted`.
+    /// The byte limit of the in-memory Raft log. It includes the minimum [`LOG_MIN`] unless memory is exhausted.
     pub(super) fn log_max(&self, is_exhausted: bool) -> u64 {
         self.log_spare + if is_exhausted { 0 } else { self.of_margin(LOG_MIN) }
     }

@@ -48,6 +48,7 @@ pub(crate) struct StateRules {
 }
 
 impl MemoryState {
+    /// How writes and the cleaner are treated in this state.
     pub(super) fn rules(self) -> StateRules {
         use {CleaningPolicy::*, WritePolicy::*};
         let (put, entry, cleaning) = match self {
