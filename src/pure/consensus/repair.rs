@@ -63,8 +63,8 @@ pub enum RepairBlocker {
 }
 
 impl RepairMarker {
-    /// Encodes the marker. It starts like a WAL segment of a later format, so that releases up to 0.6, which
-    /// would ignore the floor, reject a WAL directory that has it.
+    /// Encodes the marker. Its header looks like that of a WAL segment in a newer format. Releases up to 0.6, which
+    /// would ignore the vote floor, therefore reject the WAL directory.
     pub fn encode(&self) -> Vec<u8> {
         let member = |member| serde_json::from_slice::<Json>(&context::encode(member)).expect("it is JSON");
         let body = json!({
@@ -104,7 +104,7 @@ impl RepairMarker {
         })
     }
 
-    /// The part of the repair that Raft carries out.
+    /// Builds Raft's repair state from this marker's vote floor and other voters.
     pub fn for_raft(&self) -> raft::RepairState {
         raft::RepairState::new(self.floor, self.other_voters().map(|voter| MemberId(voter.id)))
     }
@@ -118,15 +118,15 @@ impl RepairMarker {
         self.peers().filter(|member| !member.is_learner)
     }
 
-    /// The result of [`RepairMarker::confirm`] if all peers were running and listed the same members. `None` if the
-    /// repair could not finish even then.
+    /// Runs [`RepairMarker::confirm`] as if every peer were up and reported this marker's members. `None` if the repair
+    /// could not finish even then.
     pub fn if_repairable(&self) -> Option<Self> {
         self.confirm(|_| Some(self.members.clone())).ok()
     }
 
-    /// Returns this marker with the members that its peers list. `list_at` requests the member list from a peer
-    /// URL, and returns `None` unless the response comes from this cluster. The lists that include this member are
-    /// merged, and a voter in any of them counts as a voter.
+    /// Checks with the peers that the repair can finish, and returns this marker with their member list. `list_at`
+    /// fetches the list from a peer URL, or returns `None` unless this cluster responds. All lists that include this
+    /// member are merged, and a voter in any list counts as a voter.
     ///
     /// # Errors
     /// The repair could not finish now, so nothing should be changed.

@@ -40,9 +40,8 @@ pub struct ShadowVerdict {
 }
 
 impl ShadowVerdict {
-    /// The verdict after the leader's snapshot has replaced the data at `time`. It clears the record of equal
-    /// comparisons, which say nothing about the new copy, and keeps any difference. `time` is recorded only if there
-    /// was an equal comparison.
+    /// Resets the statistics of equal comparisons, because the leader's snapshot has replaced the data that they
+    /// describe. Differences are kept. `time` (Unix seconds) is recorded only if there was an equal comparison.
     pub fn after_snapshot(self, time: u64) -> ShadowVerdict {
         let snapshot_time = if self.equal > 0 { time } else { self.snapshot_time };
         ShadowVerdict {

@@ -23,8 +23,8 @@ pub fn record_name(service: &str, suffix: &str, domain: &str) -> String {
     format!("_{service}{dash}{suffix}._tcp.{domain}")
 }
 
-/// Derives the members from the records. A record is this member's if it resolves to the same address as one of
-/// its own URLs. `address_of` resolves a host and port to an address string.
+/// Derives the initial members from the SRV records in `services`. A record is this member's, and gets its `name`, if
+/// it resolves to the same address as one of `own_urls`. `address_of` resolves a host and port.
 ///
 /// # Errors
 /// One of this member's own URLs does not resolve.

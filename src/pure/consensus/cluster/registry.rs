@@ -42,7 +42,7 @@ pub enum SizeError {
 }
 
 impl DiscoveryRegistry {
-    /// The requests of the member with this id.
+    /// Prepares the keys for this member in the cluster with the discovery token `token`.
     pub fn new(token: &str, member_id: u64) -> DiscoveryRegistry {
         // etcd joins the parts as a path, which resolves `.` and `..`.
         let mut parts = vec!["_etcd", "registry"];
@@ -62,7 +62,7 @@ impl DiscoveryRegistry {
         format!("{}/_config/size", self.directory)
     }
 
-    /// The RangeRequest for the size.
+    /// Encodes the RangeRequest that reads the cluster size.
     pub fn size_request(&self) -> Vec<u8> {
         range_request(&self.size_key(), b"")
     }

@@ -44,7 +44,7 @@ const RULES: [ReleaseChange; 5] = [
 ];
 
 impl ReleaseChange {
-    /// True if etcd `version` lacks this change. A change to authentication counts only with `has_users`.
+    /// True if etcd `version` lacks this change. Changes to authentication are ignored unless the cluster `has_users`.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
         release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
     }
@@ -63,7 +63,7 @@ fn release(version: &str) -> Option<(usize, u64)> {
 }
 
 /// The first etcd releases that apply requests as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`. Changes to
-/// authentication count only with `has_users`.
+/// authentication are ignored unless the cluster `has_users`.
 pub fn first_compatible_releases(has_users: bool) -> String {
     let first = |minor: usize| {
         let patches = RULES.iter().filter(|rule| rule.matters(has_users)).map(|rule| rule.since[minor]);
@@ -72,8 +72,8 @@ pub fn first_compatible_releases(has_users: bool) -> String {
     format!("{}, {} or {}", first(0), first(1), first(2))
 }
 
-/// A warning about the requests that one of these etcd versions would apply although etchd rejects them, or `None` if
-/// there are none. Changes to authentication count only with `has_users`.
+/// Returns a warning if any of the etcd `versions` applies requests that etchd rejects. Differences in authentication
+/// are ignored unless the cluster `has_users`.
 pub fn divergence_warning(versions: &[&str], has_users: bool) -> Option<String> {
     let lacks = |rule: &ReleaseChange| versions.iter().find(|version| rule.is_missing_in(version, has_users));
     let version = RULES.iter().find_map(lacks)?;

@@ -33,6 +33,7 @@ pub trait ByteSink {
 }
 
 impl ByteSink for Vec<u8> {
+    /// Encoded bytes are appended to the vector itself.
     fn buffer(&mut self) -> &mut Vec<u8> {
         self
     }

@@ -37,6 +37,7 @@ struct AppendPosition {
 }
 
 impl AppendPosition {
+    /// The stream's position once `append` was sent: the message's term, and the index of its last entry.
     fn after(append: &Message) -> AppendPosition {
         let index = append.entries.last().map_or(append.index, |last| last.index);
         AppendPosition { term: append.term, index }
@@ -56,8 +57,8 @@ impl StreamEncoder {
         StreamEncoder { channel, position: AppendPosition::default() }
     }
 
-    /// Appends a message to `out`. On [`StreamKind::Append`] only appends are allowed. There, one that continues
-    /// the previous append in the same term is written as a short entries frame.
+    /// Encodes a message into `out`. A [`StreamKind::Append`] stream allows only appends, and uses the short entries
+    /// frame if an append continues the previous append in the same term.
     pub fn encode(&mut self, message: &Message, out: &mut impl ByteSink) {
         if self.channel == StreamKind::Append {
             assert_eq!(message.kind, MessageKind::Append, "this stream carries nothing else");
@@ -273,6 +274,7 @@ struct BegunFrame {
 }
 
 impl UndecodedInput {
+    /// Adds received bytes, first to complete the partly received frame, if there is one.
     fn push(&mut self, mut bytes: &[u8]) {
         if let Some(BegunFrame { content, length }) = self.begun.as_deref_mut() {
             let count = bytes.len().min(*length - content.len());
@@ -282,8 +284,8 @@ impl UndecodedInput {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Takes a frame whose length prefix is at `offset`. Returns `None` if it is incomplete, and the next call
-    /// must then be for the same frame.
+    /// Removes and returns the next length-prefixed frame, skipping `offset` bytes before the prefix. Returns `None` if
+    /// the frame is incomplete, and the next call must then be for the same frame.
     fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, PeerWireError> {
         let Some(length) = u64_at(&self.bytes, offset) else { return Ok(None) };
         let length =

@@ -63,15 +63,15 @@ impl PeerConnection {
         }
     }
 
-    /// The call of a connection that was dialed for one. Panics for any other role.
+    /// The state of the outgoing HTTP request on this connection. Panics unless the role is `Calling`.
     pub(super) fn call(&mut self) -> &mut PeerCall {
         let ConnectionRole::Calling(call) = &mut self.role else { unreachable!("it was opened for a call") };
         call
     }
 
     /// When the connection times out, or when an idle outbound stream needs its next heartbeat. `served` is the read
-    /// deadline of an accepted connection. No timeout is before `earliest`, the end of the grace period after a
-    /// pause.
+    /// deadline of an accepted connection. Timeouts are postponed to `earliest`, so that peers get a grace period after
+    /// this process was paused.
     pub(super) fn due_at(
         &self,
         config: &PeerConfig,
@@ -109,8 +109,8 @@ pub(super) struct PeerConnections {
 }
 
 impl PeerConnections {
-    /// Adds a connection. Unless it was accepted, it still has to be dialed, and its output waits until it is
-    /// open.
+    /// Adds a connection. A `Serving` connection is open already. For any other role, the caller must dial `url`, and
+    /// output waits until the connection is open.
     pub(super) fn insert(&mut self, now: Monotonic, role: ConnectionRole, url: String) -> ConnectionId {
         self.last_id += 1;
         let id = ConnectionId(self.last_id);

@@ -47,8 +47,8 @@ impl PeerState {
         request.write(&self.config, &state.url, state.output.buffer());
     }
 
-    /// Passes a message to Raft. Drops it and returns false if it is for another member, from a removed one, or a
-    /// snapshot, which must arrive together with its database.
+    /// Passes a message to Raft. Drops it and returns false if it is addressed to another member, comes from a removed
+    /// member, or is a snapshot message, which must arrive together with its database.
     pub(super) fn deliver(&mut self, message: Message) -> bool {
         let is_taken = self.members.accepts_message(&message) && message.kind != MessageKind::Snapshot;
         if is_taken {
@@ -57,7 +57,7 @@ impl PeerState {
         is_taken
     }
 
-    /// Reports a loss, because Raft otherwise assumes that everything it has sent to this member arrives.
+    /// Counts a send failure and tells Raft that messages to `id` were lost. Raft otherwise assumes that they arrive.
     pub(super) fn report_unreachable(&mut self, id: MemberId) {
         self.members.count(id, |counts| counts.send_failures += 1);
         let report = PeerEffect::Unreachable(id);

@@ -71,8 +71,8 @@ pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute
     }
 }
 
-/// Checks the headers that a peer must send before its messages are accepted. Records its URLs, so that it can be
-/// replied to before the local log lists it as a member.
+/// Checks the version and cluster id headers of a peer's request. Records the peer's URLs, so that it can be replied to
+/// before the local log lists it as a member.
 fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpResponse> {
     let version = |name| match header_text(request, name) {
         // etcd treats a missing version header as 2.0.
@@ -153,7 +153,8 @@ fn require_method(method: &'static str, request: &Request) -> Result<(), PeerHtt
     Err(PeerHttpResponse::error(405, "Method Not Allowed").with("Allow", method.into()))
 }
 
-/// Routes a lease query, which must be a POST. Unlike [`require_method`], it sends no `Allow` header, as in etcd.
+/// Routes a lease query, and rejects any method but POST. As in etcd, and unlike in [`require_method`], the rejection
+/// has no `Allow` header.
 fn admit_lease_query(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
     if request.method == "POST" {
         Ok(PeerRoute::QueryBody(requests))

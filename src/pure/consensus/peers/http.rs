@@ -24,6 +24,7 @@ impl HttpRequest {
         HttpRequest { method, path: path.to_owned(), fields: vec![], body }
     }
 
+    /// Adds a header field.
     pub(super) fn with(mut self, name: &'static str, value: &str) -> HttpRequest {
         self.fields.push((name, value.to_owned()));
         self
@@ -84,6 +85,7 @@ impl PeerHttpResponse {
         PeerHttpResponse { status, fields, body: format!("{text}\n").into_bytes() }
     }
 
+    /// Adds a header field.
     pub(super) fn with(mut self, name: &'static str, value: String) -> PeerHttpResponse {
         self.fields.push((name, value));
         self
@@ -109,7 +111,7 @@ impl PeerHttpResponse {
         out.extend_from_slice(&self.body);
     }
 
-    /// Appends the status line and headers of a response with an endless body.
+    /// Appends the status line and headers of a chunked response, whose body is a stream of Raft messages.
     pub(super) fn write_stream_head(&self, out: &mut Vec<u8>) {
         self.write_head(out);
         out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");

@@ -65,8 +65,8 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Returns true if the member's process has exited: it was reached before, has no stream now, and nothing
-    /// listens at any of its URLs. It is true only once per run of that process.
+    /// Returns true, once per exit, if the peer's process has exited: the peer was reached before, has no stream now,
+    /// and nothing listens at any of its URLs.
     pub(super) fn take_gone(&mut self) -> bool {
         let has_stream = self.connected_since.is_some() || self.streams_to > 0;
         let is_rejected = self.urls.all.iter().all(|url| self.urls.rejected.contains(url));
@@ -93,7 +93,7 @@ impl PeerUrls {
         &self.all[self.picked]
     }
 
-    /// Records a failure of `url`, and switches to the next URL if it is still the current one.
+    /// Records that a connection to `url` failed. If `url` is the URL in use, switches to the next URL.
     pub(super) fn handle_failure(&mut self, url: &str, why: DialFailed) {
         if self.current() == url {
             self.picked = (self.picked + 1) % self.all.len();
@@ -130,7 +130,8 @@ impl PeerTable {
         PeerTable { own, ..PeerTable::default() }
     }
 
-    /// Drops the peers that have left according to the log's member lists, and returns them.
+    /// Drops and returns the peers that have left the cluster. `members` and `removed` are the current and the removed
+    /// members according to the Raft log.
     pub(super) fn remove_departed(
         &mut self,
         members: &[MemberContact],
@@ -160,8 +161,8 @@ impl PeerTable {
         !std::mem::replace(&mut peer.is_in_log, true)
     }
 
-    /// Adds a peer that the log does not list, unless it is known, removed or this member, or [`REMOTES_MAX`] is
-    /// reached.
+    /// Adds a peer that the Raft log does not list yet. Ignores this member and known or removed peers, and adds
+    /// nothing once there are [`REMOTES_MAX`] unlisted peers.
     pub(super) fn add_remote(&mut self, remote: &MemberContact) {
         let remotes = self.known.values().filter(|peer| !peer.is_in_log).count();
         if remote.id != self.own && !self.is_removed(remote.id) && remotes < REMOTES_MAX {
@@ -183,8 +184,8 @@ impl PeerTable {
         self.removed.contains(&id)
     }
 
-    /// True if the message is addressed to this member and its sender was not removed. The check of the receiver
-    /// matters because another member may have had this address before.
+    /// True if the message is addressed to this member and its sender was not removed. The recipient is checked because
+    /// another member may have had this member's address before.
     pub(super) fn accepts_message(&self, message: &Message) -> bool {
         message.to == self.own && !self.is_removed(message.from)
     }
@@ -211,7 +212,7 @@ impl PeerTable {
         }
     }
 
-    /// Reports an event about a member, unless it repeats the last one.
+    /// Queues an event about a known peer, unless it equals the previous event about that peer.
     pub(super) fn note_event(&mut self, member: MemberId, events: PeerEvent) {
         if let Some(peer) = self.known.get_mut(&member)
             && peer.reported.replace(events.clone()).as_ref() != Some(&events)

@@ -173,8 +173,8 @@ impl PeerTransport {
         self.core.members.add_remote(remote);
     }
 
-    /// Adds a peer from the member list that a joining member got from the cluster. Its streams are requested before
-    /// the log lists it, so joining works even if the peers cannot connect to this member.
+    /// Adds a peer from the member list that this member fetched while joining. The peer's streams are requested before
+    /// the log lists the peer, so joining works even if no peer can connect to this member.
     pub fn add_reported(&mut self, reported: &MemberContact) {
         self.add_remote(reported);
         if self.core.members.known.contains_key(&reported.id) {
@@ -194,7 +194,7 @@ impl PeerTransport {
         self.core.members.known.get(&id)?.connected_since
     }
 
-    /// True if a message or a response from the member has arrived since this process started.
+    /// True if any bytes from the member have arrived since this process started.
     pub fn has_heard(&self, id: MemberId) -> bool {
         self.core.members.counts.get(&id).is_some_and(|counts| counts.received_bytes > 0)
     }
@@ -209,8 +209,7 @@ impl PeerTransport {
         self.core.members.known.get(&id).map_or_else(PeerCapabilities::default, current)
     }
 
-    /// Returns the counters of each member that this one has ever known, and whether the member is connected
-    /// now.
+    /// Returns the id, the counters and an is-connected flag for every current or past peer.
     pub fn counts(&self) -> impl Iterator<Item = (MemberId, &PeerCounts, bool)> {
         self.core.members.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
     }
@@ -221,8 +220,8 @@ impl PeerTransport {
         self.core.members.events.pop_front()
     }
 
-    /// Compares a peer's clock with `own`, this member's Unix time. As in etcd, only the member that is ahead
-    /// reports a difference.
+    /// Compares a peer's clock with `own`, this member's Unix time. As in etcd, a difference is reported only if the
+    /// peer's clock is behind.
     pub fn compare_clock(&mut self, now: Monotonic, probe: ProbeResponse, own: Duration) {
         self.prober.compare_clock(&mut self.core, now, probe, own);
     }
@@ -261,10 +260,9 @@ impl PeerTransport {
         self.proceed(now, request.connection, next);
     }
 
-    /// Starts sending a snapshot: the message, which identifies the state of the database, and the members as JSON
-    /// (empty for a cluster of version 3.8 or later). The database follows in parts, each on
-    /// [`SnapshotEvent::Wanted`]. Returns false if the member is unknown, or if a snapshot is already being sent
-    /// to it.
+    /// Starts sending a snapshot. `message` identifies the state of the database, and `data` is the member list as JSON
+    /// (empty from cluster version 3.8 on). The database follows in parts, one per [`SnapshotEvent::Wanted`]. Returns
+    /// false if the recipient is unknown or is already being sent a snapshot.
     pub fn send_snapshot(&mut self, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         self.snapshots.begin(&mut self.core, now, message, data)
     }
@@ -301,8 +299,8 @@ impl PeerTransport {
         serving.respond_to_snapshot(&mut self.core, now, result);
     }
 
-    /// Registers an accepted connection and returns its id. Above `ACCEPTED_MAX`, closes the idle one that has been
-    /// silent longest.
+    /// Registers an accepted connection and returns its id. If there are more than `ACCEPTED_MAX`, closes the idle
+    /// connection that has been silent longest.
     pub fn handle_accepted(&mut self, now: Monotonic) -> ConnectionId {
         let connection = self.core.connections.insert(now, ConnectionRole::Serving, String::new());
         self.served.insert(connection, ServedConnection::new(connection));

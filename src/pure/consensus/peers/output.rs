@@ -35,6 +35,7 @@ impl ByteSink for OutputBuffer {
         &mut self.copied
     }
 
+    /// Copies a small payload, and keeps only a reference to a large payload.
     fn payload(&mut self, payload: &Bytes) {
         if payload.len() < SHARED_BYTES_MIN {
             return self.copied.extend_from_slice(payload);
@@ -55,8 +56,8 @@ impl OutputBuffer {
         self.uncopied_bytes + self.copied.len()
     }
 
-    /// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards,
-    /// so it has a fixed number of digits.
+    /// Wraps the bytes that `append` writes in an HTTP chunk (RFC 9112, section 7.1). The chunk size is filled in
+    /// afterwards, so it has a fixed number of digits.
     pub(super) fn put_chunk(&mut self, append: impl FnOnce(&mut OutputBuffer)) {
         let size_at = self.copied.len();
         self.copied.extend_from_slice(b"00000000\r\n");

@@ -21,8 +21,8 @@ pub(super) struct PauseDetector {
 }
 
 impl PauseDetector {
-    /// Records that the member runs at `now`, and had to run at `due` at the latest. If it is at least
-    /// [`PAUSE_MIN`] late, a grace period starts.
+    /// Records that the timer set for `due` is handled at `now`. A delay of at least [`PAUSE_MIN`] means that the
+    /// process was paused, and starts a grace period.
     pub(super) fn observe(&mut self, now: Monotonic, due: Monotonic) {
         if self.last_run.replace(now).is_some_and(|last| now.since(last.max(due)) >= PAUSE_MIN) {
             self.grace_until = now + GRACE_PERIOD;

@@ -37,8 +37,8 @@ impl PeerProber {
         self.warn_at.remove(&member);
     }
 
-    /// Sends the probes that are due, each on a new connection. A member without any event by its first probe has
-    /// never connected, and is reported as silent.
+    /// Sends the probes that are due, each on a new connection. Reports a peer as silent if no event about it has been
+    /// reported yet, since it has then never connected.
     pub(super) fn handle_timeout(&mut self, core: &mut PeerState, now: Monotonic) {
         for (&member, at) in &mut self.probe_at {
             if *at <= now {

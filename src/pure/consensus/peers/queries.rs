@@ -59,7 +59,7 @@ pub(super) enum QueryClass {
 }
 
 impl QueryClass {
-    /// True if the next query may be sent and read before this one's response, which is small and fast.
+    /// True if queries of this class use HTTP pipelining, which suits their small and fast responses.
     pub(super) fn is_pipelined(self) -> bool {
         matches!(self, QueryClass::Renewal | QueryClass::TimeToLive)
     }

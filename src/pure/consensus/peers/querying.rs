@@ -97,8 +97,8 @@ impl PeerQueryClient {
         pool.send_waiting(core, now, key);
     }
 
-    /// Reports the response to the connection's oldest query, and sends waiting ones. An unsolicited response
-    /// closes the connection.
+    /// Reports the response to the connection's oldest query, and sends waiting queries. An unsolicited response closes
+    /// the connection.
     pub(super) fn handle_reply(
         &mut self,
         core: &mut PeerState,
@@ -119,7 +119,7 @@ impl PeerQueryClient {
         AfterInput::Keep
     }
 
-    /// Handles the end of a query connection, and fails its in-flight queries. If it was the pool's last, the
+    /// Handles a closed query connection by failing its in-flight queries. If the pool has no other connection, its
     /// waiting queries fail too.
     pub(super) fn end(
         &mut self,

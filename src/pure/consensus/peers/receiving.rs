@@ -108,6 +108,7 @@ impl StreamReceiver {
     }
 }
 
+/// Reads a peer's capabilities from the `x-etchd-*` headers of its stream response.
 fn capabilities_of(head: &ResponseHead) -> PeerCapabilities {
     let lock_version = head.field("x-etchd-marks-locks");
     let lock_rules = match lock_version {
@@ -121,6 +122,7 @@ fn capabilities_of(head: &ResponseHead) -> PeerCapabilities {
 }
 
 impl InboundStream {
+    /// Connects to the peer and requests the stream `id`.
     fn dial(core: &mut PeerState, now: Monotonic, id: StreamId) -> InboundStream {
         let name = match id.channel {
             StreamKind::Append => "msgapp",

@@ -47,6 +47,7 @@ impl MessageSender {
         MessageSender { stream_bytes_max, ..MessageSender::default() }
     }
 
+    /// Drops the POST queue of a member that has left the cluster.
     pub(super) fn forget(&mut self, member: MemberId) {
         self.posts.remove(&member);
     }
@@ -59,8 +60,9 @@ impl MessageSender {
         self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
     }
 
-    /// How many more bytes of proposals may be queued for `to`. They may fill only a share of the message stream's
-    /// queue. Without a stream, the whole share is free until the POST queue is half full, and then none of it.
+    /// How many more bytes of forwarded proposals may be queued for `to`: `1 / FORWARDING_PARTS` of the stream's queue
+    /// limit, minus the queued bytes. Without a stream nothing is subtracted, but the budget is 0 once the POST queue
+    /// is half full.
     pub(super) fn forwarding_budget(&self, core: &PeerState, to: MemberId) -> usize {
         let space = self.stream_bytes_max / FORWARDING_PARTS;
         match self.connection(StreamId { member: to, channel: StreamKind::Message }) {
@@ -177,8 +179,8 @@ impl MessageSender {
         AfterInput::Keep
     }
 
-    /// Handles the end of a POST connection. If a POST was in flight, it is lost, and the queued ones are stale by
-    /// now.
+    /// Handles a closed POST connection. If a POST was in flight, reports it as lost and drops the queued messages,
+    /// which are stale by now.
     pub(super) fn end_post(&mut self, core: &mut PeerState, connection: ConnectionId, to: MemberId) {
         let Some(posts) = self.posts.get_mut(&to) else { return };
         posts.open -= 1;

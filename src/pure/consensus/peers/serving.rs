@@ -209,7 +209,8 @@ impl ServedConnection {
         Ok(None)
     }
 
-    /// Passes a query to the node, and reserves its place in the order of responses.
+    /// Emits `PeerEffect::Requested` so that the caller serves the query, and reserves the response's position in the
+    /// connection's response order.
     fn query_node(&mut self, core: &mut PeerState, query: PeerQuery, keeps_connection: bool) {
         let number = self.written + self.pending.len() as u64;
         let request = PeerRequest { connection: self.connection, number };
@@ -220,8 +221,8 @@ impl ServedConnection {
         core.effects.push_back(PeerEffect::Requested { request, query });
     }
 
-    /// Stores the node's response to the request `number`, writes those that are ready, and continues with buffered
-    /// requests.
+    /// Stores the response to this connection's request number `number`, counted from 0. Then writes the responses that
+    /// are ready, and serves buffered requests.
     pub(super) fn respond(
         &mut self,
         core: &mut PeerState,

@@ -34,6 +34,7 @@ pub(super) struct SnapshotSender {
 }
 
 impl SnapshotSender {
+    /// Drops the last failure reason of a member that has left the cluster.
     pub(super) fn forget(&mut self, member: MemberId) {
         self.failures.remove(&member);
     }
@@ -109,7 +110,7 @@ impl SnapshotSender {
         self.fail(core, to, text.to_owned());
     }
 
-    /// Ends a transfer as failed, and reports `reason` unless the member's last failure had the same one.
+    /// Ends a transfer as failed, and reports `reason` unless the previous failure for this member had the same reason.
     fn fail(&mut self, core: &mut PeerState, to: MemberId, reason: String) {
         core.members.count(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
@@ -161,7 +162,8 @@ impl IncomingSnapshot {
         matches!(self.stage, ReceiveStage::Storing(_))
     }
 
-    /// Returns when the transfer times out. There is no timeout while it waits for this member's own disk.
+    /// When the transfer times out, given that bytes last arrived at `heard_at`. `None` while the transfer waits for
+    /// this member's disk.
     pub(super) fn due_at(&self, heard_at: Monotonic) -> Option<Monotonic> {
         if self.is_paused || self.is_complete() { None } else { Some(heard_at + STALLED) }
     }

@@ -45,8 +45,8 @@ pub(super) struct OwnState<'a> {
     pub(super) conf: &'a ConfState,
 }
 
-/// Checks the addresses and numbers of a message that came from `sender` to the member `own`. Forwarded proposals
-/// and reads must have no term, and their `from` may differ from `sender`.
+/// Checks a message's sender, recipient, terms and indexes. It came from the peer `sender`, and `own` is this member.
+/// Forwarded proposals and reads must have no term, and their `from` may differ from `sender`.
 pub(super) fn check_envelope(
     message: &Message,
     sender: MemberId,
@@ -63,7 +63,7 @@ pub(super) fn check_envelope(
     ensure_possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a term or index out of range")
 }
 
-/// Checks a message with a valid envelope against this member's state.
+/// Checks the fields specific to the message's kind against this member's state. Call `check_envelope` first.
 pub(super) fn check_content(message: &Message, own: OwnState<'_>) -> Result<(), MessageRejected> {
     match message.kind {
         MessageKind::Propose => check_proposals(message),

@@ -74,7 +74,7 @@ pub(super) fn entry_from_engine(entry: eraftpb::Entry) -> Entry {
     Entry { term: Term(entry.term), index: LogIndex(entry.index), kind, payload: entry.data }
 }
 
-/// Converts a membership change for the engine. `None` for an update of URLs, which does not concern it.
+/// Converts a membership change for the engine. `None` for an update of URLs, which the engine does not track.
 pub(super) fn conf_change_to_engine(change: &ConfChange) -> Option<ConfChangeV2> {
     let kind = match change.kind {
         ConfChangeKind::AddNode => ConfChangeType::AddNode,

@@ -348,8 +348,8 @@ impl Raft {
         self.engine.max_msg_size = message_bytes as u64;
     }
 
-    /// Validates a message that came from `sender`, and passes it to the engine. Forwarded proposals, read requests
-    /// and late append responses have their own handlers.
+    /// Validates a message that came from `sender`, and passes it to the engine. Forwarded proposals, read requests and
+    /// out-of-order append responses have their own handlers.
     ///
     /// # Errors
     /// The message was rejected. This may be reported to the sender.
@@ -448,8 +448,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Restarts the timeout of a leadership transfer, and returns true, if the transferee has the whole log and so
-    /// has been sent `TimeoutNow`.
+    /// Restarts the timeout of a leadership transfer if the transferee has the whole log, and so has been sent
+    /// `TimeoutNow`. Returns true if the timeout was restarted.
     pub fn extend_transfer(&mut self) -> bool {
         let is_reported = self.transferee().and_then(|to| self.match_index(to)) == Some(self.last_index());
         if is_reported {
@@ -475,9 +475,9 @@ impl Raft {
         self.settle();
     }
 
-    /// Catches up with the engine after an event: takes its new entries, advances a repair, handles a change of
-    /// leadership, and serves waiting reads and proposals. Then a leader sends more entries, and a sole voter that
-    /// does not lead yet may campaign.
+    /// Runs after every event that may have changed the engine: stores its new entries, advances a repair, handles a
+    /// change of leadership, and serves waiting reads and proposals. Then a leader sends more entries, and a sole voter
+    /// that does not lead yet may campaign.
     pub(super) fn settle(&mut self) {
         self.take_appended();
         #[cfg(any(test, feature = "testing"))]
@@ -513,8 +513,9 @@ impl Raft {
         log.committed = log.committed.max(alone).max(by_majority);
     }
 
-    /// Restarts the election timer, and records the start of a term that this member leads. If the leader or the
-    /// term has changed, also clears the windows, drops the waiting reads, and reports the new leader.
+    /// Handles a change of role, leader or term: restarts the election timer and, on a new leader, records the term's
+    /// first index. If the leader or term differs from `before`, also resets flow control, drops the waiting reads, and
+    /// reports the new leader.
     fn leadership_changed(&mut self, before: LeadershipState) {
         let now = self.leadership;
         self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
@@ -581,8 +582,8 @@ impl Raft {
         self.engine.raft_log.store.conf()
     }
 
-    /// Returns true from the acceptance of a snapshot until [`Raft::handle_snapshot_applied`]. The member
-    /// votes and appends meanwhile, but applies nothing and does not campaign.
+    /// True from the time a snapshot is accepted until [`Raft::handle_snapshot_applied`]. The member votes and appends
+    /// meanwhile, but applies nothing and does not campaign.
     pub fn is_installing(&self) -> bool {
         self.installing.is_some()
     }

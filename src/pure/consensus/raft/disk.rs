@@ -79,8 +79,8 @@ impl PendingWrites {
         }
     }
 
-    /// Records a submitted write and returns its ticket. `promises` is true if all messages must wait for it, as
-    /// for a new term or vote.
+    /// Records a write submitted to the disk, and returns its ticket. `blocks_all_messages` is true if no message may
+    /// be sent before the write is durable, as for a new term or vote.
     pub(super) fn record_submitted(&mut self, write: PendingWrite, promises: bool) -> PersistTicket {
         self.given = PersistTicket(self.given.0 + 1);
         if promises {
@@ -132,7 +132,7 @@ impl PendingWrites {
         !self.open.is_empty()
     }
 
-    /// The write in flight that every message must wait for, such as one with a new term or vote, if there is one.
+    /// The in-flight write, such as a new term or vote, that must be durable before any message is sent.
     pub(super) fn vote_barrier(&self) -> Option<PersistTicket> {
         (self.done < self.promise).then_some(self.promise)
     }
@@ -142,16 +142,16 @@ impl PendingWrites {
         (self.done < self.given).then_some(self.given)
     }
 
-    /// Notes that another voter has the entries up to `index` on its disk at the tick `now`.
+    /// Records that another voter has persisted the entries up to `index` by the tick `now`. `is_stuck` compares this
+    /// disk with that time.
     pub(super) fn note_copied(&mut self, index: LogIndex, now: u64) {
         for (_, write) in self.open.iter_mut().filter(|(_, write)| write.last <= index) {
             write.copied.get_or_insert(now);
         }
     }
 
-    /// Returns true if the disk has had a write in flight without reporting progress for more than `timeout`
-    /// ticks, and for more than twice as long as another voter took for the same entries. Large entries extend the
-    /// timeout.
+    /// True if a write has been in flight without progress for more than `timeout` ticks, and for more than twice as
+    /// long as another voter took to persist the same entries. Large entries extend the timeout.
     pub(super) fn is_stuck(&self, now: u64, timeout: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
         let Some(copied) = oldest.copied else { return false };

@@ -87,6 +87,7 @@ impl ElectionTimer {
         elections
     }
 
+    /// The number of ticks (heartbeat intervals) since startup.
     pub(super) fn now(&self) -> u64 {
         self.now
     }
@@ -106,8 +107,8 @@ impl ElectionTimer {
         self.draw_timeout();
     }
 
-    /// Draws a timeout between one and two election timeouts, plus one more for a member that avoids leading. After
-    /// the leader was found dead, the short timeout of `fast_election` is used instead, while it is valid.
+    /// Picks the next timeout at random: one to two times `election_ticks`, or two to three times with
+    /// `--avoid-leading`. Shortly after the leader was found dead, uses the short `fast_election` timeout instead.
     fn draw_timeout(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let fast_election = self.fast_election.filter(|fast_election| self.now < fast_election.until);
@@ -138,8 +139,8 @@ pub(super) fn new_engine(config: &RaftConfig, log: RaftLog) -> ::raft::Raft<Raft
 }
 
 impl Raft {
-    /// Handles a tick, which is one heartbeat interval. A leader sends heartbeats, checks its quorum, and checks
-    /// its disk and windows. Any other member campaigns once its timeout has passed.
+    /// Handles a tick, which is one heartbeat interval. A leader sends heartbeats, and checks its quorum, its disk and
+    /// flow control. Any other member campaigns once its election timeout has passed.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
         self.probe_voters();
@@ -176,8 +177,8 @@ impl Raft {
         self.settle();
     }
 
-    /// Clears the leader on a member that could not campaign: a learner, or a voter whose disk is behind. Its
-    /// clients would otherwise mistake stale data for current.
+    /// After an election timeout, clears the known leader on a member that could not campaign (a learner, or a voter
+    /// whose disk is behind). Its clients would otherwise mistake stale data for current.
     fn forget_silent_leader(&mut self) {
         if self.role() == RaftRole::Follower {
             self.engine.leader_id = 0;
@@ -228,7 +229,7 @@ impl Raft {
         self.config.doubts_members
     }
 
-    /// Lets this member campaign from now on.
+    /// Marks this member's list of voters as correct, so that the member may campaign.
     pub fn trust_members(&mut self) {
         self.config.doubts_members = false;
         self.settle();

@@ -75,7 +75,7 @@ impl FlowControl {
         self.windows.clear();
     }
 
-    /// Resets the accounting of the engine's outgoing messages, after they were taken to be sent.
+    /// Resets the counters that refer to the engine's outbox. Call it whenever the outbox is drained.
     pub(super) fn collected(&mut self) {
         self.seen = 0;
         self.windows.values_mut().for_each(|window| window.uncollected = 0);
@@ -83,9 +83,9 @@ impl FlowControl {
 }
 
 impl Raft {
-    /// Accounts for what the engine has sent, and lets it send more to members whose windows have space. A probe
-    /// above [`PROBE_BYTES_MAX`] loses its entries. A member that has reached its limit for this turn is paused
-    /// until [`Raft::resume`].
+    /// Adds the engine's new appends to each follower's in-flight window, and lets the engine send more where there is
+    /// space. Strips the entries from a probe larger than [`PROBE_BYTES_MAX`]. A follower that has reached the send
+    /// limit of one event loop turn is paused until [`Raft::resume`].
     pub(super) fn fill_windows(&mut self) {
         let Raft { flow, engine, config, .. } = self;
         let last = engine.raft_log.last_index();
@@ -176,10 +176,10 @@ impl Raft {
         self.engine.msgs.push(message);
     }
 
-    /// Resends the probe to a member that is about to be removed, with the newest entries and the commit index.
-    /// The engine would wait for the response to the first probe. A new leader can commit the removal before that
-    /// response arrives, and the member could then never respond to the client that requested its removal. No
-    /// snapshot is sent for this.
+    /// Resends the probing append, with the newest entries and commit index, to a member that is being removed. The
+    /// engine would first wait for the previous probe's response, but a new leader can commit the removal before then.
+    /// The member would never learn of the commit, and could not respond to the client that requested its removal.
+    /// Never sends a snapshot.
     pub(super) fn send_last_probe(&mut self, member: MemberId) {
         let first = self.engine.raft_log.first_index();
         if self.leads()

@@ -75,7 +75,7 @@ impl RaftLog {
         self.conf = conf;
     }
 
-    /// Returns the term of an entry in memory or of the one before it, and `None` for any other.
+    /// The term of the entry at `index`. Known only for the entries in memory and the entry just before them.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == self.before.1 {
             return Some(self.before.0);
@@ -205,8 +205,8 @@ impl Storage for RaftLog {
         Ok(self.last().1.0)
     }
 
-    /// Returns snapshot metadata. The driver has the state itself; the engine only needs the minimum index that it
-    /// covers.
+    /// Returns snapshot metadata as of the applied index. The engine needs no data: the caller of `Raft` sends the
+    /// state itself, which covers at least that index.
     fn snapshot(&self, _at_least: u64, _to: u64) -> ::raft::Result<eraftpb::Snapshot> {
         match self.term_at(self.applied) {
             Some(term) if term > Term(0) => Ok(convert::snapshot_to_engine(term, self.applied, &self.conf)),

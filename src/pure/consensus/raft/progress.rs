@@ -16,8 +16,8 @@ use etchd_stdx::types::LogIndex;
 const FORGOTTEN_BYTES: usize = 256 << 10;
 
 impl Raft {
-    /// Reports that the disk has all tickets up to `persisted.ticket`, and entries up to `persisted.index`. A
-    /// ticket with a snapshot may be reported as soon as a restart would continue from that snapshot.
+    /// Reports that all writes up to `persisted.ticket`, and all entries up to `persisted.index`, are durable. A write
+    /// with a snapshot may be reported as soon as a restart would continue from that snapshot.
     ///
     /// # Errors
     /// The report regresses, or covers something that was never submitted. Either is a bug in the driver.
@@ -43,8 +43,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Reports that the persisted snapshot at `index` has replaced the old state. The membership now comes from a
-    /// leader, so `doubts_members` and `--force-new-cluster` no longer apply.
+    /// Reports that the persisted snapshot at `index` has replaced the old state. Its member list comes from a leader,
+    /// so the member now trusts its list of voters, and `--force-new-cluster` no longer applies.
     pub fn handle_snapshot_applied(&mut self, index: LogIndex) {
         self.installing.take_if(|newest| *newest == index);
         // The membership now comes from a leader, and not from a flag or an earlier release.
@@ -135,8 +135,8 @@ impl Raft {
         may_evict_first
     }
 
-    /// True if the oldest entry in memory may be evicted. It must be applied and durable. Unless the log exceeds its
-    /// budget, a member with peers still keeps `log_bytes_kept` bytes, the last `catch_up_entries` within the
+    /// True if the oldest entry in memory is applied, durable and no longer retained for peers. While the log is within
+    /// `log_budget`, a member with peers retains `log_bytes_kept` bytes, the last `catch_up_entries` within the
     /// catch-up budget, and entries that a follower lacks.
     fn may_evict_first(&self) -> bool {
         let log = &self.engine.raft_log.store;
@@ -156,7 +156,7 @@ impl Raft {
         !is_held
     }
 
-    /// Returns true if a member that the leader is replicating to still lacks the entry.
+    /// True if this member leads, and a follower that it is replicating to still lacks the entry at `index`.
     fn is_wanted(&self, index: LogIndex) -> bool {
         self.leads()
             && self.engine.prs().iter().any(|(id, progress)| {
@@ -170,9 +170,9 @@ impl Raft {
             })
     }
 
-    /// Handles an append response that was overtaken by a later one from the same member. A late rejection resumes
-    /// after the last acknowledged entry, and a late acknowledgement only raises the match index. Returns false if
-    /// the response is not late.
+    /// Handles an append response that arrived out of order, or returns false if the response is in order. After a
+    /// stale rejection, replication resumes after the last acknowledged entry. A stale acknowledgement only raises the
+    /// match index.
     pub(super) fn handle_if_late_response(&mut self, response: &Message) -> bool {
         if !self.leads() || response.term != self.term() {
             return false;
@@ -230,12 +230,12 @@ impl Raft {
         self.effects.pop_front()
     }
 
-    /// Returns true if an unapplied membership change after `index` is committed.
+    /// True if an entry after `index` is a membership change that is committed but not yet applied.
     pub fn commits_change_after(&self, index: LogIndex) -> bool {
         self.engine.raft_log.store.change_after(index).is_some_and(|change| change <= self.committed())
     }
 
-    /// Returns the durable commit index, and the last one submitted to the disk.
+    /// Returns the commit index that is durable, and the commit index last submitted to the disk.
     fn recorded_commits(&self) -> (LogIndex, LogIndex) {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.skips_commit_write {
@@ -312,7 +312,7 @@ impl Raft {
         log.unstable.entries_size = 0;
     }
 
-    /// Turns the engine's outgoing messages into effects, each with the ticket that it must wait for.
+    /// Turns the engine's outgoing messages into effects. Each effect names the write that must be durable first.
     fn collect_messages(&mut self) {
         if self.engine.msgs.is_empty() {
             return;
@@ -343,8 +343,8 @@ impl Raft {
         if speaks_for_log { self.disk.log_barrier() } else { self.disk.vote_barrier() }
     }
 
-    /// Returns the index up to which entries may be applied: they are committed, and durable here or allowed early.
-    /// It stops before a membership change whose commit is not durable.
+    /// The last index that may be applied: committed, and either durable here or covered by `allow_applying_early`.
+    /// Stops before a membership change whose commit is not durable.
     fn applicable(&self) -> LogIndex {
         let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
         // A single member drops entries from memory as it hands them out.
@@ -353,8 +353,8 @@ impl Raft {
         log.change_after(durable_commit).map_or(to, |change| to.min(LogIndex(change.0 - 1)))
     }
 
-    /// Emits the entries that may be applied now, unless a snapshot is being installed. A single member moves them
-    /// out of the log, and any other clones them.
+    /// Emits the entries that may be applied now, unless a snapshot is being installed. In a single-member cluster they
+    /// are moved out of the log, and otherwise cloned.
     fn collect_apply(&mut self) {
         let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;

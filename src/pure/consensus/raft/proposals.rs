@@ -97,7 +97,7 @@ impl Raft {
         }
     }
 
-    /// Forwards a message to the leader. Its sender believed that this member leads.
+    /// Forwards a proposal or read request to the leader. The original sender mistook this member for the leader.
     pub(super) fn forward(&mut self, mut message: Message) -> Result<(), MessageRejected> {
         message.to = self.leader().ok_or(MessageRejected::NoLeader)?;
         self.events.push_back(RaftEffect::Send { message, after: None });
@@ -109,8 +109,8 @@ impl Raft {
         self.forwarding_budget = bytes;
     }
 
-    /// Appends requests in order, as one batch. A follower forwards them to the leader instead, and leaves those
-    /// that exceed the forwarding budget in the iterator. Forwarded requests may be lost without an error.
+    /// Appends requests in order, as one batch. A follower forwards them to the leader instead, stops once
+    /// `forwarding_budget` is used up, and leaves the rest in the iterator. Forwarded requests may be lost silently.
     ///
     /// # Errors
     /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.

@@ -37,8 +37,8 @@ pub(super) struct PendingReads {
 const NUMBER_BYTES: usize = 16;
 
 impl PendingReads {
-    /// Makes a read's context unique across all reads of all leaders. A term has only one leader, whose process
-    /// counts the reads, and a member that restarts can only lead in a later term.
+    /// Prefixes a read's context with the term and a counter, which makes it unique in the cluster: a term has only one
+    /// leader, and a member that restarts, and so resets the counter, can only lead in a later term.
     fn prefix_context(&mut self, term: Term, message: &mut Message) {
         self.numbered += 1;
         let entry = &mut message.entries[0];
@@ -47,7 +47,7 @@ impl PendingReads {
     }
 }
 
-/// Restores the original context in the response to another member's read.
+/// Strips the term and counter that the leader prefixed to the context of another member's read.
 pub(super) fn restore_context(response: &mut Message) {
     let context = &mut response.entries[0].payload;
     *context = context.slice(NUMBER_BYTES..);
@@ -58,8 +58,7 @@ pub(super) fn restore_context(response: &mut Message) {
 pub struct ReadRejected;
 
 impl Raft {
-    /// Returns how many reads wait for their read index: this member's own, and all that it must serve as the
-    /// leader.
+    /// Counts the reads that wait for a read index: (requested by this member, queued on it as the leader).
     #[cfg(any(test, feature = "testing"))]
     pub fn reads_waiting(&self) -> (usize, usize) {
         (self.reads.own.len(), self.reads.early.len() + self.engine.pending_read_count())

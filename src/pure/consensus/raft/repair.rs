@@ -26,8 +26,8 @@ pub struct VoteFloor {
 }
 
 impl VoteFloor {
-    /// The floor of a member that knows its last term but not its last entry. It then votes only for candidates with
-    /// an entry of a later term.
+    /// The floor for a member that knows its last term but not its last entry. Such a member votes only for candidates
+    /// that have an entry of a later term.
     pub fn above_term(term: Term) -> VoteFloor {
         VoteFloor { term, last: (Term(term.0.saturating_add(1)), LogIndex(0)) }
     }
@@ -38,8 +38,8 @@ impl VoteFloor {
         VoteFloor { term: self.term.max(other.term), last: self.last.max(other.last) }
     }
 
-    /// True if the floor demands an entry of a later term, which may not exist yet. The others then have to elect a
-    /// leader without this member.
+    /// True if the member cannot vote in the next election, because the floor demands an entry of a later term, which
+    /// may not exist yet. The other members must elect a leader without it.
     pub fn blocks_next_election(self) -> bool {
         self.last.0 > self.term
     }
@@ -85,8 +85,8 @@ impl Raft {
         self.config.repair.as_ref()
     }
 
-    /// The vote floor that a repair would need if this member discarded its log now. `None` while an earlier repair
-    /// has not yet learned the term.
+    /// The vote floor that a repair would need if this member discarded its log now. `None` while a repair in progress
+    /// is still collecting the voters' terms.
     pub fn present_floor(&self) -> Option<VoteFloor> {
         let own = VoteFloor { term: self.term(), last: self.engine.raft_log.store.last() };
         self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
@@ -97,10 +97,10 @@ impl Raft {
         self.engine.raft_log.store.term_at(self.persisted()).map(|term| (term, self.persisted()))
     }
 
-    /// During a repair, drops the messages whose response could contradict a vote or acknowledgement that was lost
-    /// with the old log. Until the floor is known, that is all of them. Afterwards it is vote requests below the
-    /// floor, and messages from a leader of the floor's term or earlier. Pre-vote responses only supply the voters'
-    /// terms.
+    /// During a repair, rejects messages whose response could contradict a vote or acknowledgement that was lost with
+    /// the old log. Until the vote floor is known, it rejects every message. Afterwards it rejects vote requests below
+    /// the floor, and messages from a leader of the floor's term or earlier. Pre-vote responses are used only to record
+    /// the voters' terms.
     ///
     /// # Errors
     /// The engine must not get the message.
@@ -154,9 +154,9 @@ impl Raft {
         }
     }
 
-    /// Ends the term of a leader that may still count the lost entries, because only a new term resets a
-    /// follower's match index. A leadership transfer takes milliseconds. If there is no successor or the
-    /// transfer fails, a response with a higher term forces an election. Either happens once per repair.
+    /// Forces a new term, because the sender of `leader_message` may still count the entries that this member lost, and
+    /// only a new term resets a match index. Requests a leadership transfer, which takes milliseconds. If there is no
+    /// successor or the transfer fails, raises its own term to force an election. This happens once per repair.
     fn end_term_of(&mut self, leader: &Message) {
         let now = self.elections.now();
         let Some(repair) = &mut self.config.repair else { return };

@@ -54,8 +54,8 @@ impl SoleVoter {
         }
     }
 
-    /// Updates the signs of a stale membership after an applied change. The changed member is no longer an unknown
-    /// peer, and if the change removes the leader, a sole voter need not wait to hear from it.
+    /// Updates the evidence of a stale member list after `change` was applied. The changed member stops counting as an
+    /// unknown peer. If the change removes the leader, a sole voter stops waiting to hear from that leader.
     pub(super) fn note_change(&mut self, change: &ConfChange) {
         self.unknown_peer.take_if(|peer| *peer == change.member);
         if change.kind == ConfChangeKind::RemoveNode && self.announced.1 == change.member {
@@ -71,7 +71,8 @@ impl Raft {
         self.conf_state().voters == [self.config.id]
     }
 
-    /// Reports that a peer outside this member's membership treats it as a member of the same cluster.
+    /// Records contact from a peer that claims to be in this cluster, unless the member list has that peer. Such
+    /// contact suggests that the list is stale.
     pub fn handle_unknown_peer(&mut self, peer: MemberId) {
         if !self.conf_state().contains(peer) {
             self.sole_voter.unknown_peer = Some(peer);
@@ -118,9 +119,9 @@ impl Raft {
         (self.sole_voter.listens_since, self.sole_voter.listened_before) = (Some(self.elections.now()), 0);
     }
 
-    /// True if this sole voter must drop a message from another leader or candidate. Once it leads, or with
-    /// `--force-new-cluster`, it drops all of them. Before that, it drops a leader's if it has voted for itself in
-    /// that term or a later one, and an unknown candidate's unless it started without data.
+    /// True if this sole voter must drop a message from another leader or candidate. While leading, or with
+    /// `--force-new-cluster`, it drops all such messages. Otherwise it ignores a leader if it voted for itself in that
+    /// leader's term or later, and ignores an unknown candidate unless it started without data.
     fn ignores_rival(&self, message: &Message, is_from_leader: bool) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.responds_to_foreign_leader {

@@ -36,8 +36,8 @@ impl EndMark {
         (mark.encode() == bytes).then_some(mark)
     }
 
-    /// Returns the offset of the marked batch in the content of a segment. Ignores leftovers in a recycled
-    /// segment.
+    /// Returns the offset of the marked batch in `content`, the bytes of segment `number`. Ignores stale batches in a
+    /// recycled segment.
     #[cfg(feature = "testing")]
     pub fn find_in(&self, number: u64, content: &[u8]) -> Option<usize> {
         use etchd_stdx::limits::log::BLOCK_BYTES;

@@ -62,7 +62,7 @@ pub(crate) fn block_aligned(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
-/// Returns the bytes that the frame of a payload takes, its padding included.
+/// The size on disk of a frame with this payload, including its header and padding.
 pub(crate) fn frame_bytes(payload_bytes: usize) -> usize {
     (FRAME_HEADER_BYTES + payload_bytes).next_multiple_of(FRAME_ALIGN)
 }
@@ -469,9 +469,9 @@ pub(super) fn is_corrupt_in_first_sector(header: &BatchHeader, batch: &[u8], bro
     used <= SECTOR_BYTES || frame_end.is_some_and(|end| end <= SECTOR_BYTES)
 }
 
-/// Returns true if the bytes at a batch's position are a corrupted form of that batch's header. `expected` holds
-/// the fields that are known before the header is read. Neither leftovers of an earlier batch nor a torn write
-/// look like this, because sector writes are atomic.
+/// True if `bytes` start with a corrupt copy of the `expected` batch header: the checksum is wrong, but at most one of
+/// the predictable fields differs. Neither stale data nor a torn write looks like this, because sector writes are
+/// atomic.
 pub(super) fn is_corrupt_header(bytes: &[u8], expected: &BatchHeader) -> bool {
     let Some(head) = bytes.get(..BATCH_HEADER_BYTES) else { return false };
     let agree = [

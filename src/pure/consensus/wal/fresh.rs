@@ -162,8 +162,8 @@ pub(super) fn group_into_batches<'a>(config: &WalConfig, entries: &'a [Entry]) -
     groups
 }
 
-/// Returns the frames to copy from a batch. The identity and the hard state are omitted, because they are
-/// rewritten.
+/// Returns the frames to copy when recovery moves a batch to a fresh segment. The identity and the hard state are
+/// omitted, because the fresh segment gets its own.
 pub(super) fn kept_frames(batch: &TailBatch) -> Vec<WalFrame<'_>> {
     let mut frames = Vec::new();
     decode_frames(&batch.header, &batch.bytes, |frame, _| match frame.kind {

@@ -206,8 +206,8 @@ impl NoLog {
     /// The state of an empty directory.
     pub const EMPTY: NoLog = NoLog { number: 1, unused: Vec::new() };
 
-    /// A directory whose segments were removed. The new WAL continues their numbering, so that no open file is
-    /// mistaken for one of its segments.
+    /// The state of a directory whose segments, numbered up to `last`, were removed. The new WAL continues their
+    /// numbering, so that no open file is mistaken for a new segment.
     pub fn after_segment(last: u64) -> NoLog {
         NoLog { number: last + 1, unused: Vec::new() }
     }
@@ -223,8 +223,9 @@ impl NoLog {
         self.create_after(config, salt, identity, HardState::default(), Default::default(), &[])
     }
 
-    /// Creates the WAL of a member whose state comes from elsewhere. Its first entry follows `applied`. A
-    /// checkpoint must cover everything up to `applied`, and must start recovery at [`RecoveryStart::after`].
+    /// Like `create`, for a member whose state comes from outside this WAL, such as a snapshot. `entries` follow the
+    /// entry `applied`. A checkpoint must cover everything up to `applied`, and must start recovery at
+    /// [`RecoveryStart::after`].
     pub fn create_after(
         &self,
         config: &WalConfig,
@@ -475,9 +476,9 @@ impl WalRecovery {
         is_covered
     }
 
-    /// Replays the batches in the whole file of the segment that [`WalRecovery::poll_segment`] returned. Past the
-    /// end of the WAL, it only scans for durability claims. No reference to the image is kept, so startup holds
-    /// only one in memory at a time.
+    /// Replays the segment that [`WalRecovery::poll_segment`] returned; `image` is its whole file. Past the end of the
+    /// WAL, it only reads the batch headers' `durable_to`. It keeps no reference to `image`, so startup holds only one
+    /// file in memory at a time.
     ///
     /// # Errors
     /// The WAL is certainly corrupt.
@@ -516,7 +517,8 @@ impl WalRecovery {
         self.state.entries.iter_mut().map(|entry| (entry.index, &mut entry.payload))
     }
 
-    /// Hands out the entries that no later record can override, in order and each once.
+    /// Removes the committed entries read so far, and passes them to `each` in order. No later record can override
+    /// them.
     #[cfg(any(test, feature = "internals"))]
     pub fn drain_committed(&mut self, mut each: impl FnMut(Entry)) {
         while let Some(entry) = self.state.entries.front()
@@ -636,8 +638,8 @@ impl WalRecovery {
         })))
     }
 
-    /// True if the WAL has fewer batches than `mark` says. That includes files of which none has a header left: only
-    /// the mark distinguishes them from those of an interrupted startup.
+    /// True if the WAL has fewer batches than `mark` records. Also true if there are segment files but none has a valid
+    /// header: without a mark, those would look like the remains of an interrupted startup.
     fn ends_before(&self, mark: EndMark) -> bool {
         self.salt.map_or(!self.segments.is_empty(), |salt| mark.is_past(salt, self.batch_number - 1))
     }
@@ -687,8 +689,8 @@ impl WalRecovery {
         }
     }
 
-    /// Reads the batches of one segment and returns the offset at which it stopped. Sets `stop` unless the
-    /// segment's part of the WAL was read to its end.
+    /// Replays a segment's batches up to the WAL position `end`, and returns the file offset reached. Sets `self.stop`
+    /// if it finds no valid batch before `end`.
     fn replay_segment(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, WalError> {
         let mut offset = SEGMENT_HEADER_BYTES as u64;
         self.segment_first_lsn = header.first_lsn;
@@ -805,10 +807,10 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// Drops the batches from the tail that are proven durable where they are. Two kinds of segment stay in the
-    /// tail anyway, and so are moved as a whole. One is a nearly empty segment: moving it frees the old file,
-    /// where otherwise a member in a crash loop would leave a segment behind each time. The other holds only early
-    /// batches: its header may never have been synced, and without it they do not count.
+    /// Drops the batches that are proven durable from `tail`, the list of batches to copy to the fresh segment. The
+    /// current segment is copied whole in two cases. If it is nearly empty, copying frees its file, so that a crash
+    /// loop does not leave a segment behind each time. If all its batches were written before its header, that header
+    /// may never have been synced, and the batches are invalid without it.
     fn trim_tail(&mut self) {
         let little = self.lsn.0 - self.segment_first_lsn.0 <= self.config.segment_bytes_first / 8;
         let moved = little || !self.segment_header_is_durable;
@@ -818,8 +820,8 @@ impl WalRecovery {
         }
     }
 
-    /// Raises `durable_to` to the highest position that a batch header from offset `from` on records as durable. This
-    /// covers the blocks after the end of the WAL.
+    /// Scans the blocks after the end of the WAL, from the file offset `from` on, and raises `self.durable_to` to the
+    /// highest `durable_to` in any batch header there.
     fn scan_for_claims(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         for offset in (from..image.len()).step_by(BLOCK_BYTES) {
@@ -869,8 +871,8 @@ impl WalRecovery {
         Ok(())
     }
 
-    /// Describes a stop because no segment has the next batch. It blames a segment with a corrupt header after the
-    /// last one in use, if there is one, and otherwise reports a missing segment at `segment`.
+    /// Builds the reason for stopping when no segment has the next batch. If a segment after the last used segment has
+    /// a corrupt header, it is blamed. Otherwise a missing segment is reported at `segment`.
     fn stop_at_gap(&self, segment: u64) -> ScanStop {
         let read = &self.segments[..self.at];
         let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
@@ -910,8 +912,8 @@ fn is_early(batch: &BatchHeader) -> bool {
     batch.flags & BATCH_EARLY != 0
 }
 
-/// False if the batch records the WAL as durable beyond its own position. Only an early batch may do that, because
-/// recovery rewrites older entries in it.
+/// False if the batch's `durable_to` lies beyond the batch's own position, unless the batch has `BATCH_EARLY`. Recovery
+/// sets that flag on its copies of older batches, for which such a value is valid.
 fn claim_is_possible(batch: &BatchHeader) -> bool {
     is_early(batch) || batch.durable_to <= batch.lsn
 }
@@ -937,8 +939,8 @@ impl FrameState {
         }
     }
 
-    /// Applies an entry. An entry whose index is already there overrides all from that index on, but never a
-    /// committed one. Returns false for such an entry, for a gap, and for a term that decreases.
+    /// Applies an entry frame. A repeated index replaces all entries from that index on. Returns false if the frame
+    /// would replace a committed entry, leave a gap, or lower the term.
     fn accept_entry(&mut self, frame: &WalFrame<'_>) -> bool {
         let index = frame.index;
         if index > self.last.1.next() || index <= self.settled {
@@ -961,7 +963,7 @@ impl FrameState {
         true
     }
 
-    /// Copies a payload into a block that it shares with its neighbours (see `REPLAY_BLOCK_BYTES`).
+    /// Copies a payload into a buffer that is shared with neighbouring payloads (see `REPLAY_BLOCK_BYTES`).
     fn copy(&mut self, payload: &[u8]) -> Bytes {
         if self.block.capacity() < payload.len() {
             self.block = BytesMut::with_capacity(payload.len().max(self.block_bytes));

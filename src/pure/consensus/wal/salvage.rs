@@ -41,9 +41,8 @@ struct SalvagedWalSegment {
     first_lsn: Option<Lsn>,
 }
 
-/// Reads the entries from `start` on. The segments are those of a directory, each with the whole content of its
-/// file. Single flipped bits are corrected, and unreadable frames are skipped. `mark` only shows whether the end is
-/// missing.
+/// Reads whatever entries are intact from `start` on. `segments` are the whole files of the WAL directory. Single
+/// flipped bits are corrected, and unreadable frames are skipped. `mark` is used only to detect a lost tail.
 pub fn salvage(start: RecoveryStart, segments: Vec<SegmentBlock>, mark: Option<EndMark>) -> SalvagedLog {
     let mut segments: Vec<SalvagedWalSegment> = segments
         .into_iter()
@@ -175,9 +174,9 @@ impl BatchPosition {
         }
     }
 
-    /// Reads all intact frames up to the offset `used`. `has_header` means that the batch really ends there; only
-    /// then are corrupt frames repaired or skipped. Returns the end of the last frame, or 0 if there is neither a
-    /// header nor a frame.
+    /// Adds the batch's intact frames, up to the offset `used`, to `log`. Corrupt frames are repaired or skipped only
+    /// if `has_header`, because only a valid header gives the batch's true length. Returns the end of the last frame,
+    /// or 0 if there is neither a header nor a frame.
     fn read(&self, used: usize, has_header: bool, log: &mut SalvagedLog) -> usize {
         let used = used.min(self.image.len());
         let seed = frame_seed(self.salt, self.segment);
@@ -219,7 +218,8 @@ fn whole_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
     (end <= rest.len() && checksum(&rest[4..end]) == stored).then(|| rest.slice(..end))
 }
 
-/// Returns the frame at the front of `rest` as it was before a single bit was flipped.
+/// Returns the frame at the front of `rest` with one flipped bit corrected, or `None` if no single bit explains the
+/// checksum mismatch.
 fn repaired_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
     let (stored, length) = (u32::from_le_bytes(*rest.first_chunk()?), payload_bytes(rest)?);
     let frame_of = |length: usize| rest.get(..FRAME_HEADER_BYTES + length).map(<[u8]>::to_vec);

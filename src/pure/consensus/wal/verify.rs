@@ -26,7 +26,8 @@ fn is_at(batch: &BatchHeader, segment: &SegmentHeader, offset: u64) -> bool {
     (batch.segment, batch.salt, batch.lsn) == (segment.number, segment.salt, lsn)
 }
 
-/// Checks that the first `bytes` of a segment are its header and valid batches. It holds one batch at a time.
+/// Checks that the first `bytes` bytes of `file` are the header and valid batches of segment `number`. Keeps only one
+/// batch in memory at a time.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`] with the offset of the corruption, or the error of the file.
@@ -128,8 +129,9 @@ impl IntactWalState {
         }
     }
 
-    /// The vote floor for a repair. `None` unless the WAL's end is known and reaches both `mark` and `durable_to`,
-    /// the position up to which a manifest has recorded the WAL as durable.
+    /// The bound on the votes and acknowledgements that this member may have given, which a repair must respect. `None`
+    /// unless the WAL's end is known and reaches both `mark` and `durable_to`, the position up to which a manifest has
+    /// recorded the WAL as durable.
     pub fn floor(&self, durable_to: Lsn, mark: Option<EndMark>) -> Option<VoteFloor> {
         let (last, floor) = self.end?;
         let is_short = last.lsn.plus(u64::from(last.bytes)) < durable_to

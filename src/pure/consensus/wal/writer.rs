@@ -172,6 +172,7 @@ pub trait BatchBuffer {
 }
 
 impl BatchBuffer for Vec<u8> {
+    /// Resizes the vector to `bytes`, without any alignment.
     fn lend(&mut self, bytes: usize) -> &mut [u8] {
         self.resize(bytes, 0);
         self
@@ -186,8 +187,8 @@ struct BatchPlan {
 }
 
 impl PendingEntries {
-    /// The highest index that is final once the first `taken` queued entries are written, because the rest of the
-    /// queue does not override it. It is `u64::MAX` if there is no rest.
+    /// The highest log index that no entry after the first `taken` queued entries will overwrite. `u64::MAX` if the
+    /// queue has no further entries.
     fn settled_before(&self, taken: usize) -> LogIndex {
         // Overrides are rare. Without any, the next entry has the lowest index.
         let look_at = if self.overrides == 0 { 1 } else { self.queue.len() };
@@ -271,8 +272,8 @@ impl WalWriter {
         self.entries.queue.push_back(entry);
     }
 
-    /// Sets the state that goes in front of the next batch. A change of the commit index alone does not cause
-    /// a write; it is written along with the next batch (etcd does not sync it either).
+    /// Sets the hard state that the next batch starts with. A change of the commit index alone does not cause a write;
+    /// it is written along with the next batch (etcd does not sync it either).
     pub fn set_hard_state(&mut self, state: HardState) {
         assert!(self.hard_state.term <= state.term, "terms only grow");
         self.hard_state = state;
@@ -283,7 +284,8 @@ impl WalWriter {
         self.identity
     }
 
-    /// True if entries, tickets, or a new term or vote wait for a batch. A new commit index alone does not count.
+    /// True if entries, unacknowledged `append` calls, or a new term or vote wait to be put into a batch. A new commit
+    /// index alone does not count.
     pub fn has_pending(&self) -> bool {
         let formed = &self.hard_state_formed;
         let promised = (formed.term, formed.vote) != (self.hard_state.term, self.hard_state.vote);
@@ -302,12 +304,12 @@ impl WalWriter {
         self.idle_due = self.needs_idle_batch();
     }
 
-    /// The end of the last durable batch that held something to acknowledge.
+    /// The end of the last durable batch that Raft waited for, such as one with entries or a new term or vote.
     pub fn acknowledged_to(&self) -> Lsn {
         self.needs_proof_to
     }
 
-    /// The mark for all batches that are durable.
+    /// The `EndMark` that records the number of the last durable batch.
     pub fn end_mark(&self) -> EndMark {
         let in_flight = u64::from(self.durable_to < self.lsn);
         EndMark { salt: self.salt, batch_number: self.batch_number - 1 - in_flight, is_copy: false }
@@ -319,7 +321,7 @@ impl WalWriter {
         self.want_segment();
     }
 
-    /// The segments that a restart needs, each with the length of its durable prefix in bytes.
+    /// The segments that a restart needs, as pairs of segment number and durable length in bytes.
     pub fn needed_segments(&self) -> impl Iterator<Item = (u64, u64)> {
         let starts = self.former.iter().map(|span| (span.number, span.start.first_lsn));
         let starts = starts.chain([(self.segment.number, self.segment.start.first_lsn)]);
@@ -327,9 +329,9 @@ impl WalWriter {
         starts.zip(ends).map(|((number, first), end)| (number, SEGMENT_HEADER_BYTES as u64 + end.0 - first.0))
     }
 
-    /// Abandons a needed segment that is corrupt on disk. The WAL moves on to the next segment, so that a
-    /// checkpoint can release the corrupt one. The next segment is a new file, because the unused ones may be
-    /// corrupt or missing too.
+    /// Marks a segment that a restart needs as corrupt on disk. Writing moves on to the next segment, so that a
+    /// checkpoint can release the corrupt segment. The next segment is a new file, because spare files may be corrupt
+    /// or missing too.
     pub fn abandon_segment(&mut self, number: u64) {
         self.corrupt.push(number);
         // A size of 0 makes a segment surplus, so that it is removed.
@@ -352,9 +354,8 @@ impl WalWriter {
         self.corrupt.contains(&self.segment.number)
     }
 
-    /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`, which
-    /// must not change until the write is done. It is a batch, or the next segment's header if the current one is
-    /// full or corrupt.
+    /// Fills `out` with the next write, if one is due and none is in flight. The write is a batch, or the next
+    /// segment's header if the current segment is full or corrupt. `out` must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
         // A checkpoint can start the WAL at the next segment only once that has a batch.
         let has_next = matches!(self.next, NextSegment::Ready(next) if self.holds_next_entry(next));
@@ -454,7 +455,7 @@ impl WalWriter {
         self.former.front().is_some_and(|span| span.start.first_lsn < start.first_lsn)
     }
 
-    /// Frees the segments before `start`. A durable checkpoint lets recovery begin there.
+    /// Turns the segments before `start` into spares. Call it once a durable checkpoint lets recovery begin there.
     pub fn release(&mut self, start: RecoveryStart) {
         while self.would_release(start) {
             let span = self.former.pop_front().expect("it would be released");
@@ -496,7 +497,7 @@ impl WalWriter {
         self.lsn
     }
 
-    /// Returns the request for the next segment, once.
+    /// Returns the request to create the next segment file, if one is due. Each request is returned once.
     pub fn poll_segment(&mut self) -> Option<NeedSegment> {
         let NextSegment::Wanted(need) = self.next else { return None };
         self.next = NextSegment::Requested(need);
@@ -556,9 +557,9 @@ impl WalWriter {
         self.lacks_space() && self.segment_bytes_left() <= SPACE_RESERVE_BYTES
     }
 
-    /// Returns the bytes, counted by [`WalWriter::cost_of`], that are sure to fit. There is no limit unless the
-    /// next segment could not be created. In that case the node rejects proposals that cost more with
-    /// `etcdserver: no space`. No accepted entry is lost: those that do not fit wait.
+    /// How many more bytes of entries, counted by [`WalWriter::cost_of`], are sure to fit on disk. `u64::MAX` unless
+    /// the next segment could not be created. The node rejects proposals that need more with `etcdserver: no space`.
+    /// Entries that were already accepted wait for space, and are never lost.
     pub fn spare_capacity(&self) -> u64 {
         match self.next {
             NextSegment::Failed(_) => self.segment_bytes_left().saturating_sub(SPACE_RESERVE_BYTES),
@@ -582,8 +583,7 @@ impl WalWriter {
         self.entries.cost_bytes <= space.min(bytes_max)
     }
 
-    /// Returns the most bytes on disk that an entry with such a payload takes, which is when it is alone in its
-    /// batch.
+    /// An upper bound on the disk bytes for an entry with this payload size: the size of a batch with only that entry.
     pub fn cost_of(payload_bytes: usize) -> u64 {
         block_aligned(BATCH_HEADER_BYTES + HARD_STATE_FRAME_BYTES + frame_bytes(payload_bytes)) as u64
     }
@@ -747,8 +747,9 @@ impl WalWriter {
         write
     }
 
-    /// Records the write that is now in flight. `claims` is the position that it proves durable. `needs_proof` is
-    /// true if it holds something to acknowledge, and `opens` is the next segment if the write is its header.
+    /// Records the write that is now in flight. `claims` is the `durable_to` in its header. `needs_proof` is true if
+    /// Raft waits for the write, so that a later header must record it as durable. `opens` is the next segment, if the
+    /// write is that segment's header.
     fn mark_in_flight(
         &mut self,
         write: &WriteBatch,
@@ -770,9 +771,8 @@ impl WalWriter {
         });
     }
 
-    /// Requests the next segment before it is needed: when an eighth of the current one is full, or when the
-    /// current one cannot take the next entry. If that entry exceeds the usual segment size, requests a larger
-    /// one.
+    /// Requests the next segment ahead of time: when an eighth of the current segment is full, or the next entry does
+    /// not fit. The new segment is larger than usual if that entry needs it.
     fn want_segment(&mut self) {
         match self.next {
             NextSegment::NotNeeded => {

@@ -165,8 +165,8 @@ pub fn is_canonical(shape: &MessageShape, message: &[u8]) -> bool {
     check_canonical(shape, message, NestingDepth::REQUEST.levels()).is_some()
 }
 
-/// Checks that a message can be decoded, without building it. `levels` is its nesting depth. The check is
-/// iterative, so deep nesting uses no stack.
+/// Checks that a message can be decoded, without building it. `levels` is the depth at which it is nested in its
+/// request. The check is iterative, so deep nesting uses no stack.
 pub fn check_decodable(
     shape: &'static MessageShape,
     message: &[u8],

@@ -44,7 +44,7 @@ pub struct DecodeSource<'a> {
 const UNBOUNDED: usize = usize::MAX;
 
 impl<'a> DecodeSource<'a> {
-    /// The whole of `message`, at the outermost level.
+    /// A source for the top-level message `message`. `depth` limits the nesting inside it.
     pub fn whole(message: &'a Bytes, depth: NestingDepth) -> DecodeSource<'a> {
         DecodeSource { buffer: message, message, depth, ops_left: UNBOUNDED }
     }
@@ -112,6 +112,7 @@ pub fn encode<M: Encode>(message: &M) -> Vec<u8> {
 
 /// A field type that can be decoded. A value of another wire type is ignored, like an unknown field.
 pub(super) trait ReadField {
+    /// Merges one occurrence of the field into `self`. `from` is the message that contains the field.
     fn read(&mut self, value: FieldValue<'_>, from: DecodeSource<'_>) -> Result<(), DecodeError>;
 }
 
@@ -576,7 +577,7 @@ impl Decode for RequestOp {
     }
 }
 
-/// Decodes an operation into `op`. Returns true if validation will reject it, which only `decode_txn` tracks.
+/// Decodes an operation into `op`. Returns true if validation will reject it; always false outside `decode_txn`.
 fn merge_op(op: &mut RequestOp, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     // Whether validation will reject the nested transaction decoded so far.
@@ -626,8 +627,8 @@ fn merge_leaf(op: &mut RequestOp, number: u32, from: DecodeSource<'_>) -> Result
     }
 }
 
-/// For a transaction that is nested too deeply, only checks that it is decodable. An empty one replaces it,
-/// because its presence is enough to get the request rejected.
+/// Checks only that a too deeply nested transaction is decodable, and stores an empty transaction in `op`. That is
+/// enough for validation to reject the request.
 #[inline(never)]
 fn skip_too_deep_txn(op: &mut RequestOp, message: &[u8], levels: usize) -> Result<(), DecodeError> {
     *op = RequestOp::Txn(TxnRequest::default());
@@ -662,7 +663,7 @@ enum ErrorLocation {
     None,
 }
 
-/// Decodes a transaction into `txn`. Returns true if validation will reject it, which only `decode_txn` tracks.
+/// Decodes a transaction into `txn`. Returns true if validation will reject it; always false outside `decode_txn`.
 fn merge_txn(txn: &mut TxnRequest, from: DecodeSource<'_>) -> Result<bool, DecodeError> {
     let mut reader = from.reader();
     let mut first = ErrorLocation::None;
@@ -713,9 +714,9 @@ fn push_compare(compares: &mut Vec<Compare>, from: DecodeSource<'_>) -> Result<E
 const OPS_OF_LONG_LIST: usize = 16;
 const OPS_RESERVED_MAX: usize = 112;
 
-/// Appends an empty operation to the branch `place`. Returns it, the source to decode it from, and whether the branch
-/// is now too long. `first` is the transaction's first error so far, and `bytes_left` is the length of the rest of
-/// its message.
+/// Appends an empty operation to the success or failure list, as `branch` selects. Returns the operation, the source to
+/// decode it from, and whether the list is now too long. `first_error` is the transaction's first error so far, and
+/// `bytes_left` is the length of the rest of its message.
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
@@ -776,7 +777,8 @@ impl Encode for TxnRequest {
 // would cost operations times depth. So one pass records the lengths of all transactions and operations, in the
 // order in which the writing pass needs them.
 
-/// Measures a transaction, and records its length and those of its contents in the order of `write_txn`.
+/// Returns a transaction's encoded length. Appends that length, and those of all nested operations and transactions, to
+/// `lengths` in the order in which `write_txn` needs them.
 fn measure_txn(txn: &TxnRequest, lengths: &mut Vec<usize>) -> usize {
     let slot = lengths.len();
     lengths.push(0);

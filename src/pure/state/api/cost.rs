@@ -8,18 +8,19 @@ const OF_KEY: u64 = 256;
 /// The estimate for a lease.
 pub const OF_LEASE: u64 = 64;
 
-/// The estimate for a put.
+/// The bytes that a put counts against the quota.
 #[inline]
 pub fn of_put(put: &PutView<'_>) -> u64 {
     OF_KEY + (put.key.len() + put.value.len()) as u64
 }
 
-/// The estimate for a transaction: that of its costlier branch, including nested transactions.
+/// The bytes that a transaction counts against the quota: those of its costlier branch, including nested transactions.
 pub fn of_txn(txn: &TxnRequest) -> u64 {
     let of_branch = |branch: &[RequestOp]| branch.iter().map(of_operation).sum();
     u64::max(of_branch(&txn.success), of_branch(&txn.failure))
 }
 
+/// The bytes that one operation of a transaction counts against the quota.
 fn of_operation(operation: &RequestOp) -> u64 {
     match operation {
         RequestOp::Put(put) => of_put(&PutView::from(put)),

@@ -235,6 +235,7 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
 
 /// Encodes an operation of the Auth service. Only password hashes enter the log, never passwords.
 fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
+    /// Encodes a payload with `request` in the field `number`.
     fn one(header: &EntryHeader<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
         encode_with_header(header, number, request.encoded_len(), |out| request.encode(out))
     }
@@ -395,6 +396,7 @@ pub fn decode(payload: &Bytes) -> Result<InternalRequest, PayloadError> {
     }
 }
 
+/// True if this field number of InternalRaftRequest holds an operation, and not the id or the header.
 fn is_operation(number: u32) -> bool {
     !matches!(number, field::OLD_ID | field::HEADER)
 }
@@ -544,12 +546,13 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// The ids of the member `member_id` that started at `unix_ms`, in milliseconds of Unix time.
+    /// Starts the id sequence of a member whose process started at `unix_ms`, in milliseconds of Unix time.
     pub fn new(member_id: u64, unix_ms: u64) -> RequestIds {
         RequestIds { prefix: member_id << 48, suffix: unix_ms << 8, step: 1 }
     }
 
-    /// Returns one of `shares` disjoint id sequences, for proposers that do not coordinate with each other.
+    /// Returns generator number `index` of `count` generators whose ids never collide, for proposers that do not
+    /// coordinate with each other.
     pub fn share(&self, share: usize, shares: usize) -> RequestIds {
         assert!(share < shares, "shares are counted from 0");
         let suffix = self.suffix.wrapping_add(share as u64) & SUFFIX_MASK;

@@ -83,7 +83,7 @@ pub enum RangeEnd<'a> {
 }
 
 impl<'a> RangeEnd<'a> {
-    /// Interprets the field.
+    /// Interprets a request's `range_end` field.
     #[inline]
     pub fn of(range_end: &'a [u8]) -> RangeEnd<'a> {
         match range_end {
@@ -512,6 +512,7 @@ pub struct GetView<'a> {
 }
 
 impl TxnRequest {
+    /// True if every compare and operation, including nested ones, covers a single key and not a range.
     fn is_bounded(&self) -> bool {
         let ops = || self.success.iter().chain(&self.failure);
         self.compare.iter().all(|compare| compare.range_end.is_empty())

@@ -43,13 +43,13 @@ pub use unsent::{RequiredRecords, UnsentPieces};
 
 /// The interface that responses need from a stored version of a key.
 pub trait StoredKv: Clone {
-    /// The encoded `mvccpb.KeyValue`. That of a tombstone has only the key and the mod_revision.
+    /// The encoded `mvccpb.KeyValue`. For a tombstone, it has only the key and the mod_revision.
     fn kv_bytes(&self) -> &[u8];
     /// The length of `kv_bytes`, without reading the record.
     fn kv_len(&self) -> usize {
         self.kv_bytes().len()
     }
-    /// The reference to this version in the store, whose bytes may be in a file. `None` if it is not from the store.
+    /// This key version as a store record, whose bytes may be in a file. `None` for types that are not from the store.
     fn record(&self) -> Option<&mvcc::RecordRef> {
         None
     }
@@ -62,7 +62,7 @@ pub trait StoredKv: Clone {
     /// True if this version deletes the key.
     #[allow(dead_code, reason = "tests tell deletes by it")]
     fn is_tombstone(&self) -> bool;
-    /// The encoded fields before and after the value.
+    /// The encoded `KeyValue` without its value field, as two slices: the bytes before and after that field.
     fn without_value(&self) -> [&[u8]; 2];
 }
 
@@ -145,7 +145,7 @@ pub struct ResponseHeader {
 }
 
 impl ResponseHeader {
-    /// The header of a response inside a transaction's, which has only the revision.
+    /// The header of an operation's response inside a transaction response. It has only the revision.
     pub const fn nested(revision: Revision) -> ResponseHeader {
         ResponseHeader { cluster_id: 0, member_id: 0, revision, raft_term: 0 }
     }

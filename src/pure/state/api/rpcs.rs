@@ -76,15 +76,15 @@ pub enum SchedulingClass {
 }
 
 impl SchedulingClass {
-    /// True for ranges and transactions, whose long reads list keys for a client. Other long reads are snapshots,
-    /// hashes and sizes.
+    /// True for the classes of Range and Txn, whose long reads return keys. Other long reads, such as snapshots, hashes
+    /// and size reports, do not.
     #[inline]
     pub fn lists_keys(self) -> bool {
         matches!(self, SchedulingClass::List | SchedulingClass::Transaction)
     }
 
-    /// True if a long response of this class is built in one piece. Its connection may then build no other long
-    /// response at the same time.
+    /// True if a long response of this class is built whole in memory, and not incrementally. A connection may build
+    /// only one such long response at a time.
     #[inline]
     pub fn is_made_in_one_piece(self) -> bool {
         matches!(self, SchedulingClass::Transaction | SchedulingClass::LeaseList)

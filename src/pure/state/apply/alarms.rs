@@ -49,6 +49,7 @@ impl Alarms {
         alarms
     }
 
+    /// Recomputes the cached error for puts from the active alarms. CORRUPT takes precedence over NOSPACE.
     fn update_rejection(&mut self) {
         self.rejection = match (self.has(kind::CORRUPT), self.has(kind::NO_SPACE)) {
             (true, _) => Some(ApplyError::Corrupt),

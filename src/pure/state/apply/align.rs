@@ -13,8 +13,9 @@ use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
 /// The number of revisions that are compared with the log, from the newest one back.
 const COMPARED_MAX: Revision = 200;
 
-/// Returns the last entry whose effect is in the state. Later entries that wrote nothing may have been applied
-/// too, but reapplying them is harmless. If no entry wrote the newest revision, returns the index before the log.
+/// Returns the index of the last entry whose effect is in `view`. Later entries that wrote nothing may have been
+/// applied too, but reapplying them is harmless. If no entry wrote the newest revision, returns the index before the
+/// first of `entries`.
 pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
     let transactions = last_transactions(view);
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));

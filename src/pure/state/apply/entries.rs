@@ -142,7 +142,7 @@ fn v2_request(payload: &[u8]) -> Option<[&[u8]; 3]> {
     }
 }
 
-/// The method, the path and the value of a v2 request.
+/// Reads protobuf fields 2 to 4, which in a v2 request are the method, path and value. Missing fields are empty.
 fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
     let mut fields: [&[u8]; 3] = [b""; 3];
     let mut reader = FieldReader::new(message);
@@ -154,8 +154,8 @@ fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
     fields
 }
 
-/// Of the v2 key space, only the members' attributes and the cluster version still have a meaning. Other writes
-/// change nothing. Returns `None` if the member id or the value is malformed.
+/// Converts a v2 PUT of member attributes or of the cluster version into the equivalent operation. Any other path gives
+/// `EntryContent::Nothing`. Returns `None` if the member id or the value is malformed.
 fn decode_v2_put(path: &[u8], value: &[u8]) -> Option<EntryContent> {
     if path == b"/0/version" {
         return Some(EntryContent::Operation(LogOperation::ClusterVersionSet(

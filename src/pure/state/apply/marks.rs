@@ -27,6 +27,7 @@ struct MarkedRevisions {
     withdrawn: VecDeque<Revision>,
 }
 
+/// Appends a revision, and drops the oldest if the queue already has `MARKS_MAX`.
 fn push_bounded(revisions: &mut VecDeque<Revision>, revision: Revision) {
     if revisions.len() == MARKS_MAX {
         revisions.pop_front();
@@ -35,7 +36,7 @@ fn push_bounded(revisions: &mut VecDeque<Revision>, revision: Revision) {
 }
 
 impl LockMarks {
-    /// Records that this revision only marked a lock key: it put the key again with the same value and lease.
+    /// Records that this revision only rewrote a lock key with the same value and lease (a mark).
     pub(super) fn add_mark(&mut self, revision: Revision) {
         push_bounded(&mut Arc::make_mut(&mut self.0).marked, revision);
     }
@@ -45,7 +46,8 @@ impl LockMarks {
         push_bounded(&mut Arc::make_mut(&mut self.0).withdrawn, created);
     }
 
-    /// True if this revision only marked a lock key, so election observers must skip it. Old marks are forgotten.
+    /// True if this revision only rewrote a lock key with the same value and lease, so election observers must skip it.
+    /// Only the last `MARKS_MAX` such revisions are remembered.
     pub fn contains(&self, revision: Revision) -> bool {
         self.0.marked.binary_search(&revision).is_ok()
     }

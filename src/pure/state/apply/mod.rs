@@ -240,20 +240,21 @@ impl Applier {
         self.store.prefetch(keys);
     }
 
-    /// Schedules a fetch of the single-key values that an operation may read, so that it need not wait for the
-    /// disk once it has begun.
+    /// Schedules a disk read of the values that a transaction may need (VALUE compares of single keys, and
+    /// `ignore_value` puts), so that it does not wait for the disk once it has begun.
     pub fn require_values(&self, operation: &LogOperation, work: &mut WorkBudget) {
         if let LogOperation::Txn(txn) = operation {
             txn::for_each_value_key(txn, &mut |key| self.require_value(key, work));
         }
     }
 
-    /// Schedules a fetch of a live key's value, if it needs one.
+    /// Schedules a disk read of a live key's value, unless the value is in memory.
     pub fn require_value(&self, key: &[u8], work: &mut WorkBudget) {
         self.store.live(key).iter().for_each(|version| self.store.record(version.addr).require(work));
     }
 
-    /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
+    /// Applies a put without copying its request. This is the fast path: most writes are puts, and a put never needs
+    /// `step`.
     pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> ApplyOutcome {
         assert!(self.running.is_none(), "an entry began inside another");
         if let Some(error) = self.alarms.growth_error() {
@@ -365,14 +366,14 @@ impl Applier {
         }
     }
 
-    /// Stores an operation for [`Applier::step`]. Always returns `None`, because there is no outcome yet.
+    /// Stores a long operation for [`Applier::step`] to continue. Always returns `None`, as there is no outcome yet.
     fn start_sliced(&mut self, running: RunningOperation) -> Option<ApplyOutcome> {
         self.running = Some(running);
         None
     }
 
-    /// Makes the operation in progress skip the lists in its response, because no client will get it. Its effect
-    /// is the same.
+    /// Stops collecting records for the response of the operation in progress, because no client waits for it. The
+    /// operation's effect on the state is unchanged.
     pub fn forgo_response(&mut self) {
         match &mut self.running {
             Some(RunningOperation::Txn(run)) => run.has_response = false,
@@ -381,7 +382,7 @@ impl Applier {
         }
     }
 
-    /// Continues the current operation for a slice.
+    /// Continues the operation that `begin` started, until it is done or `work` is spent.
     pub fn step(&mut self, work: &mut WorkBudget) -> SliceStep<ApplyOutcome> {
         let mut running = self.running.take().expect("step follows begin");
         let step = match &mut running {
@@ -454,8 +455,8 @@ impl Applier {
         self.store.delete(key).inspect(|before| self.move_lease(key, before.lease, 0))
     }
 
-    /// Grants a lease. Its TTL is raised to `ttl_seconds_min`, or only to 1 if the proposer has marked it as
-    /// final.
+    /// Grants a lease. Its TTL is raised to at least `ttl_seconds_min`, or at least 1 if the proposing member has
+    /// already applied its own minimum (`is_ttl_final`).
     fn grant(&mut self, request: LeaseGrantRequest) -> ApplyOutcome {
         // The id 0 means no lease. etcd returns this error for it.
         if request.id == 0 {
@@ -482,8 +483,8 @@ impl Applier {
         self.start_sliced(RunningOperation::Revoke(RevokeRun { lease, after: None }))
     }
 
-    /// Raises the compact revision, unless the requested one is compacted or in the future. The cleaner frees the
-    /// records later.
+    /// Raises the compact revision, unless the requested revision is already compacted or in the future. The records
+    /// are freed later.
     fn compact(&mut self, request: CompactionRequest) -> ApplyOutcome {
         if request.revision <= self.store.compact_revision() {
             return ApplyOutcome::Failed(ApplyError::Compacted);
@@ -550,6 +551,7 @@ struct RevokeRun {
 }
 
 impl RevokeRun {
+    /// Deletes the lease's keys until none is left or `work` is spent.
     fn step(&mut self, applier: &mut Applier, work: &mut WorkBudget) -> SliceStep<ApplyOutcome> {
         loop {
             let after = self.after.as_ref();

@@ -51,8 +51,8 @@ pub struct EstimateContext {
     pub space: u64,
 }
 
-/// True if a transaction copies no stored value and builds no long list. It then needs a small multiple of its
-/// size, and at most one more version of each key.
+/// True if a transaction is cheap in memory: it copies no stored value (`ignore_value`) and has no range that may list
+/// many keys. It then needs a small multiple of its own size, and at most one more version of each key.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match op {
         RequestOp::Put(put) => !put.ignore_value,
@@ -64,6 +64,7 @@ pub fn is_plain(txn: &TxnRequest) -> bool {
     })
 }
 
+/// The approximate peak memory of a user, role or permission with this much text, including checkpoint copies.
 fn auth_item_bytes(text_bytes: usize) -> u64 {
     (AUTH_ITEM_BYTES + text_bytes as u64) * AUTH_COPIES
 }

@@ -26,7 +26,7 @@ const VALUE: i32 = 3;
 pub trait TxnState {
     /// The newest version of a live key, including writes of the transaction.
     fn live(&self, key: &[u8]) -> Option<KeyVersion>;
-    /// The record of such a version.
+    /// The stored record of a key version that `live` returned.
     fn record(&self, version: &KeyVersion) -> RecordRef;
     /// Prefetches the index entries of keys that will be put next. Changes nothing.
     fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
@@ -44,9 +44,9 @@ pub trait TxnState {
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef>;
     /// Begins a delete.
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun;
-    /// Continues a delete for a slice.
+    /// Continues a delete until it is done or `work` is spent.
     fn step_delete(&mut self, run: &mut DeleteRun, work: &mut WorkBudget) -> SliceStep<DeleteResult>;
-    /// The revision in the header of a nested response at this point.
+    /// The revision that includes the transaction's writes so far. It goes into nested responses' headers.
     fn working_revision(&self) -> Revision;
     /// Ends the transaction, and returns the revision after it.
     fn end(&mut self) -> Revision;
@@ -93,6 +93,7 @@ impl TxnState for Applier {
         Applier::check_put(self, &put.key, put.lease, put.ignore_value, put.ignore_lease)
     }
 
+    /// Also records a put that only rewrites a lock key with the same value and lease, for election observers to skip.
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef> {
         // Such a put is a mark on a lock key; see `LockMarks`.
         let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
@@ -102,6 +103,7 @@ impl TxnState for Applier {
         self.write_put(&PutView::from(put))
     }
 
+    /// Also records a single-key range delete, which is how a failed Lock or Campaign call removes its key.
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
         // A range of exactly one key is a withdrawal; see `LockMarks`.
         if request.range_end.strip_suffix(b"\0") == Some(&request.key)
@@ -269,7 +271,7 @@ impl TxnRun {
         }
     }
 
-    /// Runs one slice. If the transaction is rejected, the state is unchanged.
+    /// Continues the transaction until it is done or `work` is spent. A rejected transaction changes nothing.
     pub fn step(
         &mut self,
         state: &mut impl TxnState,
@@ -314,8 +316,8 @@ impl TxnRun {
     }
 }
 
-/// Runs one step of the first pass, which evaluates the compares and appends the chosen branches to `path`. `todo` is
-/// the stack of nested transactions and the operations after them. Done when it is empty.
+/// Runs one step of the pass that evaluates the compares and appends the chosen branches' operations to `path`. `todo`
+/// is the stack of nested transactions and of the operations that follow them. Returns `Done` once `todo` is empty.
 fn step_compares(
     todo: &mut Vec<TxnTask>,
     current: &mut Option<CompareRun>,
@@ -403,7 +405,7 @@ impl CompareRun {
     }
 }
 
-/// The result of a compare, if it is known without a walk and without a read of the disk.
+/// The result of a compare, or `None` if that would take a range scan or a disk read.
 pub(super) fn compare_result_if_known(compare: &Compare, state: &impl TxnState) -> Option<bool> {
     if !compare.range_end.is_empty() {
         return None;
@@ -446,8 +448,8 @@ fn holds(compare: &Compare, record: &RecordRef) -> bool {
     )
 }
 
-/// Compares the target's number with the operand. An operand that is missing or belongs to another target is
-/// 0. An unknown target counts as equal.
+/// Compares whichever of the key's four numbers `compare.target` selects with the operand. A missing or mismatched
+/// operand counts as 0. An unknown target counts as equal.
 fn compare_target_number(
     compare: &Compare,
     version: i64,
@@ -482,7 +484,8 @@ fn operator_holds(result: i32, ordering: std::cmp::Ordering) -> bool {
     }
 }
 
-/// Checks one operation of the path against the state before the transaction.
+/// Checks the operation `path[*next]` against the state before the transaction, and advances `next`. Returns `Done` at
+/// the end of `path`.
 fn check_one(
     path: &[PathStep],
     next: &mut usize,
@@ -524,8 +527,9 @@ fn prefetch(steps: &[PathStep], state: &impl TxnState) {
     }
 }
 
-/// Executes one step of the path, or continues the current operation. Done at the end of the path. `open` holds
-/// the responses of the transactions that have begun and not ended, outermost first.
+/// Continues the operation in progress, `op`, or else executes `path[*next]`. Returns `Done` at the end of `path`.
+/// `open` holds the responses of the unfinished transactions, outermost first. Without `has_response`, ranges are
+/// skipped and deletes list no previous records.
 fn execute_one(
     path: &[PathStep],
     next: &mut usize,
@@ -570,6 +574,7 @@ fn execute_one(
     SliceStep::More
 }
 
+/// Adds an operation's response to the innermost unfinished transaction in `open`.
 fn push_response(open: &mut [TxnResponse], outcome: ResponseOp) {
     open.last_mut().expect("operations run inside a transaction").responses.push(outcome);
 }
@@ -580,6 +585,7 @@ fn execute_put(put: &PutRequest, state: &mut impl TxnState) -> ResponseOp {
 }
 
 impl OpRun {
+    /// Starts a range inside a transaction. Without a revision, it sees the transaction's earlier writes.
     fn range(range: &RangeRequest, state: &mut impl TxnState) -> OpRun {
         let working = state.working_revision();
         let revision = if range.revision <= 0 { working } else { range.revision };
@@ -587,6 +593,7 @@ impl OpRun {
         OpRun::Range { walk, revision: working, values: ValueInclusion::of(range.keys_only) }
     }
 
+    /// Continues the range or delete until it is done or `work` is spent, and then returns its response.
     fn step(&mut self, state: &mut impl TxnState, work: &mut WorkBudget) -> SliceStep<ResponseOp> {
         match self {
             OpRun::Range { walk, values, revision } => match walk.step(&state.view(), work) {

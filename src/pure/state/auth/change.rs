@@ -92,6 +92,7 @@ impl AuthState {
         }
     }
 
+    /// Increments the auth revision after a change, and returns `Ok(response)`.
     fn bump_revision(&mut self, response: AuthOutcome) -> ChangeResult {
         self.revision += 1;
         Ok(response)
@@ -213,8 +214,8 @@ impl AuthState {
         self.bump_revision(AuthOutcome::Done)
     }
 
-    /// Adds a permission to a role, or changes the type of the one for the same keys. Rejects an empty key or
-    /// range.
+    /// Adds a permission to a role, or changes the type of an existing permission for the same keys. Rejects an empty
+    /// key or range.
     fn grant_permission(&mut self, role: &str, permission: Permission) -> ChangeResult {
         let is_empty = match RangeEnd::of(&permission.range_end) {
             RangeEnd::OneKey | RangeEnd::Never => false,
@@ -274,7 +275,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::RequireCanonical),
 );
 
-/// Encodes a bcrypt hash for a request in the log.
+/// Base64-encodes a bcrypt hash, as requests in the Raft log carry it.
 pub fn encode_hash(hash: &Secret) -> Secret {
     Secret(BASE64.encode(&hash.0))
 }

@@ -50,7 +50,7 @@ impl Grants {
         Grants { read: GrantIntervals::merge(read), write: GrantIntervals::merge(write) }
     }
 
-    /// True if all keys that a request names may be read or written.
+    /// True if `access` is allowed for the whole key range of a request.
     #[inline]
     pub(crate) fn allow(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
         match access {
@@ -61,8 +61,7 @@ impl Grants {
 }
 
 impl Grants {
-    /// True if each of these keys may be read or written. The work grows with the number of intervals, not of
-    /// keys.
+    /// True if `access` is allowed for each of these keys. The work grows with the number of intervals, not of keys.
     pub(crate) fn allow_all(&self, access: AccessKind, keys: &CowMap<Bytes, AttachedKey>) -> bool {
         let intervals = match access {
             AccessKind::Read => &self.read,
@@ -80,7 +79,7 @@ impl Grants {
     }
 }
 
-/// The keys of a permission; `None` if it has none. Members of old releases accepted such permissions.
+/// The key interval of a permission, or `None` if it is empty. Old releases accepted such permissions.
 fn interval(permission: &Permission) -> Option<(Bytes, GrantEnd)> {
     let key = permission.key.clone();
     if key.is_empty() {

@@ -183,7 +183,7 @@ impl AuthState {
         self.users.find(|key| (**key).cmp(name)).map(|(_, account)| Permissions(Arc::clone(account)))
     }
 
-    /// True if a user may read an interval now, regardless of whether the user's tokens are still valid.
+    /// True if authentication is off or the user may read this key range. Does not check the user's tokens.
     pub fn may_read(&self, name: &str, key: &[u8], range_end: &[u8]) -> bool {
         let allows = |account: &UserAccount| account.allows(AccessKind::Read, key, range_end);
         !self.enabled || self.account(name).is_some_and(allows)
@@ -194,7 +194,7 @@ impl AuthState {
         self.users.find(|key| (**key).cmp(name)).map(|(_, account)| &**account)
     }
 
-    /// Adds or replaces a role. The permissions of its users change only when the users are stored again.
+    /// Adds or replaces a role. Its users keep their cached permissions until `put_user` stores them again.
     fn put_role(&mut self, role: Role) {
         self.roles.insert(Arc::clone(&role.name), Arc::new(role));
     }

@@ -76,7 +76,7 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
         }
     }
 
-    /// Moves an element towards the front, past all greater ones, but not further than `first`.
+    /// One insertion sort step: moves the element at `at` left past all greater elements, but not before `first`.
     fn insert(&mut self, mut at: usize, first: usize) {
         while at > first && self.less(at, at - 1) {
             self.items.swap(at, at - 1);
@@ -95,8 +95,8 @@ impl<T, F: Fn(&T, &T) -> bool> PdqSorter<'_, T, F> {
         }
     }
 
-    /// Restores the max-heap below `root`. The heap is the `length` elements at `from`, and `root` is relative to
-    /// it.
+    /// Restores the max-heap below `root`. The heap is the `length` elements starting at `from`, and `root` is an index
+    /// within the heap.
     fn sift_down(&mut self, mut root: usize, length: usize, from: usize) {
         loop {
             let mut child = 2 * root + 1;

@@ -15,8 +15,8 @@ fn is_root(auth: &AuthState, name: &str) -> bool {
     auth.user(name).is_some_and(|user| user.has_role(ROOT))
 }
 
-/// The account of a caller who accesses keys. A missing user, an old token and an unknown user are rejected,
-/// whatever the keys are.
+/// Looks up the caller's account. Fails if the request has no user, its token is older than the last change to users
+/// and roles, or the user does not exist.
 #[inline]
 fn account<'a>(auth: &'a AuthState, caller: Caller<'_>) -> Result<&'a UserAccount, AuthError> {
     if caller.revision == 0 {
@@ -54,8 +54,8 @@ pub fn check_range(auth: &AuthState, caller: Caller<'_>, key: &[u8], range_end: 
     check_keys(auth, caller, AccessKind::Read, key, range_end)
 }
 
-/// Rejects a token whose auth revision differs from this member's, before a read of the current state. If the token's
-/// is newer, permissions that this member still has may have been revoked. A caller without a user passes.
+/// Before a read, rejects a token whose auth revision differs from this member's. A newer token means that this member
+/// lags, and may still grant permissions that were revoked. A caller without a user passes.
 ///
 /// # Errors
 /// AuthOldRevision.
@@ -199,8 +199,8 @@ pub fn check_monitor(auth: &AuthState, caller: Caller<'_>, monitoring_role: Opti
         .or_else(|error| if auth.account(caller.name).is_some_and(may_monitor) { Ok(()) } else { Err(error) })
 }
 
-/// Checks a request for the roles of a user, which administrators and that user may make. A caller without a
-/// name may request the empty name.
+/// Checks a request for the roles of `user`, which only administrators and that user may make. An anonymous caller
+/// counts as the user with the empty name.
 ///
 /// # Errors
 /// As for [`check_admin`].

@@ -93,7 +93,7 @@ pub enum FormatError {
 }
 
 impl Manifest {
-    /// All files that belong to this checkpoint. `number` is that of the manifest itself.
+    /// All files that belong to this checkpoint. `number` is the number in the manifest's own file name.
     pub fn files(&self, number: u64) -> BTreeSet<FileName> {
         let own = [FileName::Manifest(number), FileName::State(number)];
         own.into_iter().chain(self.segments.iter().map(|segment| FileName::Records(segment.file))).collect()

@@ -92,8 +92,8 @@ pub struct RestoredState {
 }
 
 impl RestoredState {
-    /// The empty checkpoint, which stands for a directory without one. `names` are the files in the directory,
-    /// which are queued for removal.
+    /// The initial state for a directory without a checkpoint. `names` are the leftover files in the directory, which
+    /// are queued for removal.
     pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> RestoredState {
         let (records, checkpoints) = last_numbers(names);
         let mut store = Store::with_page_source(hash_seed, pages);
@@ -135,7 +135,7 @@ pub struct SegmentRead<'a> {
 }
 
 impl SegmentRead<'_> {
-    /// Scans the part of the file that has been read so far. See [`SegmentScan::advance`].
+    /// Continues the scan with `front`, the prefix of the file that has been read so far. See [`SegmentScan::advance`].
     pub fn advance(&mut self, front: &[u8]) {
         self.records.advance(front);
     }
@@ -170,8 +170,8 @@ pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -
     }
 }
 
-/// The greatest numbers of record files and of checkpoints. New files need greater ones: the files of an
-/// unfinished checkpoint are removed later, and a new file with the same number would be removed too.
+/// The highest file numbers in use, as (record files, checkpoint files). New files need higher numbers, or they would
+/// be deleted along with the leftovers of an unfinished checkpoint.
 fn last_numbers(names: &[FileName]) -> (u64, u64) {
     let last = |of_records: bool| {
         let numbers = names.iter().filter(|name| matches!(name, FileName::Records(_)) == of_records);
@@ -259,13 +259,13 @@ impl CheckpointReader {
         self.manifest.applied.1
     }
 
-    /// Requests that segments be mapped instead of loaded into memory. They are read about `step_bytes` at a time,
-    /// which should fit into the page cache.
+    /// Requests that segment files be memory-mapped instead of loaded. They are then scanned about `step_bytes` at a
+    /// time, which should fit into the page cache.
     pub fn leave_in_files(&mut self, step_bytes: u64) {
         self.step_bytes = Some(step_bytes);
     }
 
-    /// True if the segments have to be mapped.
+    /// True if the caller must memory-map the segment files instead of loading them.
     pub fn leaves_in_files(&self) -> bool {
         self.step_bytes.is_some()
     }

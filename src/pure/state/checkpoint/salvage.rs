@@ -32,7 +32,8 @@ pub fn select_segments(mut segments: Vec<(u64, ReadableSegment)>) -> Vec<Readabl
     chosen
 }
 
-/// Builds the state from segments in revision order. Without a `state`, the leases are inferred from the keys.
+/// Builds the store and the replicated state from segments in revision order. `marks` has the store's revisions. If the
+/// state file was lost, `state` is `None`, and the leases are inferred from the keys.
 ///
 /// # Panics
 /// Panics if the segments are not in order, or newer than `marks`.

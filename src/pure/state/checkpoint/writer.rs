@@ -90,8 +90,8 @@ impl RunningCheckpoint {
 }
 
 impl Checkpointer {
-    /// Continues after a restart. `durable` are the files of the valid checkpoint, `unnamed` are all others
-    /// that were found, and `number` is the greatest number of a checkpoint among them.
+    /// Continues after a restart. `number` is the highest checkpoint number in the directory, `durable` are the files
+    /// of the valid checkpoint, and `unnamed` are all other files, which will be removed.
     pub fn resume(number: u64, durable: BTreeSet<FileName>, unnamed: VecDeque<FileName>) -> Checkpointer {
         Checkpointer { number, durable, running: None, unnamed, is_waiting: false, step_bytes: None }
     }
@@ -101,21 +101,22 @@ impl Checkpointer {
         &self.durable
     }
 
-    /// True if a segment has a complete file, possibly from the checkpoint in progress.
+    /// True if segment file number `file` is fully written, by the durable checkpoint or the one in progress.
     pub fn has_file(&self, file: u64) -> bool {
         let name = FileName::Records(file);
         self.durable.contains(&name)
             || self.running.as_ref().is_some_and(|running| running.has_completed(name))
     }
 
-    /// True if the disk was too full for all segments that cleaning has rewritten, so that they are being spread over
-    /// several checkpoints.
+    /// True while the segments that compaction has rewritten are spread over several checkpoints, because the disk was
+    /// too full to write them all at once.
     pub fn is_stepping(&self) -> bool {
         self.step_bytes.is_some()
     }
 
-    /// Returns the rewritten segments to write now, smallest first and within `step_bytes`, and those to defer. Only
-    /// segments whose originals still have files are in either list, because the manifest can name those instead.
+    /// Splits the segments that compaction has rewritten into (write now, defer): the smallest that fit into
+    /// `step_bytes`, and the rest. Considers only segments whose originals still have files, because the manifest must
+    /// list the originals of a deferred segment.
     fn plan_step<'a>(
         &self,
         segments: &'a [SealedSegment],
@@ -137,7 +138,7 @@ impl Checkpointer {
         (step, put_off)
     }
 
-    /// True if nothing is left to be written or removed.
+    /// True if no checkpoint is in progress and no file is left to remove, so that a new checkpoint may begin.
     pub fn is_tidy(&self) -> bool {
         self.running.is_none() && self.unnamed.is_empty() && !self.is_waiting
     }
@@ -215,9 +216,8 @@ impl Checkpointer {
         job
     }
 
-    /// Handles the result of the job in flight. After a checkpoint's last job, the files that only the previous
-    /// one named are queued for removal. A full disk abandons the checkpoint, and queues its own files for
-    /// removal.
+    /// Handles the result of the job in flight. After a checkpoint's last job, queues the previous checkpoint's
+    /// obsolete files for removal. If the disk is full, abandons the checkpoint and queues its new files instead.
     pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> CheckpointJobResult {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())

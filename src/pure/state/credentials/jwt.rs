@@ -144,8 +144,8 @@ const P384: KeyKind = KeyKind { name: "ECDSA", detail: "curve P-384" };
 const P521: KeyKind = KeyKind { name: "ECDSA", detail: "curve P-521" };
 const ED25519: KeyKind = KeyKind { name: "Ed25519", detail: "PKCS#8" };
 
-/// The RSA-PSS parameters `usual`, but with the longest possible salt, which older libraries used. By the standard, a
-/// salt is as long as the hash.
+/// Changes RSA-PSS parameters to the longest possible salt, which older JWT libraries used. The standard salt is as
+/// long as the hash.
 const fn long_salt(usual: RsaParameters) -> RsaParameters {
     usual.with_pss_salt_length(RsaPssSaltLength::Max)
 }
@@ -300,8 +300,8 @@ impl JwtVerifier {
     }
 }
 
-/// Reads the keys of an asymmetric method. The signer is `None` if there is only a public key. `read_private` parses
-/// a private key, and returns its public key together with the signer.
+/// Reads the keys of an asymmetric method. The signer is `None` if there is only a public key. `algorithms` are the
+/// accepted signature variants. `read_private` parses a DER private key into its public key and a signer.
 fn read_keys(
     options: &JwtOptions<'_>,
     kind: KeyKind,

@@ -84,8 +84,8 @@ impl fmt::Display for PemMismatch {
 }
 
 impl PemMismatch {
-    /// Diagnoses a file. Returns `None` if the labels are the expected ones, so that any parse error is due to a
-    /// corrupt block.
+    /// Explains why a file is not the `wanted` kind of PEM. Returns `None` if its `BEGIN` labels are right and no
+    /// mistake is recognized; any parse error is then due to a corrupt block.
     pub fn find(contents: &[u8], wanted: ExpectedPem) -> Option<PemMismatch> {
         let labels = labels(contents);
         if labels.is_empty() {
@@ -121,7 +121,7 @@ impl PemMismatch {
     }
 }
 
-/// The labels of all blocks in a PEM file, including incomplete ones.
+/// The text after `-----BEGIN` for each block of a PEM file, such as `CERTIFICATE`, even if the block is incomplete.
 pub fn labels(contents: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(contents);
     let label =

@@ -37,7 +37,8 @@ struct QueuedJob {
 }
 
 impl JobQueue {
-    /// Adds a client's job. `is_wanted` returns whether a client still waits for the job with a given token.
+    /// Queues a client's job under `token`, a job id that the caller chooses. `is_wanted` says whether a client still
+    /// waits for the job with a given id, and is used to purge abandoned jobs.
     ///
     /// # Errors
     /// Returns ResourceExhausted if [`JOBS_WAITING_MAX`] other jobs wait.
@@ -71,9 +72,9 @@ impl JobQueue {
         Ok(())
     }
 
-    /// The next job to run, with its token. The caller must report its result with [`JobQueue::done`]. Also
-    /// returns `None` while [`JOBS_AT_ONCE`] jobs are in flight. Short jobs come first, and jobs that `is_wanted`
-    /// rejects are dropped.
+    /// Returns the next job to run and its id, or `None` if there is none or [`JOBS_AT_ONCE`] jobs are in flight. Short
+    /// jobs come first, and jobs whose id `is_wanted` rejects are dropped. The caller must report the result with
+    /// [`JobQueue::done`].
     pub fn pop(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<(u64, CredentialJob)> {
         while self.in_flight.len() < JOBS_AT_ONCE {
             let next = self.short.pop().or_else(|| self.long.pop())?;
@@ -86,7 +87,8 @@ impl JobQueue {
         None
     }
 
-    /// Handles the result of a job. Queued logins with the same user and password reuse its comparison.
+    /// Handles the result of the job with the id `token`. Queued logins with the same user and password reuse its
+    /// password comparison.
     pub fn done(&mut self, token: u64, result: &CredentialResult) {
         let Some(place) = self.in_flight.iter().position(|requested| requested.token == token) else {
             return;

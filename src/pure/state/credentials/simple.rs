@@ -24,8 +24,8 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
-    /// Looks up a token, and returns its stored form and its user. The token's index suffix may also be one higher
-    /// than the stored one, because etcd before 3.5.3 issues it that way.
+    /// Looks up a token of the form `secret.index`, and returns (stored token, user name). Also accepts an index that
+    /// is one higher than the stored index, because etcd before 3.5.3 issues tokens that way.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
         let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
         stored(token).or_else(|| {
@@ -69,7 +69,7 @@ impl SimpleTokens {
         }
     }
 
-    /// The tokens for a view.
+    /// The token-to-user table, which is cheap to clone for readers on other threads.
     pub fn table(&self) -> &TokenTable {
         &self.table
     }

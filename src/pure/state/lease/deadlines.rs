@@ -58,7 +58,8 @@ struct LeaseDeadline {
 }
 
 impl LeaseDeadline {
-    /// The expiry time, extended by the pauses so far.
+    /// The expiry time, extended by the periods in which the leader could not receive keepalives. There is no extension
+    /// once the revoke is proposed.
     fn expires_at(&self, pauses: &KeepalivePauses) -> Monotonic {
         if self.revoke_units > 0 {
             self.due
@@ -100,8 +101,8 @@ impl LeaseDeadlines {
         deadlines
     }
 
-    /// Records remaining TTLs from now on, at the interval `every`. The next leader then does not give the
-    /// leases their full TTL again.
+    /// Enables lease checkpoints: the remaining TTLs are written to the Raft log at the interval `every`, so that the
+    /// next leader does not give the leases their full TTL again.
     #[must_use]
     pub fn with_checkpoints(self, now: Monotonic, every: Duration) -> LeaseDeadlines {
         LeaseDeadlines { checkpoints: Some((now + every, LeaseId::MIN)), checkpoint_interval: every, ..self }
@@ -218,9 +219,9 @@ impl LeaseDeadlines {
         self.revoking.len() < REVOKES_MIN || self.revoke_units < REVOKE_UNITS_MAX
     }
 
-    /// The leases whose revoke must be proposed now, within the limit on in-flight revokes. `keys_of` counts the
-    /// keys of a lease. A lease is returned again if its revoke was not applied within 3 s. This is cheap enough
-    /// to be called in every turn.
+    /// The expired leases whose revoke must be proposed now, within the limit on in-flight revokes. `keys_of` counts
+    /// the keys of a lease. A lease is returned again if its revoke was not applied within 3 s. This is cheap enough
+    /// for every iteration of the event loop.
     pub fn poll_due(&mut self, now: Monotonic, keys_of: impl Fn(LeaseId) -> usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         for _ in 0..DEADLINES_PER_TURN_MAX {
@@ -245,8 +246,8 @@ impl LeaseDeadlines {
         due
     }
 
-    /// When [`LeaseDeadlines::poll_due`] must check the next lease, and which one. At the limit on in-flight
-    /// revokes, only retries count.
+    /// The time and id of the next lease that [`LeaseDeadlines::poll_due`] must check. At the limit on in-flight
+    /// revokes, only their retries are considered.
     fn next_check(&self) -> Option<(Monotonic, LeaseId)> {
         let expiring = if self.may_revoke_more() { self.by_time.first() } else { None };
         expiring.into_iter().chain(self.revoking.first()).min().copied()
@@ -260,7 +261,7 @@ impl LeaseDeadlines {
     }
 }
 
-/// How long a TTL lasts by our clock, which may run fast by [`CLOCK_ERROR_PPM`].
+/// A TTL in seconds as a duration, lengthened by [`CLOCK_ERROR_PPM`] in case this member's clock runs fast.
 fn ttl_with_margin(seconds: i64) -> Duration {
     let seconds = u64::try_from(seconds).expect("TTLs are raised to the minimum");
     Duration::from_secs(seconds) + Duration::from_micros(seconds.saturating_mul(CLOCK_ERROR_PPM))

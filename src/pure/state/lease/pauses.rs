@@ -16,12 +16,13 @@ pub(super) struct KeepalivePauses {
 }
 
 impl KeepalivePauses {
-    /// The sum of all pauses in nanoseconds.
+    /// Reads the pause clock: the total nanoseconds so far in which the leader could not receive keepalives.
     pub(super) fn clock(&self) -> u64 {
         self.latest.end
     }
 
-    /// Adds a pause, or with `is_continued` a further part of the latest one.
+    /// Records a pause of length `time`. With `is_continued`, it extends the latest pause instead of starting a new
+    /// one.
     pub(super) fn add(&mut self, time: Duration, is_continued: bool) {
         if !is_continued {
             let length = self.latest.end - self.latest.start;

@@ -30,7 +30,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// What the lease adds to [`LeaseTable::reserved_bytes`].
+    /// The memory to keep free for the tombstones that revoking this lease will write. 0 for a small lease.
     fn reserved_bytes(&self) -> u64 {
         if self.tombstones_bytes < LARGE_LEASE_BYTES_MIN { 0 } else { self.tombstones_bytes }
     }
@@ -56,7 +56,7 @@ pub fn digest_of(ids: impl IntoIterator<Item = LeaseId>) -> u64 {
 }
 
 impl LeaseTable {
-    /// [`digest_of`] all ids, without a walk over them.
+    /// The [`digest_of`] all lease ids. It is maintained incrementally, so this takes O(1).
     pub fn digest(&self) -> u64 {
         self.digest
     }

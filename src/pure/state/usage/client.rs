@@ -63,7 +63,7 @@ impl ClientTotals {
         &self.name
     }
 
-    /// How much the client holds.
+    /// The client's current number of open watches or of buffered bytes, as `what` selects.
     pub fn held(&self, what: HeldResource) -> u64 {
         self.held[what as usize].load(Ordering::Relaxed)
     }
@@ -73,7 +73,8 @@ impl ClientTotals {
         self.writing_shards.load(Ordering::Relaxed)
     }
 
-    /// Records that the client now has proposals in flight on a shard, or no longer has any there.
+    /// Increments the number of shards on which the client has proposals in flight if `is_writing`, and otherwise
+    /// decrements it. Each shard calls this only when its state changes.
     pub fn note_writing(&self, is_writing: bool) {
         if is_writing {
             self.writing_shards.fetch_add(1, Ordering::Relaxed);
@@ -132,17 +133,17 @@ pub struct ResourceHolding {
 }
 
 impl ResourceHolding {
-    /// Creates a holding of zero.
+    /// Starts tracking one connection's or stream's use of the resource `what`, at zero.
     pub fn new(client: Arc<ClientTotals>, what: HeldResource) -> ResourceHolding {
         ResourceHolding { client, what, amount: 0 }
     }
 
-    /// The client that holds it.
+    /// The client whose total includes this amount.
     pub fn client(&self) -> &Arc<ClientTotals> {
         &self.client
     }
 
-    /// Changes how much is held.
+    /// Sets this connection's or stream's amount, and adjusts the client's total by the difference.
     #[inline]
     pub fn set(&mut self, amount: u64) {
         if amount != self.amount {

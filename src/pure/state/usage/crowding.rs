@@ -81,12 +81,12 @@ pub struct WaitChecker {
 }
 
 impl WaitChecker {
-    /// True if the waits should be read again.
+    /// True if it is time to read the thread's scheduler counters again.
     pub fn is_due(&self, now: Monotonic) -> bool {
         now >= self.last.0 + LOOK_INTERVAL
     }
 
-    /// Takes the current totals, and returns true if the thread has recently waited too long.
+    /// Takes the thread's current scheduler counters, and returns true if it has recently waited too long for a CPU.
     pub fn waits_too_long(&mut self, waits: RunQueueWaits, now: Monotonic) -> bool {
         let (then, before) = std::mem::replace(&mut self.last, (now, waits));
         let passed = now.0.saturating_sub(then.0);

@@ -90,7 +90,7 @@ pub struct LatencySummary {
 }
 
 impl LatencySummary {
-    /// Returns `None` if no duration was counted.
+    /// The median and 99th percentile of a histogram, or `None` if it is empty.
     pub(super) fn of(latencies: &LatencyBuckets) -> Option<LatencySummary> {
         let at = |quantile| u64::try_from(latencies.quantile_bound(quantile)?.as_nanos()).ok();
         Some(LatencySummary { p50_nanoseconds: at(0.5)?, p99_nanoseconds: at(0.99)? })

@@ -2,9 +2,9 @@
 
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 
-/// The prefixes under which a key is counted: the first `levels` that end with a `/` after the first `skipped` bytes,
-/// not counting a leading slash. If there is none, returns those `skipped` bytes, or else the leading slash or the
-/// empty prefix.
+/// The first `levels` prefixes of `key` that end with `/`, such as `/a/` and `/a/b/` for `/a/b/c`. Slashes in the first
+/// `skipped` bytes, and a leading slash, are ignored. If there is no such prefix, yields only the ignored part, which
+/// may be empty.
 pub fn of_key(key: &[u8], skipped: usize, levels: usize) -> impl Iterator<Item = &[u8]> {
     let key = &key[..key.len().min(skipped + NAME_BYTES_MAX)];
     let skipped = skipped.max(usize::from(key.first() == Some(&b'/'))).min(key.len());
@@ -13,19 +13,19 @@ pub fn of_key(key: &[u8], skipped: usize, levels: usize) -> impl Iterator<Item =
     std::iter::once(first).chain(ends).take(levels).map(|end| &key[..end])
 }
 
-/// The longest prefix under which a key is counted.
+/// The longest of the first `levels` prefixes of `key` that end with `/`; see `of_key`.
 pub fn longest(key: &[u8], levels: usize) -> &[u8] {
     of_key(key, 0, levels).last().unwrap_or_default()
 }
 
-/// True if the counts of `outer` include those of `inner`. The empty prefix and a lone slash count only the keys
-/// that have no other prefix.
+/// True if keys counted under the prefix `inner` are also counted under the shorter prefix `outer`. False for an empty
+/// `outer` or a lone slash, which count only the keys that have no other prefix.
 fn includes(outer: &[u8], inner: &[u8]) -> bool {
     outer.len() > 1 && inner.len() > outer.len() && inner.starts_with(outer)
 }
 
-/// Sorts rows by weight, heaviest first, and omits those without weight. It also omits each prefix for which a
-/// longer one accounts for more than half, so that the first row names the culprit and not its ancestors.
+/// Sorts rows by weight, heaviest first. Omits a row if it has no weight, or if one longer prefix accounts for more
+/// than half of its weight, so that the first row names the culprit and not its ancestors.
 pub fn most_informative<R>(rows: &[R], prefix: impl Fn(&R) -> &[u8], weight: impl Fn(&R) -> f64) -> Vec<&R> {
     let is_explained = |row: &R| {
         rows.iter().any(|inner| 2.0 * weight(inner) > weight(row) && includes(prefix(row), prefix(inner)))

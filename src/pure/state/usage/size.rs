@@ -45,7 +45,7 @@ impl SizeWalk {
         SizeWalk::new(SizeRequest::for_largest(), revision)
     }
 
-    /// Walks for a slice. Returns the response when the walk is complete.
+    /// Counts records until `work` is spent. Returns the response when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<SizeResponse> {
         let mut cursor = std::mem::take(&mut self.cursor);
         let step = view.visit_records(&mut cursor, self.revision, work, |record, work| {

@@ -30,15 +30,15 @@ struct SketchRow<const N: usize> {
 }
 
 impl<const N: usize> SketchRow<N> {
-    /// An upper bound on the name's true count.
+    /// An upper bound on the name's true count for the counter with index `measure`.
     fn rank(&self, measure: usize) -> u64 {
         self.counts[measure].saturating_add(self.earlier[measure])
     }
 }
 
 impl<const N: usize> TopKSketch<N> {
-    /// An empty sketch that keeps at least the `kept` heaviest names of each measure, and at most
-    /// `2 * N * kept` names.
+    /// An empty sketch. For each of the `N` counters it keeps at least the `kept` names with the highest counts, and in
+    /// total at most `2 * N * kept` names.
     pub fn new(kept: usize) -> TopKSketch<N> {
         TopKSketch { rows: HashMap::default(), kept, evicted: [0; N] }
     }

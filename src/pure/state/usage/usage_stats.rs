@@ -125,8 +125,8 @@ pub struct Contention {
 struct LastSeen(Vec<u8>, Monotonic);
 
 impl LastSeen {
-    /// Records that client `name` is active. If the previous one was another client, extends `competition` until that
-    /// one no longer counts as active.
+    /// Records that client `name` is active. If a different client was seen last, extends `contended_until` to the time
+    /// at which that other client stops counting as active.
     fn note(&mut self, name: &[u8], now: Monotonic, competition: &mut Monotonic) {
         if self.0 != name {
             *competition = self.1.max(*competition);
@@ -198,8 +198,8 @@ impl UsageStats {
         Arc::strong_count(&self.held_keepalives) > 1
     }
 
-    /// The totals of the client with this name, which all shards share. They are created on first use, which at
-    /// times also purges the clients that have departed.
+    /// The totals of the client with this name, shared by all shards. Creates them on first use, and then occasionally
+    /// purges clients that have disconnected.
     pub fn client(&self, name: &[u8], now: Monotonic) -> Arc<ClientTotals> {
         let figures = &mut *self.lock_totals();
         if let Some(client) = figures.clients.get(name) {
@@ -216,9 +216,9 @@ impl UsageStats {
         client
     }
 
-    /// Adds the counters of a core since its last call, and divides its `cpu` time among clients and prefixes by
-    /// their units of work. `writers` are clients that wrote; two are enough if there were several. Returns until
-    /// when clients count as competing for the cores and for the WAL.
+    /// Adds a core's counters since its last call, and divides its `cpu` time among clients and prefixes by their units
+    /// of work. `writers` names the clients that wrote; two names suffice to show contention. Returns the times until
+    /// which the cores and the WAL count as contended.
     pub fn add(
         &self,
         core: usize,

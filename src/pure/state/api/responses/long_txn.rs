@@ -56,18 +56,19 @@ fn prefetch<R: StoredKv>(records: &[R], place: usize, bytes: usize) {
 }
 
 impl<R: StoredKv> LongList<R> {
-    /// Moves the records out of a response.
+    /// Moves the records out of `range`, and keeps a copy of its other fields.
     pub fn new(range: &mut RangeResponse<R>) -> LongList<R> {
         let records = std::mem::take(&mut range.records).into_iter();
         LongList { range: range.clone(), records, measured: 0, bytes: 0 }
     }
 
-    /// The records that were not written yet. The caller may replace each with an equal copy.
+    /// The records that were not written yet. The caller may swap in copies, to release the store's memory.
     pub fn records_mut(&mut self) -> &mut [R] {
         self.records.as_mut_slice()
     }
 
-    /// Continues measuring. Returns false if the work budget ran out before the end.
+    /// Adds the encoded sizes of further records to `self.bytes`. Returns true once all are counted, and false if the
+    /// work budget ran out first.
     pub fn measure(&mut self, work: &mut WorkBudget) -> bool {
         // A record reference stores the record's length, but not its value's.
         let per_unit = if self.range.values == ValueInclusion::Included { MEASURED_PER_UNIT } else { 1 };
@@ -85,8 +86,8 @@ impl<R: StoredKv> LongList<R> {
         true
     }
 
-    /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left. It stops
-    /// early if the work budget is spent or a record must be fetched.
+    /// Appends records to `body` until it has about `bytes_max` bytes. Returns true if no record is left. Stops early
+    /// if the work budget is spent or a record must first be read from disk.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,
@@ -123,7 +124,7 @@ impl<R: StoredKv> LongList<R> {
 }
 
 impl<R: StoredKv> LongTxn<R> {
-    /// Moves the records out of a response.
+    /// Takes a response, and separates its ranges' records from the rest so that they can be encoded incrementally.
     pub fn new(mut response: TxnResponse<R>) -> LongTxn<R> {
         let mut lists = VecDeque::new();
         take_lists(&mut response, &mut lists);
@@ -140,13 +141,13 @@ impl<R: StoredKv> LongTxn<R> {
         RANGE_BYTES + records * size_of::<R>()
     }
 
-    /// The record lists that were not written yet, and the encoded bytes between them. After [`LongTxn::measure`]
-    /// these hold all of the response's records.
+    /// The unwritten parts of the response: the ranges' record lists, and the encoded bytes between those lists. After
+    /// [`LongTxn::measure`], the two hold all of the response's records.
     pub fn parts_mut(&mut self) -> (&mut [LongList<R>], &mut [UnsentPieces<R>]) {
         (self.lists.make_contiguous(), self.between.make_contiguous())
     }
 
-    /// Continues measuring. Returns the length of the message once everything is measured.
+    /// Continues computing the encoded length. Returns it when done, or `None` if the work budget ran out first.
     pub fn measure(&mut self, work: &mut WorkBudget) -> Option<usize> {
         while let Some(list) = self.lists.get_mut(self.measured) {
             if !list.measure(work) {
@@ -166,8 +167,8 @@ impl<R: StoredKv> LongTxn<R> {
         Some(length)
     }
 
-    /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones. It stops early if
-    /// the work budget is spent or a record must be fetched.
+    /// Appends the next part of the message, until `body` has about `bytes_max` bytes. Returns true at the end of the
+    /// message. Stops early if the work budget is spent or a record must first be read from disk.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,
@@ -201,8 +202,8 @@ fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongLi
     }
 }
 
-/// Encodes everything in a response except the records of its ranges. Returns the part before each range's records,
-/// followed by the part after the last range's.
+/// Encodes a response without its ranges' records, split at the positions where those belong: n ranges give n + 1
+/// parts. `lengths` are the operations' encoded lengths, from `measure`.
 fn write_between<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut dyn Iterator<Item = usize>,

@@ -64,14 +64,14 @@ impl<R: StoredKv> BodyBuilder<R> {
         self.pieces.push(BodyPiece::Record(record.clone()));
     }
 
-    /// True if a record still has to be read from its file. Such a message is sent as an
+    /// True if a referenced record still has to be read from disk. Such a message is sent as an
     /// [`UnsentPieces`](super::UnsentPieces).
     #[inline]
     pub fn has_unread(&self) -> bool {
         self.pieces.iter().filter_map(BodyPiece::record).any(RecordRef::is_unread)
     }
 
-    /// All bytes, if no record is referenced.
+    /// The `head` bytes and the message as one slice, or `None` if the message references a record.
     pub fn contiguous(&self) -> Option<&[u8]> {
         self.pieces.is_empty().then_some(&self.tail)
     }
@@ -87,6 +87,7 @@ impl<R: StoredKv> BodyBuilder<R> {
 }
 
 impl<R: StoredKv> BodyPiece<R> {
+    /// The store record that this piece references, if any.
     pub(super) fn record(&self) -> Option<&RecordRef> {
         match self {
             BodyPiece::Bytes(_) => None,

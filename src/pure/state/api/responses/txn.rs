@@ -16,7 +16,7 @@ pub enum ValueInclusion {
 }
 
 impl ValueInclusion {
-    /// The fields that are sent for a request with this value of `keys_only`.
+    /// Converts a request's `keys_only` flag.
     pub fn of(keys_only: bool) -> ValueInclusion {
         if keys_only { ValueInclusion::Omitted } else { ValueInclusion::Included }
     }
@@ -199,8 +199,8 @@ impl<R: StoredKv> TxnResponse<R> {
 // As for requests (`codec`), one pass records the lengths in the order in which the writing pass needs them, so
 // that the work does not grow with the depth. A response's length precedes those of its nested responses.
 
-/// Records the lengths of all nested messages, and returns the total. `moved_records_len` is called once per range, in
-/// order, and returns the size of the records that were moved out of it.
+/// Returns the response's encoded length, and appends each nested operation's length to `lengths`. `moved_records_len`
+/// is called once per range, in order, for the encoded size of any records moved out of it.
 pub(super) fn measure<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut Vec<usize>,
@@ -241,7 +241,7 @@ fn write_txn_response<R: StoredKv>(
     }
 }
 
-/// Appends the keys and lengths that precede an operation's response, whose length is `length`.
+/// Appends the protobuf tags and length prefixes that precede an operation's response of `length` bytes.
 pub(super) fn write_op_head<R: StoredKv>(op: &ResponseOp<R>, length: usize, body: &mut BodyBuilder<R>) {
     let number = match op {
         ResponseOp::Range(_) => 1,

@@ -10,8 +10,8 @@ use etchd_store::mvcc::{RecordRef, require_some};
 pub struct RequiredRecords(usize);
 
 impl RequiredRecords {
-    /// Reads `next` from its file, if it is stored in one. Returns false if that would wait for the disk. It is then
-    /// scheduled to be fetched, together with some of the following records. `all` starts at `next`.
+    /// Makes `next` readable, and returns true, unless that would block on the disk. In that case it schedules a fetch
+    /// of `next` and some following records, and returns false. `all` yields `next` and the records after it.
     #[inline]
     pub(super) fn read<'a>(
         &mut self,
@@ -37,7 +37,7 @@ impl RequiredRecords {
 pub struct UnsentPieces<R = RecordRef>(std::vec::IntoIter<BodyPiece<R>>);
 
 impl<R: StoredKv> UnsentPieces<R> {
-    /// Takes all pieces of a message.
+    /// Finishes `body`, and treats all its pieces as unsent.
     pub fn new(body: BodyBuilder<R>) -> UnsentPieces<R> {
         UnsentPieces(body.finish().0.into_iter())
     }
@@ -49,13 +49,13 @@ impl<R: StoredKv> UnsentPieces<R> {
         self.0.as_slice().iter().map(|piece| size_of::<BodyPiece<R>>() + owned(piece)).sum()
     }
 
-    /// The pieces that were not written yet. The caller may replace a record with an equal copy.
+    /// The pieces that were not written yet. The caller may swap in copies of records, to release the store's memory.
     pub fn pieces_mut(&mut self) -> &mut [BodyPiece<R>] {
         self.0.as_mut_slice()
     }
 
-    /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left. It stops early if
-    /// the work budget is spent or a record must be fetched.
+    /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if no piece is left. Stops early if the
+    /// work budget is spent or a record must first be read from disk.
     pub fn fill(
         &mut self,
         body: &mut BodyBuilder<R>,

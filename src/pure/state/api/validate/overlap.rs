@@ -19,7 +19,7 @@ use foldhash::fast::FixedState;
 use crate::api::requests::{DeleteRangeRequest, RequestOp};
 use crate::api::status::{self, Status};
 
-/// Checks one branch with everything that is nested in it.
+/// Fails with `DUPLICATE_KEY` if a branch, with its nested transactions, puts a key twice or both puts and deletes it.
 pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
     // Nearly all transactions consist of a few plain operations, which need no sets.
     let nested = ops.iter().any(|op| matches!(op, RequestOp::Txn(_)));
@@ -66,8 +66,8 @@ fn has_conflict_by_sorting(ops: &[RequestOp]) -> bool {
     puts.windows(2).any(|pair| pair[0] == pair[1]) || puts.iter().any(|(_, key)| deletes.deletes.cover(key))
 }
 
-/// Collects what a branch touches; `None` if the branch conflicts with itself. The recursion is as deep as
-/// that of `check_structure`. Everything else is in separate functions, which keeps the stack frames small.
+/// Collects the keys that a branch puts and deletes; `None` if they conflict. It recurses as deeply as
+/// `check_structure`, so all other work is in separate functions, which keeps the stack frames small.
 fn touched(ops: &[RequestOp]) -> Option<TouchedKeys<'_>> {
     let mut all = TouchedKeys::default();
     all.add_deletes(ops);
@@ -98,8 +98,8 @@ impl<'a> TouchedKeys<'a> {
         }
     }
 
-    /// Adds what the branches of a nested transaction touch; `None` if a put of theirs conflicts with what
-    /// was collected before. The two branches never conflict with each other, because only one of them runs.
+    /// Adds the keys of a nested transaction's two branches; `None` if one of their puts conflicts with the keys
+    /// collected so far. The branches never conflict with each other, because only one runs.
     fn add_nested(&mut self, success: TouchedKeys<'a>, failure: TouchedKeys<'a>) -> Option<()> {
         for branch in [&success, &failure] {
             if !disjoint(&self.puts, &branch.puts) || self.deletes.cover_any(&branch.puts) {
