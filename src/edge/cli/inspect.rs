@@ -96,7 +96,7 @@ fn inspect_snapshot(path: &Path) -> i32 {
     }
 }
 
-/// Prints a report, and returns the exit code. In a terminal, long texts stay in their column.
+/// Prints a report, and returns the exit code. On a terminal, long lines are wrapped and indented past the labels.
 fn print(report: &str) -> i32 {
     if std::io::stdout().is_terminal() {
         etchd_tool::output::print(&wrapped(report, 13))

@@ -33,6 +33,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(servers.endpoints.iter().map(each).fold(0, i32::max))
 }
 
+/// Sends the settings `change` to one server, and returns the settings that it reports back.
 fn send(
     servers: &RemoteServers,
     endpoint: &str,

@@ -84,7 +84,8 @@ pub const SEE_ETCDCTL: HelpRow = Text(
      users.",
 );
 
-/// The separator between a flag or keyword and its value.
+/// The separator between `word` and its value placeholder in help text: a space after a flag, `=` after a setting,
+/// and nothing if there is no value.
 pub fn value_separator(word: &str, value: &str) -> &'static str {
     match () {
         () if value.is_empty() => "",
@@ -104,7 +105,7 @@ impl Command {
         self.help_with(program, |_, help| help.to_owned())
     }
 
-    /// Like [`Command::help`], but each description is the result of `meaning(name, description)`.
+    /// Like [`Command::help`], but calls `meaning(name, description)` to supply each flag's description.
     pub fn help_with(&self, program: &str, meaning: fn(&str, &str) -> String) -> String {
         let call = format!("{program} {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), wrap_indented(self.summary, 4));

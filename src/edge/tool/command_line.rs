@@ -179,7 +179,8 @@ pub fn looks_like_private_key(value: &OsStr) -> bool {
     (has_mark || is_base64) && !Path::new(value).exists()
 }
 
-/// Strips a value that may be attached to a flag, as in `-uroot:PASSWORD` or `"--user root:PASSWORD"`.
+/// A flag as it may be shown in an error: any attached value, as in `-uroot:PASSWORD` or `"--user root:PASSWORD"`, is
+/// replaced with `...`.
 fn without_value(flag: &str) -> String {
     let letters = match flag {
         _ if flag.starts_with("--password") => "--password".len(),

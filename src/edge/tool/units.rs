@@ -33,8 +33,8 @@ pub fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
 }
 
-/// Nanoseconds as milliseconds. A member reads its clock once per event loop turn, so it can't resolve shorter
-/// times than 0.1 ms.
+/// Formats nanoseconds as milliseconds. Anything below 0.1 ms is shown as `<0.1`, because a member reads its clock
+/// only once per event loop turn.
 pub fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }

@@ -15,7 +15,8 @@ const ABOUT: &str = concat!(
      etcdctl."
 );
 
-/// Handles arguments that name no command of the minimal client, and returns the exit code.
+/// Handles a command line without a supported command: prints the help, the version or a usage error. Returns the
+/// exit code.
 pub fn without_command(arguments: &[OsString]) -> i32 {
     // `get` accepts all the flags that etcdctl takes before a command.
     let get = commands::find("get").expect("it is in the table");

@@ -62,8 +62,8 @@ fn check_endpoints(servers: &RemoteServers, endpoints: &[String]) -> i32 {
     code
 }
 
-/// Retries until `--command-timeout` while the server or the leader is absent, because scripts use this command to
-/// wait for startup.
+/// Checks an endpoint's health, and returns the latency of its read. Retries until `--command-timeout` while the
+/// server or the leader is absent, because scripts use this command to wait for startup.
 fn check_with_retries(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let began = Clock.now();
     loop {

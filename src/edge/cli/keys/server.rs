@@ -50,7 +50,7 @@ pub(super) fn send_request<A: Message + Default>(
     Ok(client.send_request(rpc, &request, show))
 }
 
-/// The size limit that an etcdctl environment variable sets. `None` if it is unset or 0.
+/// The size limit in bytes from the etcdctl environment variable for the flag `name`. `None` if it is unset or 0.
 fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
     match setting(line, name)?.as_str() {
         "" | "0" => Ok(None),

@@ -35,8 +35,8 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
     Ok(CommandClient::of(line)?.try_each_server(|connection| follow(connection, &request, start_revision)))
 }
 
-/// Opens the watch, and prints its events. Returns `Ok` only when the output pipe is closed. `start` is the
-/// request's start revision, or 0 for the next one.
+/// Opens the watch, and prints its events. Returns `Ok` only when the output pipe is closed. `start` is the request's
+/// start revision, or 0 to watch from now on.
 fn follow(
     connection: &mut AuthenticatedConnection,
     request: &[u8],

@@ -31,7 +31,7 @@ const SCRIPTS: [(&str, &str); 3] = [
     ("fish", include_str!("etchd.fish")),
 ];
 
-/// Prints the candidates for the last of these words, and returns the exit code.
+/// Prints the shell completions for the last of the typed `words`, and returns the exit code.
 pub fn complete(words: &[OsString]) -> i32 {
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     print(&complete::complete(&words.iter().map(|word| &**word).collect::<Vec<_>>()).to_string())

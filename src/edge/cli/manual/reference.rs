@@ -9,6 +9,7 @@ fn code(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', r"\|")) }
 }
 
+/// Formats a server flag as a row of the Markdown table.
 fn row(flag: &Flag) -> String {
     let status = match flag.class {
         FlagSupport::Works | FlagSupport::Legacy | FlagSupport::Alias(_) => "",

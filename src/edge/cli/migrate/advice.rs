@@ -46,6 +46,7 @@ pub(super) enum MigrationStage {
 }
 
 impl MigrationStage {
+    /// The stage's name in the JSON output.
     pub(crate) fn name(self) -> &'static str {
         match self {
             MigrationStage::NoShadow => "no-shadow",
@@ -72,8 +73,8 @@ pub(super) struct MigrationAdvice {
 }
 
 impl MigrationAdvice {
-    /// Finds the stage and the next step. A member that is catching up replaces the step with a wait, and any
-    /// obstacle removes both.
+    /// Works out the stage and the next step from the survey. If a member is catching up, the advice is to wait
+    /// instead. If there is an obstacle, there is neither a step nor a wait.
     pub(crate) fn new(facts: &ClusterSurvey, options: &MigrateOptions) -> MigrationAdvice {
         let steps = StepBuilder::new(facts, &options.etcdctl_flags);
         let (mut advice, awaited) = if options.goes_back {
@@ -112,7 +113,7 @@ impl MigrationAdvice {
         advice
     }
 
-    /// Advice for this stage, without obstacles or warnings.
+    /// Advice for `stage` with an optional reason to `wait` and `next` step, but no obstacles or warnings.
     fn at(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
         MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
@@ -127,18 +128,19 @@ impl MigrationAdvice {
     }
 }
 
-/// The next voter to replace: an etchd voter if `is_etchd`, and otherwise any other. The leader comes last, so that
-/// leadership changes only once.
+/// The next voter to replace among those that run etchd (if `is_etchd`) or those that do not. The leader comes last,
+/// so that leadership changes only once.
 fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> {
     facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
 }
 
+/// The message for waiting until `learner` has started and caught up. Always `Some`.
 fn learner_wait_reason(learner: &SurveyedMember) -> Option<String> {
     Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
 }
 
-/// Returns the advice for migrating to etchd, and the learner, if any, that has not started yet and is taken to be the
-/// new shadow.
+/// Returns the advice for migrating to etchd. Also returns the learner that was added but has not started, if any; it
+/// is assumed to be the new shadow (an etchd learner that compares its data with the cluster's).
 fn advise_migration<'a>(
     facts: &'a ClusterSurvey,
     options: &MigrateOptions,
@@ -184,8 +186,8 @@ fn advise_migration<'a>(
     (advice, None)
 }
 
-/// Why the operator must still wait for the shadow's comparisons. `None` once they are recent and have been equal for
-/// `trial`. `now` is the Unix time in seconds.
+/// Why the operator must still wait for the shadow member's data comparisons. `None` once the last one is recent and
+/// the data has matched for the `trial` period. `now` is the Unix time in seconds.
 fn comparison_wait_reason(verdict: ShadowVerdict, trial: Duration, now: u64) -> Option<String> {
     let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
     let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));

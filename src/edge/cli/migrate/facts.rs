@@ -52,7 +52,7 @@ pub(crate) struct MemberReport {
 }
 
 impl SurveyedMember {
-    /// Its name, escaped for printing, or its ID if it has never run.
+    /// The member's name, escaped for printing, or its ID if it has never run.
     pub(crate) fn name(&self) -> String {
         if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
     }
@@ -62,6 +62,7 @@ impl SurveyedMember {
         !self.listed.name.is_empty()
     }
 
+    /// The member's response to the `Status` RPC, or `None` if it did not respond.
     pub(crate) fn status(&self) -> Option<&StatusResponse> {
         self.response.as_ref().ok().map(|response| &response.status)
     }
@@ -81,6 +82,7 @@ impl SurveyedMember {
         self.report()?.verdict
     }
 
+    /// True if it is a learner that runs with `--shadow`, comparing its data with the cluster's.
     pub(crate) fn is_shadow(&self) -> bool {
         self.listed.is_learner && self.verdict().is_some()
     }
@@ -101,12 +103,13 @@ impl ClusterSurvey {
         self.members.iter().filter(|member| !member.listed.is_learner)
     }
 
-    /// The learners that are not known to be shadows.
+    /// The learners that are not known to run with `--shadow`.
     pub(crate) fn other_learners(&self) -> impl Iterator<Item = &SurveyedMember> {
         self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
     }
 
-    /// The shadow member and its comparison results. Of several, the one with the most differences is chosen.
+    /// The learner that runs with `--shadow`, and the results of its data comparisons. If there are several, returns
+    /// the one that found the most differences.
     pub(crate) fn shadow(&self) -> Option<(&SurveyedMember, ShadowVerdict)> {
         let shadows = self.members.iter().filter(|member| member.is_shadow());
         shadows

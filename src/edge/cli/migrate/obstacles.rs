@@ -23,8 +23,8 @@ pub(super) fn needs_user(why: &str) -> bool {
     [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
 }
 
-/// The problems to fix first, each with its remedy. `awaited` is a learner that the current step has added, which need
-/// not have started yet. `goes_back` is true for a rollback to etcd.
+/// The problems that block the next step, each with its remedy. `awaited` is a learner that was just added, and so
+/// need not have started yet. `goes_back` is true for a rollback to etcd.
 pub(super) fn obstacles(
     facts: &ClusterSurvey,
     awaited: Option<&SurveyedMember>,
@@ -117,7 +117,7 @@ fn url_obstacles(member: &SurveyedMember) -> impl Iterator<Item = String> {
     })
 }
 
-/// An obstacle if the voter failed the survey's client read.
+/// A message with a remedy if the voter failed the survey's login and read.
 fn rejection_obstacle(voter: &SurveyedMember) -> Option<String> {
     let why = voter.rejection()?;
     let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
@@ -145,7 +145,8 @@ fn version_upgrade_warnings(facts: &ClusterSurvey) -> impl Iterator<Item = Strin
     })
 }
 
-/// The obstacles that one member causes. A learner that is not a shadow is one, unless `may_be_learner`.
+/// The problems with one member that block the next step, each with its remedy. Being a learner without `--shadow`
+/// counts as a problem unless `may_be_learner`.
 fn member_obstacles(facts: &ClusterSurvey, member: &SurveyedMember, may_be_learner: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
@@ -211,7 +212,8 @@ fn member_obstacles(facts: &ClusterSurvey, member: &SurveyedMember, may_be_learn
     found
 }
 
-/// An obstacle for each difference that the shadow or the survey has found in the data, leases or users.
+/// A blocking message for each difference found between the shadow member and the cluster, in data, leases or users,
+/// and for voters that differ among themselves.
 fn shadow_obstacles(facts: &ClusterSurvey) -> Vec<String> {
     let Some((shadow, verdict)) = facts.shadow() else { return Vec::new() };
     let (mut found, name) = (Vec::new(), shadow.name());

@@ -29,6 +29,7 @@ fn memory_and_disk_needed(facts: &ClusterSurvey) -> (u64, u64) {
     )
 }
 
+/// Formats the survey and the advice for a terminal: labelled rows, then the next step's shell commands.
 pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     let mut rows = vec![("cluster", describe_cluster(facts))];
     rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", describe_shadow(facts, verdict))));
@@ -109,6 +110,7 @@ fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
 }
 
+/// Summarizes how the shadow member's data, leases and users compare with the cluster's.
 fn describe_shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
     let (equal, revisions) =
         (counted(verdict.equal, "comparison"), counted(verdict.equal_revisions, "revision"));
@@ -170,6 +172,7 @@ fn wrap_command(words: &[String]) -> String {
     lines.join(" \\\n") + "\n"
 }
 
+/// Formats the survey and the advice as one line of JSON.
 pub(super) fn json(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
     let agreement = |agreement| match agreement {
         ComparisonResult::Equal => "equal",

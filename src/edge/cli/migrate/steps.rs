@@ -48,6 +48,7 @@ impl<'a> StepBuilder<'a> {
         StepBuilder { facts, etcdctl_flags }
     }
 
+    /// The step that adds and starts a shadow: an etchd learner that compares its data with the cluster's.
     pub(crate) fn add_shadow(&self) -> MigrationStep {
         let url = "\"$PEER_URL\"";
         let add = self.etcdctl(None, &format!("member add shadow --learner --peer-urls={url}"));
@@ -60,6 +61,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// The step that starts etchd with `--shadow` for a learner that was added but has not run yet.
     pub(crate) fn start_shadow(&self, learner: &SurveyedMember) -> MigrationStep {
         MigrationStep {
             text: format!(
@@ -85,6 +87,7 @@ impl<'a> StepBuilder<'a> {
         StepAction { machine: Some("shadow".to_owned()), what: ActionKind::Start(command) }
     }
 
+    /// The step that removes the `--shadow` learner from the cluster.
     pub(crate) fn remove_shadow(&self, shadow: &SurveyedMember) -> MigrationStep {
         MigrationStep {
             text: "Remove the shadow. It then exits automatically.".to_owned(),
@@ -171,6 +174,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// The step that starts etcd, with an empty data directory, for a learner that was already added.
     pub(crate) fn start_etcd(&self, learner: &SurveyedMember) -> MigrationStep {
         let command =
             [words("etcd $FLAGS"), self.join_flags(Some(learner), "\"$NAME\"", &quoted_peer_urls(learner))]
@@ -202,6 +206,7 @@ impl<'a> StepBuilder<'a> {
         step
     }
 
+    /// The step that restarts an etcd member whose release rejects users after receiving a snapshot.
     pub(crate) fn restart_etcd(&self, member: &SurveyedMember) -> MigrationStep {
         MigrationStep {
             text: format!(
@@ -249,6 +254,7 @@ impl<'a> StepBuilder<'a> {
         }
     }
 
+    /// A phrase such as "node1, which is the leader".
     fn name_and_role(&self, voter: &SurveyedMember) -> String {
         format!(
             "{}, which is {}",
@@ -257,6 +263,7 @@ impl<'a> StepBuilder<'a> {
         )
     }
 
+    /// A phrase that names the etcd release to roll back to, which must match the cluster version.
     fn describe_matching_etcd(&self) -> String {
         let of_version = |(major, minor)| format!("etcd {major}.{minor} (the cluster version)");
         self.facts
@@ -285,9 +292,9 @@ impl<'a> StepBuilder<'a> {
         StepAction { machine: None, what: ActionKind::Run(self.etcdctl_words(leaving, command)) }
     }
 
-    /// An etcdctl command addressed to the leader, or to another voter if the leader is `leaving`. A follower would
-    /// forward a promotion without the client's certificate. The endpoint is passed in the environment, because
-    /// etcdctl rejects a flag whose environment variable is also set. It is empty if no such voter responded.
+    /// The words of an etcdctl command addressed to the leader, because a follower would forward a promotion without
+    /// the client's certificate. If the leader is `leaving`, another voter is used, or an empty endpoint if none
+    /// responded. The endpoint goes in the environment, because etcdctl rejects a flag whose variable is also set.
     fn etcdctl_words(&self, leaving: Option<&SurveyedMember>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
@@ -320,6 +327,7 @@ fn quoted_peer_urls(member: &SurveyedMember) -> Vec<String> {
     member.listed.peer_urls.iter().map(|url| quoted(url)).collect()
 }
 
+/// One `name=url` entry of `--initial-cluster` for each peer URL.
 fn initial_cluster_entries<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> + 'a {
     urls.iter().map(move |url| format!("{name}={url}"))
 }

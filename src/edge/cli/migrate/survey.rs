@@ -185,8 +185,8 @@ fn has_key(connection: &mut AuthenticatedConnection, key: &'static str) -> bool 
     call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
 }
 
-/// Compares two numbers that can't be read atomically, by calling `read` up to `ATTEMPTS` times. One match means
-/// `Equal`. `Different` needs the same pair every time, and anything else is `Unknown`.
+/// Compares two numbers that can't be read atomically, by calling `read` up to `ATTEMPTS` times. Returns `Equal` if
+/// they ever match, `Different` if every attempt gives the same unequal pair, and otherwise `Unknown`.
 pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> ComparisonResult {
     let mut pairs = Vec::new();
     while pairs.len() < ATTEMPTS {

@@ -78,8 +78,8 @@ fn options(line: &CommandLine) -> Result<ReplaceOptions, String> {
     })
 }
 
-/// Surveys the cluster and executes the next step until the run is over, and returns the exit code. Gives up after
-/// `RETRY_TIMEOUT` without progress.
+/// Repeatedly surveys the cluster and executes the next step of the replacement, until it is done or needs the
+/// operator. Returns the exit code. Gives up after `RETRY_TIMEOUT` without progress.
 fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, String> {
     let mut facts = survey_cluster(&servers)?;
     let cluster_id = cluster_id(&facts).ok_or("no member reported its status")?;
@@ -124,7 +124,7 @@ fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, 
     }
 }
 
-/// Surveys the cluster through a voter that has a leader, if there is one. Only that member list is current.
+/// Surveys the cluster, if possible through a voter that has a leader, because other member lists may be stale.
 fn survey_cluster(servers: &RemoteServers) -> Result<ClusterSurvey, String> {
     let facts = survey(servers).map_err(|failures| {
         format!(
@@ -228,6 +228,7 @@ impl Replacer<'_> {
         Ok(None)
     }
 
+    /// Records the replacement in the state file. Failing to do so is fatal.
     fn save(&mut self, replacement: MemberReplacement) -> Result<(), ReplaceBlocker> {
         self.state.save(replacement).map_err(ReplaceBlocker::Fatal)
     }

@@ -181,6 +181,7 @@ fn check_remaining_member(member: &SurveyedMember) -> Result<(), ReplaceBlocker>
     }
 }
 
+/// Fails if any of `members` already uses one of these peer URLs.
 fn check_urls_are_free<'a>(
     mut members: impl Iterator<Item = &'a SurveyedMember>,
     urls: &[String],
@@ -193,7 +194,7 @@ fn check_urls_are_free<'a>(
     }
 }
 
-/// Fails with a message that requests `--id` as confirmation if the old member is running or the cluster already has a
+/// Fails, telling the operator to confirm with `--id`, if the old member is running or the cluster already has a
 /// learner.
 fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> Result<(), ReplaceBlocker> {
     let mut reasons = Vec::new();

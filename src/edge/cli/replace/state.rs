@@ -22,6 +22,7 @@ pub(super) struct MemberReplacement {
 }
 
 impl MemberReplacement {
+    /// Parses the state file's JSON; `None` if it is corrupt.
     fn parse(bytes: &[u8]) -> Option<MemberReplacement> {
         let value: Value = serde_json::from_slice(bytes).ok()?;
         let urls = value["peer_urls"].as_array()?.iter().map(|url| url.as_str().map(str::to_owned));
@@ -76,6 +77,7 @@ impl StateFile {
     }
 }
 
+/// The message for an I/O error on the state file. `verb` is "read" or "write".
 fn failure(verb: &str, path: &Path, error: &io::Error) -> String {
     format!(
         "cannot {verb} the state file {}: {error}. Set XDG_STATE_HOME to a writable directory.",

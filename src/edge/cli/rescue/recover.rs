@@ -201,6 +201,7 @@ fn first_record_at(contents: &mut OfflineState, revision: Revision) -> Option<Ve
     Some(record.stored_value().to_vec())
 }
 
+/// One line with a surviving member's name, cluster, revision and last WAL entry.
 fn describe(survivor: &Survivor) -> String {
     let revision = survivor.revision;
     let own = survivor.members.iter().find(|member| member.id == survivor.id);
@@ -295,8 +296,8 @@ fn chown_command(directory: &Path, log: &Path) -> Option<String> {
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
 }
 
-/// The operator's instructions after a recovery. They cover every member's machine, because it is unknown which one
-/// will run the directory. `chown` is a command to run first, if any.
+/// The operator's instructions after a recovery. They cover every member's machine, because the recovered directory
+/// may be started on any of them. `chown` is a command to run first, if any.
 fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
     let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };

@@ -73,6 +73,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     })
 }
 
+/// Parses `--to`, such as `v3.6.18`, into a minor version. Fails unless etchd can roll back to that version.
 fn parse_target(text: &str) -> Result<MinorVersion, String> {
     let (oldest, newest) = (MinorVersion::OLDEST, MinorVersion::own());
     let target = MinorVersion::parse(text.strip_prefix('v').unwrap_or(text));
@@ -192,8 +193,8 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
     Ok((log.identity, Applier::new(restored.store, restored.replicated, lease_ttl_min()), start))
 }
 
-/// Stages etcd's files, and returns the rows of the report. Fails first if the target release can't run on the
-/// data, or if the data would exceed `quota`, where `None` means unlimited.
+/// Writes etcd's files to a staging area, and returns the report's rows as (label, text). Fails before writing if the
+/// target release can't run on the data, or if the data would exceed `quota`, where `None` means unlimited.
 fn convert(
     directory: &RollbackDirectory,
     data: &DataDirectory,
@@ -269,10 +270,12 @@ fn check_no_divergence(
     })
 }
 
+/// Formats a startup error with its remedy.
 fn explain(error: StartError) -> String {
     format!("{error}\nWhat to do: {}", error.advice())
 }
 
+/// The message for a rejected rollback to `target`: the reason, and what to do next.
 fn explain_rejection(rejection: RollbackError, target: MinorVersion) -> String {
     let (reason, next_step) = match rejection {
         RollbackError::Removed => (

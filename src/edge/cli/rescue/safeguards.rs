@@ -102,10 +102,12 @@ impl RecoverySafeguards {
 }
 
 impl SafeguardPlan {
+    /// True if the plan changes neither the revision nor the users and roles.
     pub(super) fn is_empty(&self) -> bool {
         self.revision.is_none() && self.auth.is_none()
     }
 
+    /// Bumps the revision and replaces the users and roles in `state`, as far as the plan calls for that.
     pub(super) fn apply(&self, state: &mut Applier) {
         if let Some(revision) = self.revision {
             state.store_mut().bump_revision(revision);
@@ -116,6 +118,7 @@ impl SafeguardPlan {
     }
 }
 
+/// Reads a password from a one-line file, and hashes it with a random salt.
 fn hash_password_in(file: &Path) -> Result<PasswordHash, String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     let text = match text.lines().collect::<Vec<_>>()[..] {

@@ -311,6 +311,7 @@ impl SalvageFindings {
     }
 }
 
+/// The report's phrase for `count` repaired bit flips in `path`.
 fn flipped_bits(count: usize, path: &dyn Display) -> String {
     if count == 1 { format!("a flipped bit in {path}") } else { format!("{count} flipped bits in {path}") }
 }

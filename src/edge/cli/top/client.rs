@@ -56,10 +56,12 @@ impl<'a> UsageClient<'a> {
         UsageClient { servers, endpoint, connection: None }
     }
 
+    /// Fetches the server's load statistics for the time `window`.
     pub(super) fn top(&mut self, window: ReportWindow) -> Result<TopResponse, StatsFailure> {
         self.call(Rpc::UsageTop, &TopRequest { window: window as u32 })
     }
 
+    /// Fetches the number of keys and bytes under each prefix.
     pub(super) fn size(&mut self, request: &SizeRequest) -> Result<SizeResponse, StatsFailure> {
         self.call(Rpc::UsageSize, request)
     }
@@ -78,6 +80,7 @@ impl<'a> UsageClient<'a> {
         self.connection.as_ref().is_some_and(AuthenticatedConnection::is_secure)
     }
 
+    /// Performs a unary call, connecting first if necessary. After an unexpected error the connection is dropped.
     fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, StatsFailure> {
         let connection = self.connection.take().map_or_else(|| self.servers.connect(self.endpoint), Ok);
         let mut connection = connection.map_err(StatsFailure::Other)?;

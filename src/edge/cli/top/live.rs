@@ -72,8 +72,8 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
     }
 }
 
-/// Sends a sample of the member at index `member` to `events` every `REFRESH`, and immediately when another time
-/// window arrives on `requested`.
+/// Polls one member every `REFRESH`, and at once when a new time window arrives on `requested`. Each sample goes to
+/// `events`, tagged with the index `member`.
 fn poll(
     mut probe: MemberPoller<'_>,
     member: usize,
@@ -148,6 +148,7 @@ pub(super) fn terminal_size() -> (u16, u16) {
     termion::terminal_size().ok().filter(|(width, height)| *width > 0 && *height > 0).unwrap_or((80, 24))
 }
 
+/// Redraws the whole screen with the summary, and with the keyboard shortcuts on the last line.
 fn draw(terminal: &mut impl Write, summary: &TopSummary<'_>, (width, height): (u16, u16)) -> io::Result<()> {
     let (width, mut frame) = (usize::from(width), Vec::new());
     let mut lines = screen::table(summary, (width, usize::from(height) - 1));

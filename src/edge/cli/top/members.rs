@@ -128,6 +128,7 @@ impl MemberSample {
         }
     }
 
+    /// The conditions, such as NOSPACE, that make this member reject requests. Empty if its state is unknown.
     pub(super) fn conditions(&self) -> impl Iterator<Item = MemberCondition> {
         MemberCondition::ALL
             .into_iter()

@@ -149,7 +149,8 @@ fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<Str
     }
 }
 
-/// Explains, once each, the conditions that any member has.
+/// Adds one line of explanation for each condition, such as NOSPACE, that any member has, and a note if remote
+/// members do not show their load.
 fn push_notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     for condition in MemberCondition::ALL {
         if summary.members.iter().flat_map(MemberSample::conditions).any(|had| had == condition) {
@@ -181,7 +182,7 @@ fn member_numbers(report: &TopResponse) -> [String; 7] {
     ]
 }
 
-/// The load of each core in percent or, if that is too wide, as one digit per core in tenths.
+/// Formats each core's load as a percentage or, if that does not fit in `width`, as one digit (tenths) per core.
 fn core_loads(report: &TopResponse, width: usize) -> String {
     let loads = || report.core_nanoseconds.iter().map(|time| summary::load(report, *time));
     let percents = loads().map(units::percent).collect::<Vec<_>>().join(" ");

@@ -61,6 +61,7 @@ fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a 
     rows.into_iter().map(|(path, row)| ([prefix, &row.prefix].concat(), path.len() - 1, row)).collect()
 }
 
+/// Formats the sizes under `prefix` as an indented table with a total.
 fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
     let mut table = format!("{:>9} {:>9} {:>10} {:>10}  PREFIX\n", "BYTES", "CURRENT", "KEYS", "VERSIONS");
     let mut line = |name: String, SizeRow { bytes, live_bytes, keys, versions, .. }: &SizeRow| {

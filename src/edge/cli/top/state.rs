@@ -22,7 +22,7 @@ impl MemberCondition {
         MemberCondition::NoSpace,
     ];
 
-    /// True if a member in this state has the condition.
+    /// True if this condition applies to a member in `state`.
     pub(super) fn is_in(self, state: &MemberState) -> bool {
         match self {
             MemberCondition::NoLeader => state.leader_id == 0,

@@ -30,6 +30,7 @@ pub(super) struct DisplayOptions {
 }
 
 impl DisplayOptions {
+    /// The name of the metric by which rows are sorted.
     pub(super) fn measure_name(self) -> &'static str {
         MEASURES.iter().find(|(measure, _)| *measure == self.measure).map_or("", |(_, name)| name)
     }
@@ -55,6 +56,8 @@ pub(super) struct TopSummary<'a> {
 }
 
 impl<'a> TopSummary<'a> {
+    /// Sums the client and prefix statistics of all members, counting each member once, and ranks them by the chosen
+    /// metric.
     pub(super) fn new(
         responses: &'a [MemberSample],
         sizes: Option<&'a SizeResponse>,
@@ -125,12 +128,12 @@ fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow
     sums.into_values().collect()
 }
 
-/// The per-second rates of all of a member's clients together.
+/// The per-second rates of all of a member's clients together: requests, bytes, CPU, watches and events.
 pub(super) fn total_rates(report: &TopResponse) -> [f64; 5] {
     report.total.as_ref().map_or([0.0; 5], |total| total.per_second(report.nanoseconds))
 }
 
-/// `nanoseconds` as a fraction of the report's window.
+/// The utilization, from 0 to 1, of a thread that was busy for `nanoseconds` of the report's time window.
 pub(super) fn load(report: &TopResponse, nanoseconds: u64) -> f64 {
     (nanoseconds as f64 / report.nanoseconds.max(1) as f64).min(1.0)
 }
@@ -150,6 +153,7 @@ fn rates_json([requests, bytes, cores, watches, events]: [f64; 5]) -> Value {
     })
 }
 
+/// One member's JSON object: its identity, its state, and its statistics or the error.
 fn member_json(response: &MemberSample) -> Value {
     let mut object = match &response.figures {
         Ok(report) => figures_json(report),
@@ -175,6 +179,7 @@ fn member_json(response: &MemberSample) -> Value {
     object
 }
 
+/// A member's load statistics as JSON.
 fn figures_json(report: &TopResponse) -> Value {
     let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
     let latency = |latency: LatencySummary| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });

@@ -49,7 +49,7 @@ pub(super) enum EventKind {
 }
 
 impl PendingEvent {
-    /// The bytes of the client's flow-control windows that the event holds.
+    /// The flow-control window, in bytes, that is not returned to the client until this event is taken.
     pub(super) fn window_bytes(&self) -> usize {
         match self.what {
             EventKind::Call | EventKind::Http | EventKind::Message => PREFIX_BYTES + self.message.len(),

@@ -151,7 +151,8 @@ impl Http1Session {
         self.advance(now);
     }
 
-    /// Handles the end of the client's input. A client that is waiting for a response still gets it.
+    /// Handles the end of the client's input. A pending unary response is still sent, but streaming RPCs are
+    /// cancelled.
     pub(super) fn handle_disconnect(&mut self) {
         self.stopping = true;
         if self.socket.is_some() {
@@ -213,6 +214,7 @@ impl Http1Session {
         self.has_unsent() || self.json.as_ref().is_some_and(|json| json.has_output())
     }
 
+    /// True if encoded bytes wait to be sent. Messages not yet converted to JSON do not count.
     fn has_unsent(&self) -> bool {
         !self.output.is_empty() || self.tail.is_some()
     }
@@ -254,6 +256,7 @@ impl Http1Session {
         }
     }
 
+    /// The counts of how often the client has hit each limit.
     pub(super) fn limit_counts(&mut self) -> &mut LimitCounts {
         &mut self.bounds
     }
@@ -263,6 +266,7 @@ impl Http1Session {
         matches!(self.phase, Http1Phase::Head { since: None }) && !self.has_unsent()
     }
 
+    /// True from the first byte of the first request until its headers are complete.
     pub(super) fn is_in_handshake(&self) -> bool {
         !self.greeted && !self.is_silent()
     }
@@ -362,6 +366,7 @@ impl Http1Session {
         }
     }
 
+    /// The most unparsed input that may be buffered during a response: one maximal request and one socket read.
     fn input_bytes_max(&self) -> usize {
         HTTP1_HEAD_BYTES_MAX + self.body_bytes_max + RECEIVE_BUFFER_BYTES
     }
@@ -566,6 +571,7 @@ impl HttpWriter for Http1Session {
         }
     }
 
+    /// Ends a chunked response. On a WebSocket, sends the close frame instead.
     fn end(&mut self) {
         let Http1Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {

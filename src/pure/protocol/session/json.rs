@@ -51,23 +51,24 @@ pub struct JsonWriter {
 
 /// A message that is being converted from protobuf to JSON.
 pub trait JsonMessage: fmt::Debug + Send {
-    /// Takes the next bytes of the message.
+    /// Appends the next protobuf bytes of the message.
     fn append(&mut self, pieces: Vec<ResponsePiece>);
 
-    /// Appends about `bytes_max` bytes of JSON to `out`, as far as the message was received. Returns true at
-    /// the end of the message.
+    /// Appends about `bytes_max` bytes of JSON to `out`, or less if no more protobuf has been appended yet. Returns
+    /// true at the end of the message.
     fn write(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool;
 
-    /// The bytes of the message that were received and not written yet.
+    /// The number of protobuf bytes that were appended but not yet converted to JSON.
     fn unwritten(&self) -> usize;
 
-    /// The bytes of memory that the message uses, without memory that is kept for other reasons anyway.
+    /// The bytes of memory that this message uses, excluding shared memory that would stay allocated without it.
     fn held_bytes(&self) -> usize;
 
-    /// The pieces that are not converted yet. The caller may replace one that shares memory with a copy.
+    /// The protobuf pieces not yet converted to JSON. If a piece points into shared memory, the caller may swap in an
+    /// owned copy.
     fn pieces(&mut self) -> &mut [ResponsePiece];
 
-    /// A message that will write the same JSON. It shares the pieces.
+    /// A second converter that will write the same JSON. The protobuf pieces are shared, not copied.
     fn duplicate(&self) -> Box<dyn JsonMessage>;
 }
 
@@ -132,6 +133,7 @@ impl UnwrittenSizes {
     }
 }
 
+/// The bytes of memory that a queued event uses, including its message.
 fn memory_of(event: &SessionEvent) -> usize {
     match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => {
@@ -145,11 +147,11 @@ fn memory_of(event: &SessionEvent) -> usize {
 pub(super) trait HttpWriter {
     /// Writes a complete response.
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes);
-    /// Begins a response whose length is not known yet.
+    /// Writes the status and headers of a response whose length is not known yet.
     fn begin(&mut self, status: u16, fields: &[(&str, &str)]);
-    /// Writes the next part of such a response.
+    /// Writes the next part of the body, after `begin`.
     fn chunk(&mut self, part: &[u8]);
-    /// Ends such a response.
+    /// Ends the response that `begin` started.
     fn end(&mut self);
     /// Aborts a response midway, in a way that the client notices.
     fn cut(&mut self);
@@ -166,7 +168,7 @@ const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc")
 const UNBUFFERED: (&str, &str) = ("X-Accel-Buffering", "no");
 
 impl JsonExchange {
-    /// The exchange for an RPC whose events are not taken yet.
+    /// Creates the state of `call`, with the `events` that the application will take first.
     pub(super) fn new(stream: StreamId, call: JsonCall, events: VecDeque<SessionEvent>) -> JsonExchange {
         JsonExchange {
             stream,
@@ -210,6 +212,7 @@ impl JsonExchange {
         self.in_parts = true;
     }
 
+    /// Queues a response message and adds its sizes to the totals.
     fn push(&mut self, message: Box<dyn JsonMessage>) {
         self.sizes.change(UnwrittenSizes::default(), UnwrittenSizes::of(&*message));
         self.messages.push_back(message);
@@ -246,8 +249,8 @@ impl JsonExchange {
         event
     }
 
-    /// True if the RPC is ready for its next request message: no event is pending, messages are not held, and the
-    /// response has not ended.
+    /// True if the RPC is ready for its next request message: no event is pending, the application has not paused
+    /// messages, and the response has not ended.
     pub(super) fn is_idle(&self) -> bool {
         self.events.is_empty() && !self.is_held && self.end.is_none()
     }
@@ -268,7 +271,7 @@ impl JsonExchange {
         if self.end.is_none() { self.deadline } else { None }
     }
 
-    /// The bytes of messages that wait to be written.
+    /// The protobuf bytes of the queued messages that are not yet converted to JSON.
     pub(super) fn unwritten_bytes(&self) -> usize {
         self.sizes.unwritten
     }
@@ -278,7 +281,7 @@ impl JsonExchange {
         self.event_bytes + self.sizes.held
     }
 
-    /// The pieces of each message that waits to be written.
+    /// For each queued message, the protobuf pieces not yet converted to JSON.
     pub(super) fn pieces(&mut self) -> impl Iterator<Item = &mut [ResponsePiece]> {
         self.messages.iter_mut().map(|message| message.pieces())
     }
@@ -398,7 +401,7 @@ impl JsonExchange {
 }
 
 impl Http1Session {
-    /// Treats the current request as this RPC.
+    /// Treats the current HTTP request as the RPC `call`, and queues the events that a gRPC request would cause.
     pub(super) fn begin_json(&mut self, stream: StreamId, mut call: JsonCall) {
         let (route, meta) = (call.route, std::mem::take(&mut call.meta));
         let messages = std::mem::take(&mut call.messages).into_iter();
@@ -429,30 +432,36 @@ impl Http1Session {
         self.json.as_deref_mut().filter(|json| json.stream == stream && json.end.is_none())
     }
 
+    /// Pauses the RPC's request events until `release_messages`.
     pub(super) fn hold_messages(&mut self, stream: StreamId) {
         if let Some(json) = self.exchange(stream) {
             json.is_held = true;
         }
     }
 
+    /// Resumes the events that `hold_messages` paused. Returns false if they were not paused.
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
         self.exchange(stream).is_some_and(|json| std::mem::take(&mut json.is_held))
     }
 
+    /// How many more response bytes may be queued now, or 0 if the RPC has ended.
     pub(super) fn stream_space(&mut self, stream: StreamId) -> usize {
         let space = STREAM_SEND_BYTES_MAX.saturating_sub(self.unsent_bytes());
         if self.exchange(stream).is_some() { space } else { 0 }
     }
 
+    /// The response bytes that wait to be sent, or 0 if the RPC has ended.
     pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
         let unsent = self.unsent_bytes();
         if self.exchange(stream).is_some() { unsent } else { 0 }
     }
 
+    /// Requests one `Writable` event for when the send queue has space. Returns false if the RPC has ended.
     pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
         self.exchange(stream).map(|json| json.wants_space = true).is_some()
     }
 
+    /// Queues the concatenation of `pieces` as one response message.
     pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         if let Some(json) = self.exchange(stream) {
             json.append(pieces);
@@ -466,6 +475,7 @@ impl Http1Session {
         }
     }
 
+    /// Queues the next bytes of the message that `begin_message` started.
     pub(super) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         if let Some(json) = self.exchange(stream) {
             json.append_pieces(pieces);
@@ -496,7 +506,8 @@ impl Http1Session {
             && self.json.as_ref().is_some_and(|json| json.is_before_long_line())
     }
 
-    /// Advances the computation of the next message's JSON length. Once that is known, it sets `long_chunk`.
+    /// Computes one more slice of the next message's JSON length. Once the total is known, stores it in `long_chunk`
+    /// as the size of the next HTTP chunk.
     pub(super) fn measure_json(&mut self) {
         let bytes = self.json.as_mut().and_then(|json| json.measure_line());
         self.long_chunk = bytes.map(|bytes| 0..bytes);

@@ -754,8 +754,8 @@ impl Session {
         }
     }
 
-    /// Compares the bytes with the HTTP/2 preface, of which `matched` have arrived before. A mismatch selects
-    /// HTTP/1 and a complete preface HTTP/2, and the new session gets all bytes so far.
+    /// Detects the protocol: a mismatch with the HTTP/2 preface selects HTTP/1, and a complete preface HTTP/2. The
+    /// first `matched` bytes of the preface arrived earlier. The new session gets all bytes so far.
     fn sniff(&mut self, now: Monotonic, matched: usize, deadline: Option<Monotonic>, bytes: &[u8]) {
         let expected = &PREFACE[matched..];
         let count = expected.len().min(bytes.len());

@@ -158,6 +158,7 @@ impl StreamCall {
         })
     }
 
+    /// The gRPC content subtype, such as `proto` in `application/grpc+proto`. Empty if there is none.
     fn subtype(&self) -> &[u8] {
         self.cold.as_ref().map_or(&[], |cold| &cold.subtype)
     }
@@ -170,6 +171,7 @@ impl StreamCall {
         self.cold.as_deref().is_none_or(is_plain)
     }
 
+    /// True while the application has paused this stream's messages with `hold_messages`.
     fn is_held(&self) -> bool {
         self.cold.as_ref().is_some_and(|cold| cold.is_held)
     }
@@ -241,6 +243,7 @@ impl RpcSession {
         true
     }
 
+    /// True if input that arrived while reading was paused still waits to be parsed.
     pub(super) fn has_unread(&self) -> bool {
         !self.unread.is_empty()
     }
@@ -264,9 +267,8 @@ impl RpcSession {
         }
     }
 
-    /// Drops the queued events of ended streams, once they are many or may hold much of the connection's window. Left
-    /// in the queue, they would throttle a client that resets all its requests, which would then never hit the reset
-    /// limit.
+    /// Drops the queued events of ended streams if they are many or may tie up much of the connection's window.
+    /// Otherwise they would throttle a client that resets all its requests, so it would never hit the reset limit.
     fn drop_dead_events(&mut self) {
         let live = self.connection.streams_live();
         let are_many =
@@ -290,10 +292,12 @@ impl RpcSession {
         self.release_window(window_bytes);
     }
 
+    /// The account of the memory used for this connection.
     pub(super) fn account(&mut self) -> &mut MemoryAccount {
         &mut self.connection.account
     }
 
+    /// True if the client reads so slowly that no more large responses should be built for it.
     pub(super) fn is_backlogged(&self) -> bool {
         self.connection.is_backlogged()
     }
@@ -346,8 +350,8 @@ impl RpcSession {
         None
     }
 
-    /// Returns the next event. `Writable` comes first, and the others wait while the client is throttled for too many
-    /// resets. Under backpressure new calls move to `held_calls`, and they go first once it ends.
+    /// Returns the next event. `Writable` comes first; other events wait while the client is throttled for too many
+    /// resets. Under backpressure, new calls are deferred to `held_calls`, which is drained first afterwards.
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });
@@ -375,6 +379,7 @@ impl RpcSession {
         }
     }
 
+    /// Peeks at the event that `poll_event` will probably return next.
     pub(super) fn upcoming(&self) -> UpcomingEvent {
         let next = match self.held_calls.front() {
             Some(held) if self.can_start_calls() => Some(held),
@@ -392,6 +397,7 @@ impl RpcSession {
         }
     }
 
+    /// The stream and message of each uncompressed call of the RPC `route` among the first queued events.
     pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let is_wanted = move |event: &&PendingEvent| {
             event.what == EventKind::Call && event.route == route && !event.is_compressed
@@ -411,9 +417,9 @@ impl RpcSession {
         !self.held_calls.is_empty() && self.delayed_until.is_none() && self.can_start_calls()
     }
 
-    /// Converts a dequeued event for the application, and releases its window and memory. If decompression fails, so
-    /// does the request, and the result is `Undone`. Returns `None` if the stream has ended or its request was never
-    /// delivered, except for `Cancelled` and `DeadlineExceeded`.
+    /// Converts a dequeued event for the application, and releases its window and memory. A message that cannot be
+    /// decompressed fails its request and gives `Undone`. Returns `None` if the stream has ended or its request was
+    /// never delivered, but always returns `Cancelled` and `DeadlineExceeded`.
     #[inline(always)]
     fn take_event(&mut self, pending: PendingEvent) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
@@ -488,6 +494,7 @@ impl RpcSession {
         }
     }
 
+    /// The bytes of memory that the connection uses for its client.
     pub(super) fn held_bytes(&self) -> usize {
         self.connection.held_bytes()
     }
@@ -501,10 +508,12 @@ impl RpcSession {
         self.connection.pressure = pressure;
     }
 
+    /// The counts of how often the client has hit each limit.
     pub(super) fn limit_counts(&mut self) -> &mut LimitCounts {
         &mut self.connection.bounds
     }
 
+    /// True if the client has sent nothing yet.
     pub(super) fn is_silent(&self) -> bool {
         self.connection.is_silent()
     }
@@ -523,12 +532,14 @@ impl RpcSession {
         self.connection.wants_read() && self.events.len() < EVENTS_WAITING_MAX
     }
 
+    /// Pauses a stream's message events. Its input is buffered unparsed until `release_messages`.
     pub(super) fn hold_messages(&mut self, stream: StreamId) {
         let Some(key) = self.find_outstanding(stream) else { return };
         self.connection.app_mut(key).expect("found alive").cold().is_held = true;
     }
 
-    /// Ends a hold, and parses the input that arrived during it. Returns false if the stream was not held.
+    /// Resumes a stream that `hold_messages` paused, and parses its buffered input. Returns false if it was not
+    /// paused.
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
         let Some(key) = self.find_outstanding(stream) else { return false };
         let call = self.connection.app_mut(key).expect("found alive");
@@ -547,6 +558,8 @@ impl RpcSession {
         self.connection.is_closed()
     }
 
+    /// Begins a graceful shutdown with GOAWAY. The client has until `until` to confirm that it sends no more
+    /// requests.
     pub(super) fn go_away_graceful(&mut self, until: Monotonic) {
         self.connection.go_away_graceful(until);
     }
@@ -555,6 +568,7 @@ impl RpcSession {
         self.connection.unsent_bytes()
     }
 
+    /// The current lengths of the session's queues, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn queues(&self) -> super::SessionQueues {
         let (output_bytes, control_replies) = self.connection.output_queue();
@@ -595,11 +609,13 @@ impl RpcSession {
         self.connection.counters
     }
 
+    /// How many more response bytes may be queued on a stream now, or 0 if it has ended.
     pub(super) fn stream_space(&mut self, stream: StreamId) -> usize {
         let key = self.connection.find(stream);
         key.map_or(0, |key| self.connection.stream_space(key).saturating_sub(self.json_unwritten(key)))
     }
 
+    /// The response bytes queued on a stream, including those not yet converted to JSON; 0 if it has ended.
     pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
         let key = self.connection.find(stream);
         key.map_or(0, |key| self.connection.stream_unsent(key) + self.json_unwritten(key))
@@ -616,6 +632,7 @@ impl RpcSession {
         key.is_some()
     }
 
+    /// Resets a stream with RST_STREAM and releases its memory. The application gets no event for this.
     pub(super) fn reset(&mut self, stream: StreamId, code: ResetCode) {
         if let Some(key) = self.connection.find(stream)
             && let Some(call) = self.connection.reset(key, code)
@@ -690,7 +707,7 @@ impl RpcSession {
     }
 
     /// Passes a DATA frame's bytes to the HTTP body or the message assembler, or buffers them while the stream is
-    /// held.
+    /// paused. `end` is the END_STREAM flag.
     fn handle_data(&mut self, key: SlabKey, bytes: &[u8], end: bool) {
         match self.connection.app_mut(key) {
             Some(call) if call.http().is_some() => self.append_body(key, bytes, end),
@@ -710,8 +727,8 @@ impl RpcSession {
         }
     }
 
-    /// Assembles messages from a part of a gRPC body, and credits the flow-control windows with the bytes that no
-    /// queued event holds. `owed` is how many of `bytes` have not been credited to the connection window yet.
+    /// Assembles messages from a part of a gRPC body, and returns flow-control window for all bytes except those of
+    /// queued events. `owed` is how many of `bytes` have not been returned to the connection window yet.
     fn assemble_messages(&mut self, key: SlabKey, bytes: &[u8], end: bool, owed: usize) {
         let mut input = bytes;
         // The bytes whose memory is free again, minus those held by queued events.
@@ -816,8 +833,9 @@ impl RpcSession {
         self.release_long(call.long());
     }
 
-    /// Queues the event for a complete message, and returns the window bytes that the event holds, or 0 if there is
-    /// none. A server-streaming RPC's message waits for the end of the request, and a second one fails the RPC.
+    /// Queues the event for a complete message. Returns the bytes of flow-control window to withhold until the event
+    /// is taken, or 0 without an event. A server-streaming RPC's message waits for the end of the request, and a
+    /// second message fails the RPC.
     fn handle_message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
         if let Err(status) = check_flag(framed.flag, call.encoding) {
@@ -853,7 +871,7 @@ impl RpcSession {
         }
     }
 
-    /// Queues the event for a request with one message.
+    /// Queues the `Call` event of a unary or server-streaming request.
     fn queue_call(&mut self, key: SlabKey, framed: FramedMessage) {
         let stream = self.connection.stream_of(key).expect("called for a live stream");
         self.connection.app_mut(key).expect("called for a live stream").phase = CallPhase::Reported;
@@ -960,6 +978,7 @@ impl RpcSession {
         self.push_message(stream, what, FramedMessage { flag: 0, bytes: Box::default() });
     }
 
+    /// Queues an event that carries the message `framed`.
     fn push_message(&mut self, stream: StreamId, what: EventKind, framed: FramedMessage) {
         let call = self.connection.find(stream).and_then(|key| self.connection.app(key));
         let route = call.map_or(0, |call| call.route);
@@ -972,7 +991,7 @@ impl RpcSession {
         });
     }
 
-    /// Queues an event, and charges its memory and the window that it holds.
+    /// Queues an event, charges its memory to the connection, and counts the flow-control window that it withholds.
     #[inline]
     fn queue(&mut self, pending: PendingEvent) {
         self.connection.account.charge(MemoryPurpose::Events, pending.memory());

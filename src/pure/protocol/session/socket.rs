@@ -18,7 +18,7 @@ use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
 /// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part
 /// of one.
 pub trait TextReader: fmt::Debug + Send {
-    /// Takes the text of the next message.
+    /// Appends the text of the next WebSocket message.
     fn append(&mut self, text: Vec<u8>);
 
     /// Returns the next request, if it is complete.
@@ -27,7 +27,7 @@ pub trait TextReader: fmt::Debug + Send {
     /// The reason why no further request can be read.
     fn take(&mut self) -> Result<Option<Bytes>, SocketTextError>;
 
-    /// The bytes of text that were appended and not taken.
+    /// The number of appended text bytes that are not yet parsed into requests.
     fn unread(&self) -> usize;
 
     /// The bytes of memory that the reader uses.

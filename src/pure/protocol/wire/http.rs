@@ -66,7 +66,7 @@ impl Request {
     }
 }
 
-/// True for the names of the fields that proxies add to a request, in lower case.
+/// True if `name` is a lower-case header name that proxies add to a request.
 pub fn names_proxy(name: &[u8]) -> bool {
     matches!(name, b"forwarded" | b"via" | b"x-real-ip") || name.starts_with(b"x-forwarded-")
 }
@@ -76,6 +76,7 @@ pub(super) fn first_field<'a>(fields: &'a HeaderFields, name: &str) -> Option<&'
     fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_ref())
 }
 
+/// True if the HTTP version and the `Connection` header keep the connection open after the response.
 pub(super) fn keeps_connection(fields: &HeaderFields, version: HttpVersion) -> bool {
     let names = |token: &str| {
         let mut values = fields.iter().filter(|(n, _)| n == "connection");

@@ -63,7 +63,7 @@ pub fn is_fault(code: Code) -> bool {
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
 }
 
-/// The message for [`EXPORT`], with spans that [`span`] has encoded.
+/// Encodes the request for the [`EXPORT`] RPC from spans that [`span`] has already encoded.
 pub fn request(resource: &TraceResource, spans: Vec<Vec<u8>>) -> Vec<u8> {
     let attributes = resource.attributes.iter().map(|(key, value)| text_attribute(key, value)).collect();
     let scope = proto::Scope { name: "etchd".into(), version: resource.version.into() };

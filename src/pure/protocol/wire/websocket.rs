@@ -85,7 +85,7 @@ pub fn read_frame(input: &[u8], bytes_max: usize) -> Result<Option<(SocketFrame,
     Ok(Some((SocketFrame { kind, is_last, payload }, used)))
 }
 
-/// Appends a frame of the server.
+/// Appends an unmasked server frame. `kind` is the opcode, and `is_last` sets the FIN bit.
 pub fn write_frame(target: &mut Vec<u8>, kind: u8, is_last: bool, payload: &[u8]) {
     target.push(kind | u8::from(is_last) << 7);
     match payload.len() {

@@ -22,18 +22,20 @@ pub(super) struct WindowBacklog {
 }
 
 impl WindowBacklog {
+    /// Counts the window `bytes` that a newly queued event withholds from the client.
     #[inline]
     pub(super) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
     }
 
+    /// True while the client has extra window from `extend_window` that is not yet repaid.
     pub(super) fn is_window_extended(&self) -> bool {
         self.extension > 0
     }
 }
 
 impl RpcSession {
-    /// Credits the client with the bytes that waiting events hold beyond `HELD_BYTES_MAX`, up to
+    /// Grants the client extra connection window for the bytes of queued events beyond `HELD_BYTES_MAX`, up to
     /// `EXTRA_WINDOW_BYTES_MAX`. Does nothing under memory pressure.
     pub(crate) fn extend_window(&mut self) {
         let WindowBacklog { bytes, extension } = &mut self.backlog;
@@ -46,8 +48,8 @@ impl RpcSession {
         }
     }
 
-    /// Credits the connection window with the `bytes` that dequeued events held. They first repay what `extend_window`
-    /// granted, which may let waiting long messages be admitted.
+    /// Returns the `bytes` of dequeued events to the connection window, after first repaying what `extend_window`
+    /// granted. Repaying may let waiting long messages be admitted.
     #[inline]
     pub(super) fn release_window(&mut self, bytes: usize) {
         let repaid = self.backlog.extension.min(bytes);

@@ -47,11 +47,12 @@ impl HttpCall {
         self.body.capacity()
     }
 
+    /// The memory used by the request's headers, or 0 once the application has taken them.
     pub(super) fn request_bytes(&self) -> usize {
         self.request_bytes
     }
 
-    /// The purpose and the bytes for which its JSON exchange is charged in the memory account.
+    /// The purpose and the byte count under which this request's JSON RPC is charged to the memory account.
     pub(super) fn charged(&self) -> (MemoryPurpose, usize) {
         self.charged
     }
@@ -69,6 +70,7 @@ impl HttpCall {
 }
 
 impl StreamCall {
+    /// The state of a non-gRPC request, or `None` for gRPC.
     pub(super) fn http(&self) -> Option<&HttpCall> {
         self.cold.as_ref()?.http.as_deref()
     }
@@ -77,6 +79,7 @@ impl StreamCall {
         self.cold.as_mut()?.http.as_deref_mut()
     }
 
+    /// The state of the JSON RPC, if the application treats this HTTP request as one.
     pub(super) fn json_mut(&mut self) -> Option<&mut JsonExchange> {
         self.http_mut()?.json.as_mut()
     }
@@ -189,8 +192,8 @@ impl RpcSession {
         self.send_final_response(key, status, &[("Content-Type", kind)], Bytes::from(text));
     }
 
-    /// Sends the whole response to an HTTP request. Does nothing if the request has one already, or became a JSON
-    /// RPC.
+    /// Sends the whole response to an HTTP request. Does nothing if the request already has a response, or became a
+    /// JSON RPC.
     pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.connection.app(key).and_then(StreamCall::http).is_some_and(|http| http.json.is_none()) {
@@ -270,7 +273,7 @@ impl RpcSession {
         true
     }
 
-    /// Ends the response of a JSON RPC after its messages.
+    /// Ends a JSON RPC with this status, which is sent after its queued messages.
     pub(super) fn end_json(&mut self, key: SlabKey, code: Code, text: &str) {
         // The exchange goes on until the client has taken everything.
         let http = self.mark_http_responded(key);
@@ -328,7 +331,7 @@ impl RpcSession {
         unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_space)
     }
 
-    /// The bytes of a JSON response that are not written yet.
+    /// The protobuf bytes of a JSON RPC's response that are not yet converted to JSON; 0 for other streams.
     pub(super) fn json_unwritten(&self, key: SlabKey) -> usize {
         let http = self.connection.app(key).and_then(StreamCall::http);
         http.and_then(|http| http.json.as_ref()).map_or(0, JsonExchange::unwritten_bytes)

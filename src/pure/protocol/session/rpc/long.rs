@@ -53,7 +53,7 @@ pub(super) struct LongMessages {
 }
 
 impl LongMessages {
-    /// The bytes that may be admitted at a time. `None` if all messages are admitted.
+    /// The limit on the total bytes of the long messages admitted at once. `None` if there is no limit any more.
     fn bytes_max(&self) -> Option<usize> {
         (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
     }
@@ -66,8 +66,8 @@ impl LongMessages {
 }
 
 impl RpcSession {
-    /// If the incoming message exceeds its stream's window, queues it for a larger window, which may be granted at
-    /// once. If it already has one, records its progress and replaces any window that padding has used up.
+    /// Queues the incoming message for a larger stream window if it does not fit the current window; the grant may be
+    /// immediate. For a message that was already admitted, records progress and replaces window used up by padding.
     pub(super) fn request_long_window(&mut self, key: SlabKey) {
         let Some(call) = self.connection.app(key) else { return };
         let window = self.connection.stream_window(key);

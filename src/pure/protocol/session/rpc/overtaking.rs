@@ -44,7 +44,7 @@ impl RpcSession {
         }
     }
 
-    /// Whether the first unchecked held call may overtake, or `None` if there is none.
+    /// Whether the first unchecked call in `held_calls` may overtake earlier calls, or `None` if all are checked.
     fn next_held_overtakes(
         &mut self,
         may_overtake: impl Fn(u16, &RequestMetadata, &[u8]) -> bool,

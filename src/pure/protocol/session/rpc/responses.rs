@@ -76,6 +76,7 @@ impl RpcSession {
         true
     }
 
+    /// Queues the next bytes of the message that `begin_message` started.
     pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
         let Some(key) = self.find_outstanding(stream) else { return };
         if self.has_json(key) {
@@ -106,6 +107,7 @@ impl RpcSession {
         }
     }
 
+    /// The streams that may have unsent response data.
     pub(crate) fn unsent_streams(&self) -> Vec<StreamId> {
         self.connection.unsent_streams().collect()
     }

@@ -94,12 +94,15 @@ struct ResponseFields {
 }
 
 impl FieldSink for ResponseFields {
+    /// Returns the same class for all fields, because `field` matches them by name.
     fn classify(&self, _: &[u8], _: &[u8]) -> u32 {
         0
     }
 
+    /// Does nothing, because the fields of headers and trailers are collected together.
     fn begin(&mut self) {}
 
+    /// Stores the value if it is the HTTP status or a part of the gRPC status.
     fn field(&mut self, _: u32, name: &[u8], value: &[u8]) {
         match name {
             b":status" => self.http_status = value.to_vec(),
@@ -112,7 +115,8 @@ impl FieldSink for ResponseFields {
 }
 
 impl GrpcClient {
-    /// A new connection. `authority` is the name of the server, for example `example.com:2379`.
+    /// Creates a client with the HTTP/2 preface queued. `authority` is the server's name, such as `example.com:2379`,
+    /// and `is_secure` selects the `https` scheme.
     pub fn new(authority: String, is_secure: bool) -> GrpcClient {
         let mut output = PREFACE.to_vec();
         frame::write_settings(
@@ -242,7 +246,8 @@ impl GrpcClient {
         self.is_silent
     }
 
-    /// The `google.rpc.Status` message of the last error status. Empty if it was missing or not valid base64.
+    /// The encoded `google.rpc.Status` from the last response's `grpc-status-details-bin`. Empty if that field was
+    /// missing or not valid base64.
     pub fn details(&self) -> Vec<u8> {
         // Servers may pad the value or not.
         let digits = self.details.split(|byte| *byte == b'=').next().unwrap_or_default();
@@ -351,8 +356,8 @@ impl GrpcClient {
         Ok(None)
     }
 
-    /// Credits `bytes` to the receive window of `stream`, where 0 means the connection. A WINDOW_UPDATE is sent once a
-    /// quarter of the window has accumulated.
+    /// Returns `bytes` to the receive window of `stream`, or of the connection if `stream` is 0. A WINDOW_UPDATE is
+    /// sent once a quarter of the window has accumulated.
     fn credit_window(&mut self, stream: u32, bytes: u32) {
         let unreturned = &mut self.unreturned[usize::from(stream != 0)];
         *unreturned += bytes;

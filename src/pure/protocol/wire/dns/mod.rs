@@ -52,6 +52,7 @@ pub fn query_reverse(number: u16, name: &str) -> Option<Vec<u8>> {
     encode_question(number, name, TYPE::PTR)
 }
 
+/// Encodes a recursive query with id `number` for records of type `kind`; `None` if the name is invalid.
 fn encode_question(number: u16, name: &str, kind: TYPE) -> Option<Vec<u8>> {
     let mut question = Packet::new_query(number);
     question.set_flags(PacketFlag::RECURSION_DESIRED);

@@ -25,7 +25,7 @@ pub struct ResolverSettings {
 }
 
 impl ResolverSettings {
-    /// Reads the text of the file. Missing and invalid settings get their defaults, as in Go.
+    /// Parses the text of `resolv.conf`. Missing and invalid settings get their defaults, as in Go.
     pub fn read(text: &str) -> ResolverSettings {
         let mut settings = ResolverSettings {
             servers: Vec::new(),

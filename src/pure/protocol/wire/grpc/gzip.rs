@@ -38,8 +38,7 @@ pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     Ok(Bytes::from(inflated))
 }
 
-/// Checks the header of the gzip member (RFC 1952, section 2.3). Go reads it first, and uses different error texts
-/// for it.
+/// Checks the gzip header (RFC 1952, section 2.3) before inflating, because Go has separate error texts for it.
 fn check_head(compressed: &[u8]) -> Result<(), Status> {
     let reason = match compressed {
         [0x1f, 0x8b, 8, _, _, _, _, _, _, _, ..] => return Ok(()),
@@ -50,7 +49,7 @@ fn check_head(compressed: &[u8]) -> Result<(), Status> {
     Err(Status::new(Code::Internal, format!("grpc: failed to decompress the message: {reason}")))
 }
 
-/// Compresses a message to one gzip member.
+/// Compresses a message with gzip.
 pub fn deflate(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(message.len() / 2 + 32), Compression::default());
     encoder.write_all(message).expect("memory takes all");

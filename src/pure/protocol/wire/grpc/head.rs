@@ -90,7 +90,7 @@ impl RequestMetadata {
         texts.token.as_ref().or(texts.authorization.as_ref())
     }
 
-    /// The bytes of memory that the metadata values and the trace context take.
+    /// The bytes of memory used by the metadata values and the trace context.
     pub fn text_bytes(&self) -> usize {
         let trace = self.trace.as_ref().map_or(0, |trace| size_of::<TraceContext>() + trace.state.len());
         let Some(texts) = &self.texts else { return trace };
@@ -348,7 +348,8 @@ impl HeadReader {
         }
     }
 
-    /// Frees unusually long values, because the next request may not arrive for a long time.
+    /// Frees unusually long header buffers and cached values, because the next request may not arrive for a long
+    /// time.
     fn trim(&mut self) {
         self.fields = HeaderFields::new();
         let texts = [
@@ -421,6 +422,7 @@ impl HeadReader {
         Err((200, Status::new(Code::Unimplemented, text)))
     }
 
+    /// Records a `:path` that names no known RPC. The path is kept for the error text or for a plain HTTP request.
     fn set_unresolved_path(&mut self, target: PathTarget, path: &[u8]) {
         self.target = target;
         self.path.extend_from_slice(path);
@@ -463,6 +465,8 @@ impl HeadReader {
 impl FieldSink for HeadReader {
     const VARYING: &'static [u8] = b"grpc-timeout";
 
+    /// Reuses the headers of an earlier request that differs at most in `grpc-timeout`, whose new value is `timeout`.
+    /// `outline` is the cache key. Returns false if the headers must be decoded.
     fn repeat(&mut self, outline: &BlockOutline, timeout: Option<&[u8]>) -> bool {
         let Some(known) = self.known.find(outline) else { return false };
         let timeout = match timeout.map(parse_timeout) {
@@ -475,10 +479,12 @@ impl FieldSink for HeadReader {
         true
     }
 
+    /// Keeps the current headers' cache key, so that `finish` can cache them if they are accepted.
     fn remember(&mut self, outline: &BlockOutline) {
         self.outline = Some(outline.words().into());
     }
 
+    /// Computes a field's tag: a `mark` constant for its meaning to gRPC, and for `:path` also the RPC.
     fn classify(&self, name: &[u8], value: &[u8]) -> u32 {
         let plain = |mark: u32| mark << DATA_BITS;
         match name {
@@ -514,6 +520,7 @@ impl FieldSink for HeadReader {
         }
     }
 
+    /// Clears the state of the previous request.
     fn begin(&mut self) {
         self.repeated = None;
         self.outline = None;
@@ -545,6 +552,7 @@ impl FieldSink for HeadReader {
         self.fields.clear();
     }
 
+    /// Records one header field of the current request, according to the `tag` that `classify` gave it.
     fn field(&mut self, tag: u32, name: &[u8], value: &[u8]) {
         // Pseudo-headers, which come first, are stored below.
         if !matches!(self.target, PathTarget::Rpc { .. }) && !name.starts_with(b":") {

@@ -23,10 +23,12 @@ impl<T> Default for HeaderBlockCache<T> {
 }
 
 impl<T> HeaderBlockCache<T> {
+    /// The decoded headers cached under the key `outline`, if any.
     pub(super) fn find(&self, outline: &BlockOutline) -> Option<&T> {
         self.0.iter().find(|known| *known.outline == *outline.words()).map(|known| &known.head)
     }
 
+    /// Caches decoded headers, and evicts the oldest entry if the cache is full.
     pub(super) fn add(&mut self, known: KnownHead<T>) {
         self.0.truncate(KNOWN_HEADS_MAX - 1);
         self.0.insert(0, known);

@@ -3,14 +3,14 @@
 /// Bytes before every message: a flag and the length.
 pub const PREFIX_BYTES: usize = 5;
 
-/// The prefix of a message that is sent.
+/// The five bytes that precede a gRPC message: the compressed flag and the length.
 pub fn prefix(compressed: bool, message_bytes: usize) -> [u8; PREFIX_BYTES] {
     let length = u32::try_from(message_bytes).expect("messages stay below 4 GiB");
     let [a, b, c, d] = length.to_be_bytes();
     [u8::from(compressed), a, b, c, d]
 }
 
-/// The payload of a body that consists of exactly one message, if that is not compressed.
+/// The message's payload, if `body` is exactly one uncompressed, length-prefixed gRPC message.
 #[inline]
 pub fn only_message(body: &[u8]) -> Option<&[u8]> {
     let (&[flag, length @ ..], payload) = body.split_first_chunk::<PREFIX_BYTES>()?;
@@ -48,8 +48,8 @@ struct UnfinishedMessage {
 }
 
 impl MessageAssembler {
-    /// Reads bytes from the front of `input` up to the end of one message. Returns `None` if the input ends first,
-    /// and keeps the part for the next call.
+    /// Consumes bytes from the front of `input` up to the end of one message, and returns that message. If the input
+    /// ends first, buffers it and returns `None`. Fails if the message is longer than `bytes_max`.
     pub fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<FramedMessage>, TooLong> {
         if self.inside.is_none() {
             // Most messages arrive in one part.
@@ -94,6 +94,7 @@ impl MessageAssembler {
 }
 
 impl UnfinishedMessage {
+    /// Consumes the rest of the prefix and payload from `input`. Returns the message once it is complete.
     fn feed(&mut self, input: &mut &[u8], bytes_max: usize) -> Result<Option<FramedMessage>, TooLong> {
         let have = usize::from(self.prefix_have);
         if have < PREFIX_BYTES {

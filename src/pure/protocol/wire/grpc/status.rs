@@ -51,7 +51,7 @@ pub const HEAD: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// The trailers of a successful response. As in grpc-go, they include an empty `grpc-message`.
 pub const TRAILERS_OK: &[u8] = b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00";
 
-/// The response headers. They echo the request's content subtype, and name gzip if the response is compressed.
+/// The HPACK-encoded response headers. They echo the request's content `subtype`, and announce `gzip` if it is set.
 pub fn head_block(subtype: &[u8], gzip: bool) -> Cow<'static, [u8]> {
     if subtype.is_empty() && !gzip {
         return Cow::Borrowed(HEAD);
@@ -82,6 +82,7 @@ pub fn trailers_only_block(http_status: u16, subtype: &[u8], code: Code, text: &
     block
 }
 
+/// Appends the `:status` and `content-type` fields to an HPACK block.
 fn write_head(block: &mut Vec<u8>, http_status: u16, subtype: &[u8]) {
     encoder::field(block, b":status", http_status.to_string().as_bytes());
     let mut content_type = b"application/grpc".to_vec();
@@ -92,6 +93,7 @@ fn write_head(block: &mut Vec<u8>, http_status: u16, subtype: &[u8]) {
     encoder::field(block, b"content-type", &content_type);
 }
 
+/// Appends the `grpc-status` and `grpc-message` fields to an HPACK block.
 fn write_status(block: &mut Vec<u8>, code: Code, text: &str) {
     encoder::field(block, b"grpc-status", (code as u8).to_string().as_bytes());
     encoder::field(block, b"grpc-message", &percent_encode(text));

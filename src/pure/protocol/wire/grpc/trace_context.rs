@@ -40,7 +40,7 @@ impl TraceContext {
     }
 }
 
-/// Decodes lower-case hexadecimal digits.
+/// Decodes exactly `2 * N` lower-case hexadecimal digits; `None` for anything else.
 fn hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
@@ -96,6 +96,7 @@ fn is_state_key(key: &str) -> bool {
     }
 }
 
+/// True for a valid `tracestate` value: 1 to 256 printable ASCII characters other than `=`.
 fn is_state_value(value: &str) -> bool {
     let is_valid = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'=';
     !value.is_empty() && value.len() <= 256 && value.bytes().all(is_valid)

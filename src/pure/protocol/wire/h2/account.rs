@@ -23,9 +23,9 @@ impl MemoryPressure {
     pub const CLIENT_TEXT: &str =
         "etchd: the member is buffering too many bytes for this client (--client-max-bytes)";
 
-    /// The memory limit, if any, for which an unfinished request of `own` bytes must be rejected. `unfinished` is the
-    /// total of its connection's unfinished requests. The per-client limit does not cap a single request, so it
-    /// applies only if the client exceeds it even without this one.
+    /// The memory limit, if any, that requires rejecting an incomplete request of `own` bytes. `unfinished` is the
+    /// total of all incomplete requests on its connection. The per-client limit does not cap a single request, so it
+    /// applies only if the client would exceed it even without this request.
     pub fn rejects(self, own: usize, unfinished: usize) -> Option<ClientLimit> {
         if self.is_shard_full {
             return Some(ClientLimit::Memory);
@@ -73,18 +73,18 @@ impl Default for MemoryAccount {
 }
 
 impl MemoryAccount {
-    /// An empty account whose response limit replaces `RESPONSES_BYTES_MAX`.
+    /// An empty account that allows `responses_bytes_max` bytes of unsent responses.
     pub fn new(responses_bytes_max: usize) -> MemoryAccount {
         MemoryAccount { bytes: [0; PURPOSES], responses_bytes_max }
     }
 
-    /// Adds bytes that are now held.
+    /// Records that `bytes` more memory are in use for `purpose`.
     #[inline]
     pub fn charge(&mut self, purpose: MemoryPurpose, bytes: usize) {
         self.bytes[purpose as usize] += bytes;
     }
 
-    /// Subtracts bytes that are no longer held.
+    /// Records that `bytes` of the memory charged for `purpose` were freed.
     #[inline]
     pub fn release(&mut self, purpose: MemoryPurpose, bytes: usize) {
         let held = &mut self.bytes[purpose as usize];
@@ -98,7 +98,7 @@ impl MemoryAccount {
         self.charge(purpose, after);
     }
 
-    /// Bytes that are held for a purpose.
+    /// The bytes of memory currently charged for `purpose`.
     pub fn held(&self, purpose: MemoryPurpose) -> usize {
         self.bytes[purpose as usize]
     }
@@ -113,12 +113,12 @@ impl MemoryAccount {
         self.held(MemoryPurpose::Messages) + self.held(MemoryPurpose::Requests)
     }
 
-    /// True while more may be held for a purpose.
+    /// True while the memory charged for `purpose` is within its limit.
     pub fn has_space(&self, purpose: MemoryPurpose) -> bool {
         self.held(purpose) <= self.bytes_max(purpose)
     }
 
-    /// Bytes that may be held for a purpose.
+    /// The memory limit for `purpose`, or `usize::MAX` if this account does not limit it.
     pub fn bytes_max(&self, purpose: MemoryPurpose) -> usize {
         match purpose {
             // These are limited by the stream count, the connection window and the producers, respectively.

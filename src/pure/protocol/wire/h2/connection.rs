@@ -296,8 +296,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Consumes bytes from `input` until there is an event or the input is exhausted. Call it until it returns
-    /// `None`.
+    /// Consumes bytes from `input` until there is an event or the input is exhausted. The fields of request headers
+    /// go to `sink`. Call this until it returns `None`.
     pub fn handle_bytes<'a>(
         &mut self,
         now: Monotonic,
@@ -411,7 +411,7 @@ impl<T: Default> H2Connection<T> {
         self.phase = ConnectionPhase::Warned { until };
     }
 
-    /// Ends the connection at once. The client gets the code and the text.
+    /// Ends the connection at once, with a GOAWAY that carries `code` and `text`.
     pub fn close(&mut self, code: H2ErrorCode, text: &str) {
         if self.phase != ConnectionPhase::Closed {
             frame::write_goaway(&mut self.output, self.stream_last, code, text.as_bytes());
@@ -427,8 +427,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Sets whether the caller is holding back input. The timeout for an incomplete frame is suspended meanwhile,
-    /// and restarts in full afterwards.
+    /// Sets whether the caller has paused parsing input. The timeout for an incomplete frame is suspended during the
+    /// pause, and restarts in full afterwards.
     pub fn set_input_held(&mut self, now: Monotonic, is_held: bool) {
         if std::mem::replace(&mut self.is_held, is_held) && !is_held {
             self.partial_at = now;
@@ -535,9 +535,9 @@ impl<T: Default> H2Connection<T> {
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()
     }
 
-    /// Credits received bytes that no longer occupy memory to the connection window. A negative number takes
-    /// credit back. A WINDOW_UPDATE is sent once the credit reaches an eighth of the window, so that a distant
-    /// client can keep most of the window in flight.
+    /// Returns `bytes` of flow-control window to the client once they no longer occupy memory; a negative number
+    /// withholds window. The connection's WINDOW_UPDATE is sent once an eighth of the window has accumulated, so that
+    /// a distant client can keep most of the window in flight.
     pub fn credit(&mut self, bytes: i64) {
         self.credit += bytes;
         if self.credit >= i64::from(CONNECTION_WINDOW_BYTES / 8) {
@@ -547,8 +547,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Credits received bytes to a stream's window. A WINDOW_UPDATE is sent once the credit reaches half of the
-    /// window.
+    /// Returns `bytes` of a stream's flow-control window to the client. A WINDOW_UPDATE is sent once half of the
+    /// window has accumulated.
     pub fn credit_stream(&mut self, key: SlabKey, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.credit += window_bytes(bytes);
@@ -567,8 +567,8 @@ impl<T: Default> H2Connection<T> {
         self.streams.get(key).map_or(0, |stream| usize::try_from(stream.receive_window).unwrap_or(0))
     }
 
-    /// Sends a WINDOW_UPDATE for `bytes` that the stream has not received yet. Later `credit_stream` calls repay them
-    /// before they open the window further.
+    /// Enlarges a stream's receive window by `bytes` in advance, with a WINDOW_UPDATE. Later `credit_stream` calls
+    /// repay this loan before they open the window further.
     pub fn lend_window(&mut self, key: SlabKey, bytes: usize) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         if bytes > 0 && stream.state == StreamState::Open {
@@ -591,7 +591,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// True if the final GOAWAY has excluded the stream.
+    /// True if stream `id` is above the last stream id in our final GOAWAY, and so is ignored.
     fn is_beyond_drain(&self, id: u32) -> bool {
         matches!(self.phase, ConnectionPhase::Draining { last } if id > last)
     }
@@ -615,8 +615,8 @@ impl<T: Default> H2Connection<T> {
         Some(stream)
     }
 
-    /// Counts a stream marked by `set_endless`, such as a watch. Raises MAX_CONCURRENT_STREAMS if such streams leave
-    /// too few for other calls.
+    /// Counts one more long-lived stream, such as a watch. Raises MAX_CONCURRENT_STREAMS if such streams leave too
+    /// few for other calls.
     pub(super) fn count_endless(&mut self) {
         self.endless_streams += 1;
         let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);
@@ -633,7 +633,7 @@ impl<T: Default> H2Connection<T> {
     }
 }
 
-/// Converts a number of bytes to the type of windows.
+/// Converts a byte count to `i32`, the type of a stream's flow-control windows.
 fn window_bytes(bytes: usize) -> i32 {
     i32::try_from(bytes).expect("windows stay below 2^31")
 }

@@ -120,7 +120,7 @@ pub struct LimitCounts {
 }
 
 impl LimitCounts {
-    /// Records that a limit was hit.
+    /// Counts one more hit of the limit `bound`.
     pub fn note(&mut self, bound: ClientLimit) {
         let count = &mut self.counts[bound as usize];
         *count = count.saturating_add(1);

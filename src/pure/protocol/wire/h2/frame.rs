@@ -178,7 +178,7 @@ pub fn write_data_head(target: &mut Vec<u8>, stream: u32, length: usize, end_str
     target.extend_from_slice(&FrameHead { length, kind: kind::DATA, flags, stream }.to_bytes());
 }
 
-/// The header block in the payload of a HEADERS frame, without padding and priority (section 6.2).
+/// The payload of a HEADERS or DATA frame without its padding and priority fields (section 6.2).
 pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], H2Error> {
     const SHORT: H2Error = H2Error::Connection(H2ErrorCode::FrameSize, "HEADERS too short");
     let mut rest = payload;

@@ -49,10 +49,12 @@ impl TokenBucket {
         self.refilled_at + self.per_token() * due
     }
 
+    /// The time that it takes to refill one token.
     fn per_token(&self) -> Duration {
         Duration::from_nanos(1_000_000_000 / u64::from(self.per_second))
     }
 
+    /// Adds the tokens that have accrued since the last refill.
     fn refill(&mut self, now: Monotonic) {
         if now <= self.refilled_at {
             return;
@@ -83,8 +85,8 @@ pub struct ResetExemption {
 }
 
 impl ResetExemption {
-    /// Updates which streams are old enough to be reset for free, when input arrives at `now`. The previous input
-    /// arrived at `before`, and `stream_last` is the highest stream id that it or earlier input opened.
+    /// Updates which streams are old enough to be reset without counting against the rate limit. Input has arrived at
+    /// `now`, the previous input at `before`, and `stream_last` is the highest stream id opened by then.
     #[inline]
     pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
         let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
@@ -115,7 +117,7 @@ impl LateFrames {
         self.expected = (self.expected + LATE_FRAMES_PER_STREAM).min(LATE_FRAMES_MAX);
     }
 
-    /// Counts a frame for a closed stream. False if the allowance is used up.
+    /// Uses up the allowance for one frame on a closed stream. Returns false if none is left.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         let admitted = self.expected > 0;
@@ -133,12 +135,12 @@ pub struct WindowExemption {
 }
 
 impl WindowExemption {
-    /// Notes that DATA with this many bytes was sent.
+    /// Records `bytes` of sent DATA, which entitle the client to WINDOW_UPDATEs outside the rate limit.
     pub fn sent(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
     }
 
-    /// Charges a WINDOW_UPDATE against the bytes sent. False if too few are left to exempt it from the rate limit.
+    /// Returns true if enough DATA was sent to exempt one more WINDOW_UPDATE from the rate limit, and deducts it.
     #[must_use]
     pub fn admit(&mut self) -> bool {
         let left = self.bytes.checked_sub(RETURNED_BYTES_PER_UPDATE);
@@ -173,7 +175,7 @@ impl PingGuard {
         self.strikes
     }
 
-    /// Notes that HEADERS or DATA were sent.
+    /// Records that HEADERS or DATA were sent, so that the next PING resets the count of early PINGs.
     pub fn note_response_sent(&mut self) {
         self.responded_since = true;
     }

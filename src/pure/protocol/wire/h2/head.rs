@@ -46,7 +46,8 @@ pub(super) enum BlockKind {
 pub(super) struct MalformedHead;
 
 impl<'a, S: FieldSink> HeaderValidator<'a, S> {
-    /// For request headers, also starts a new request in `sink`. Other blocks never reach the sink.
+    /// Creates a validator for one header block. For request headers, it starts a new request in `sink`; the fields
+    /// of other blocks are not passed on.
     pub(super) fn new(sink: &'a mut S, part: BlockKind) -> HeaderValidator<'a, S> {
         if part == BlockKind::Head {
             sink.begin();
@@ -85,6 +86,7 @@ impl<'a, S: FieldSink> HeaderValidator<'a, S> {
 }
 
 impl<S: FieldSink> FieldSink for HeaderValidator<'_, S> {
+    /// Combines the field's `rule` (upper 8 bits) with the application's tag (lower 24 bits).
     fn classify(&self, name: &[u8], value: &[u8]) -> u32 {
         let app = self.sink.classify(name, value);
         debug_assert!(app <= APP_TAG_MAX);
@@ -95,6 +97,7 @@ impl<S: FieldSink> FieldSink for HeaderValidator<'_, S> {
         unreachable!("the validator begins with `new`")
     }
 
+    /// Checks a field by the rule in its tag, and passes it on to the sink if it belongs to request headers.
     fn field(&mut self, tag: u32, name: &[u8], value: &[u8]) {
         match (tag >> 24) as u8 {
             rule::REGULAR => self.regular_seen = true,

@@ -82,8 +82,8 @@ impl<T: Default> H2Connection<T> {
         self.note_queued(key, length, length);
     }
 
-    /// Calls `queue` with the send queue of a live stream, which is created if necessary. The response must not
-    /// have ended.
+    /// Calls `queue` with a stream's send queue, creating the queue if necessary. Returns `None` if the stream is
+    /// gone. Panics if the response has already ended.
     fn with_outbound<R>(&mut self, key: SlabKey, queue: impl FnOnce(&mut OutboundData) -> R) -> Option<R> {
         let stream = self.streams.get_mut(key)?;
         if stream.out.is_none() {
@@ -104,15 +104,15 @@ impl<T: Default> H2Connection<T> {
         self.make_ready(key);
     }
 
-    /// Subtracts bytes that have left a stream's queue from the connection's totals. `is_endless` is that stream's
-    /// flag from `set_endless`.
+    /// Subtracts `length` bytes that have left a stream's queue from the connection's totals. `is_endless` is true
+    /// for a long-lived stream, such as a watch.
     pub(super) fn note_unqueued(&mut self, is_endless: bool, length: usize) {
         self.queued_bytes -= length;
         self.endless_queued_bytes -= if is_endless { length } else { 0 };
     }
 
-    /// Marks a stream whose responses are not driven by requests, such as a watch. Its producer must limit what it
-    /// queues, and new requests do not wait for it. Call this before anything is queued.
+    /// Marks a long-lived stream whose responses are not driven by requests, such as a watch. Its producer must limit
+    /// what it queues, and new requests do not wait for that data. Call this before anything is queued.
     pub fn set_endless(&mut self, key: SlabKey) {
         if let Some(stream) = self.streams.get_mut(key) {
             debug_assert!(stream.out.is_none());
@@ -299,9 +299,9 @@ impl<T: Default> H2Connection<T> {
         self.output.len() + ready.map(H2Stream::queue_bytes).sum::<usize>() > ready_bytes_max
     }
 
-    /// True if responses blocked on their stream's window may use the higher `stalled` limit. That needs no memory
-    /// pressure, and an initial window of at least one frame: with less, the client is not pausing streams but reading
-    /// nothing at all.
+    /// True if responses blocked on their stream's window may use the higher `stalled` limit. This requires that
+    /// there is no memory pressure, and that the client's initial window fits a frame. A client with a smaller window
+    /// is not pausing single streams, but reading nothing at all.
     fn has_memory_for_paused_streams(&self) -> bool {
         self.pressure == MemoryPressure::default()
             && self.peer.initial_window as usize >= FRAME_BYTES_MAX
@@ -422,8 +422,8 @@ impl<T: Default> H2Connection<T> {
         self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
-    /// Writes the trailers or the empty DATA frame that ends a response whose queue is empty, and removes the stream.
-    /// Does nothing for `Unknown`.
+    /// Ends a response whose queue is empty with trailers or an empty DATA frame, and removes the stream. Does
+    /// nothing for `ResponseEnd::Unknown`.
     fn write_end(&mut self, key: SlabKey, end: ResponseEnd) {
         let id = self.streams.get(key).expect("called for a live stream").id;
         match end {
@@ -450,7 +450,8 @@ impl<T: Default> H2Connection<T> {
         debug_assert!(removed.is_some());
     }
 
-    /// Writes a header block, preceded by an HPACK table size update if the peer is owed one.
+    /// Writes a header block, preceded by an HPACK table size update if the peer has shrunk its table. `end` sets
+    /// END_STREAM.
     fn write_header_block(&mut self, id: u32, block: &[u8], end: bool) {
         self.ping_guard.note_response_sent();
         if std::mem::take(&mut self.peer.table_update_owed) {

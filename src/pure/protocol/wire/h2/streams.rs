@@ -90,7 +90,7 @@ impl OutboundData {
         })
     }
 
-    /// Bytes of memory that it takes, including the contents.
+    /// The bytes of memory that this queue uses, including its contents.
     pub(super) fn memory(&self) -> usize {
         OUTBOUND_BYTES + self.tail.len() + self.queue.iter().map(memory_of).sum::<usize>()
     }
@@ -100,8 +100,8 @@ impl OutboundData {
         self.message_starts.front().map_or(self.bytes, |next| next - self.sent)
     }
 
-    /// Adds one DATA frame with the next `length` bytes to `transmit`. They have to belong to one message.
-    /// Returns the bytes of memory that this frees.
+    /// Adds one DATA frame with the next `length` bytes, which must belong to one message, to `transmit`. `is_last`
+    /// sets END_STREAM. Returns the bytes of memory that this frees.
     pub(super) fn send_frame(
         &mut self,
         stream: u32,
@@ -221,18 +221,18 @@ impl<T> H2Stream<T> {
         moved.is_ok()
     }
 
-    /// The purpose to which the memory of its responses is charged.
+    /// The category under which this stream's queued responses are charged to the memory account.
     pub(super) fn memory_purpose(&self) -> MemoryPurpose {
         if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Responses }
     }
 
-    /// Bytes of memory that its queue takes.
+    /// The bytes of memory that this stream's send queue uses.
     pub(super) fn queue_memory(&self) -> usize {
         self.out.as_ref().map_or(0, |out| out.memory())
     }
 
-    /// True if the client has read a fair share of the response: at least as much was sent as is still queued, or
-    /// a full frame. Opening the window by a single byte does not count.
+    /// True if a substantial part of the response was sent: a full frame, or at least as much as is still queued. A
+    /// client cannot achieve that by opening its window by a single byte.
     pub(super) fn is_response_taken(&self) -> bool {
         self.sent_bytes > 0 && self.sent_bytes as usize >= self.queue_bytes().min(FRAME_BYTES_MAX)
     }

@@ -160,7 +160,8 @@ impl Transmit {
         parts <= self.parts_max || self.parts.len() <= 1 && pieces <= 1
     }
 
-    /// Moves all bytes out of `source`. Swaps the buffers if nothing was copied before.
+    /// Moves all bytes of `source` to the end of this write. If the copy buffer is empty, the buffers are swapped
+    /// instead of copying.
     pub(crate) fn take_copied(&mut self, source: &mut Vec<u8>) {
         if self.copied.is_empty() {
             std::mem::swap(&mut self.copied, source);

@@ -16,11 +16,11 @@ const UNKNOWN_TAG: u32 = u32::MAX;
 
 /// Receives the fields of a block.
 pub trait FieldSink {
-    /// Reduces a field to a number below `u32::MAX`. The result may depend only on the arguments, because the
-    /// decoder stores it with a table entry and passes it on each time the entry is used.
+    /// Computes a field's tag, a number below `u32::MAX` that tells `field` what the field means. It must depend only
+    /// on the arguments, because the decoder caches it with the HPACK table entry.
     fn classify(&self, name: &[u8], value: &[u8]) -> u32;
 
-    /// Starts a new request. The sink must discard the previous request's fields, because that may have been
+    /// Starts a new request. The sink must discard any fields left from the previous request, which may have been
     /// rejected halfway.
     fn begin(&mut self);
 
@@ -30,13 +30,13 @@ pub trait FieldSink {
     /// The name of the field whose value may differ between two requests with the same [`BlockOutline`].
     const VARYING: &'static [u8] = b"";
 
-    /// Starts a new request from cached headers with this outline, and this value of the varying field. Returns
-    /// false on a cache miss. [`FieldSink::begin`] and the fields then follow.
+    /// Starts a new request by reusing the headers cached under the key `outline`, with a new value for the `VARYING`
+    /// field. Returns false if they must be decoded; [`FieldSink::begin`] and the fields then follow.
     fn repeat(&mut self, _outline: &BlockOutline, _varying: Option<&[u8]>) -> bool {
         false
     }
 
-    /// Reports the outline of the headers just received, if they may be cached.
+    /// Gives the sink the key under which it may cache the headers that it has just received.
     fn remember(&mut self, _outline: &BlockOutline) {}
 }
 
@@ -88,6 +88,7 @@ struct TableEntry {
 }
 
 impl TableEntry {
+    /// The entry's size as HPACK counts it (RFC 7541, section 4.1).
     fn size(&self) -> usize {
         self.bytes.len() + ENTRY_OVERHEAD_BYTES
     }
@@ -162,12 +163,12 @@ impl HpackDecoder {
         Some(found)
     }
 
-    /// The outline that [`HpackDecoder::outline`] computed last.
+    /// The cache key of the block last passed to [`HpackDecoder::outline`].
     pub fn last_outline(&self) -> &BlockOutline {
         &self.outline
     }
 
-    /// Parses the block for `outline`, when it is not a byte-for-byte repeat of the previous one.
+    /// Parses a block to compute its cache key, in `self.outline`. Returns `None` if the block cannot be cached.
     fn compute_outline(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         self.outline.clear();
         let (mut rest, mut found) = (block, OutlineInfo::default());
@@ -246,6 +247,7 @@ impl HpackDecoder {
         self.table_bytes
     }
 
+    /// Passes the table entry at `index` to `sink`, if it fits into the header list's remaining budget `left`.
     fn decode_indexed(
         &mut self,
         index: usize,
@@ -272,7 +274,8 @@ impl HpackDecoder {
         Ok(())
     }
 
-    /// Passes a literal field to `sink` if it fits into `left`. With `keep`, it also enters the dynamic table.
+    /// Passes a literal field to `sink` if it fits into the header list's remaining budget `left`. With `keep`, the
+    /// field also enters the dynamic table.
     fn decode_literal(
         &mut self,
         name_index: usize,
@@ -329,6 +332,7 @@ impl HpackDecoder {
         assert!(self.table_bytes <= self.table_bytes_max, "the dynamic table keeps its bound");
     }
 
+    /// Applies a dynamic table size update. Fails above `HPACK_TABLE_BYTES_MAX`.
     fn resize(&mut self, bytes_max: usize) -> Result<(), HpackError> {
         if bytes_max > HPACK_TABLE_BYTES_MAX {
             return Err(HpackError);
@@ -350,7 +354,7 @@ impl HpackDecoder {
     }
 }
 
-/// Charges a field to the header list's budget. Returns true if it fits.
+/// Subtracts a field of `bytes` bytes from the header list's remaining size budget. Returns true if it fits.
 fn charge(left: &mut HeaderBudget, bytes: usize) -> bool {
     *left = left.and_then(|left| left.checked_sub(bytes + ENTRY_OVERHEAD_BYTES));
     left.is_some()

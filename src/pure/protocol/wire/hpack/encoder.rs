@@ -30,12 +30,14 @@ pub fn field(target: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     put_string(target, value);
 }
 
+/// Appends a string literal without Huffman coding (section 5.2).
 fn put_string(target: &mut Vec<u8>, bytes: &[u8]) {
     put_integer(target, 0x00, 7, bytes.len());
     target.extend_from_slice(bytes);
 }
 
-/// Appends an integer (section 5.1). The first byte also has the bits of `pattern`.
+/// Appends an integer that starts in the low `prefix_bits` of the first byte (section 5.1). `pattern` supplies that
+/// byte's high bits.
 fn put_integer(target: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
     let prefix_max = (1_usize << prefix_bits) - 1;
     if value < prefix_max {

@@ -28,7 +28,7 @@ pub(super) enum OutlineWord {
 }
 
 impl BlockOutline {
-    /// The outline as numbers.
+    /// The encoded outline, for storing and comparing as a cache key.
     pub fn words(&self) -> &[u64] {
         &self.words[..self.len]
     }
@@ -51,6 +51,7 @@ impl BlockOutline {
         self.push_word(rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
     }
 
+    /// Appends a raw word, or returns `None` if the outline is full.
     #[inline]
     fn push_word(&mut self, word: u64) -> Option<()> {
         *self.words.get_mut(self.len)? = word;

@@ -154,6 +154,7 @@ fn head_length(
     }
 }
 
+/// The HTTP/1 version with this minor version number.
 fn version(minor: Option<u8>) -> HttpVersion {
     if minor == Some(1) { HttpVersion::Http11 } else { HttpVersion::Http10 }
 }

@@ -169,6 +169,7 @@ impl<'a> FieldReader<'a> {
         Ok((number as u32, (key & 7) as u8))
     }
 
+    /// Reads a length-delimited value.
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Malformed)?;
@@ -231,8 +232,8 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     None
 }
 
-/// The contents of a message's first field, if it has this number and is length-delimited. A later field may
-/// override it.
+/// The contents of the message's very first field, if that is length-delimited and has this field `number`. The rest
+/// is not read, although a later occurrence of the field would override it.
 #[inline]
 pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = FieldReader::new(message);
@@ -270,7 +271,7 @@ impl NestingDepth {
     /// contains it), and one for the contents of the innermost operation.
     pub const REQUEST: NestingDepth = NestingDepth(2 * TXN_LEVELS_MAX + 1);
 
-    /// This limit plus `more` levels, for a message that wraps an already accepted one.
+    /// This limit plus `more` levels, for decoding a message that embeds an already accepted request.
     pub const fn plus(self, more: usize) -> NestingDepth {
         NestingDepth(self.0 + more)
     }

@@ -9,7 +9,7 @@ pub const VARINT: u8 = 0;
 /// The wire type of bytes, strings and messages.
 pub const BYTES: u8 = 2;
 
-/// Bytes of a varint.
+/// The encoded length of `value` as a varint, in bytes.
 #[inline]
 pub const fn varint_len(value: u64) -> usize {
     // This is ceil(bits / 7) without a division: up to 64 bits, 9/64 is close enough to 1/7.
@@ -51,7 +51,7 @@ fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     out.truncate(out.len() - bytes.len() + length);
 }
 
-/// Bytes of a field's key.
+/// The encoded length of the key of field `number`, in bytes.
 #[inline]
 pub const fn key_len(number: u32) -> usize {
     varint_len((number as u64) << 3)
@@ -70,7 +70,7 @@ pub const fn sign_extended(value: i64) -> u64 {
     value.cast_unsigned()
 }
 
-/// Bytes of an unsigned field; 0 if the value is zero.
+/// The encoded length of an unsigned field; 0 for a zero value, which is omitted.
 #[inline]
 pub const fn uint_field_len(number: u32, value: u64) -> usize {
     if value == 0 { 0 } else { key_len(number) + varint_len(value) }
@@ -85,7 +85,7 @@ pub fn put_uint_field(out: &mut Vec<u8>, number: u32, value: u64) {
     }
 }
 
-/// Bytes of a signed field; 0 if the value is zero.
+/// The encoded length of a signed field; 0 for a zero value, which is omitted.
 #[inline]
 pub const fn int_field_len(number: u32, value: i64) -> usize {
     uint_field_len(number, sign_extended(value))
@@ -97,7 +97,7 @@ pub fn put_int_field(out: &mut Vec<u8>, number: u32, value: i64) {
     put_uint_field(out, number, sign_extended(value));
 }
 
-/// Bytes of a field with bytes or a string; 0 if it is empty.
+/// The encoded length of a bytes or string field with `length` bytes of content; 0 if it is empty.
 #[inline]
 pub const fn bytes_field_len(number: u32, length: usize) -> usize {
     if length == 0 { 0 } else { message_field_len(number, length) }
@@ -112,8 +112,7 @@ pub fn put_bytes_field(out: &mut Vec<u8>, number: u32, bytes: &[u8]) {
     }
 }
 
-/// Bytes of a nested message of `length` bytes, with its key and its length. It is written even if it
-/// is empty.
+/// The encoded length of a field with a nested message of `length` bytes. Even an empty message is written.
 #[inline]
 pub const fn message_field_len(number: u32, length: usize) -> usize {
     key_len(number) + varint_len(length as u64) + length

@@ -175,7 +175,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Moves input to `partial` until it holds `bytes` bytes. Returns true once it does.
+    /// Moves input to the `partial` buffer until that is `bytes` long. Returns true once it is.
     fn gather(&mut self, now: Monotonic, bytes: usize, input: &mut &[u8]) -> bool {
         if self.partial.is_empty() {
             self.partial_at = now;
@@ -350,7 +350,7 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Reports a part of a request's body, after checking it against `content-length`.
+    /// Emits a part of a request's body as a `Data` event, after checking it against `content-length`.
     fn emit_data<'a>(
         &mut self,
         key: SlabKey,
@@ -380,6 +380,7 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Give(H2Event::Data { key, bytes, end }))
     }
 
+    /// Handles a HEADERS frame: decodes its header block, or stores it if CONTINUATION frames follow.
     fn handle_headers(
         &mut self,
         now: Monotonic,
@@ -407,12 +408,15 @@ impl<T: Default> H2Connection<T> {
         self.block = Some(block);
     }
 
+    /// Takes the incomplete header block, if any, and releases its memory charge.
     pub(super) fn take_block(&mut self) -> Option<HeaderBlock> {
         let block = self.block.take()?;
         self.account.release(MemoryPurpose::Messages, block.bytes.capacity());
         Some(block)
     }
 
+    /// Appends a CONTINUATION frame to the incomplete header block, and decodes the block at END_HEADERS. Fails if
+    /// the block exceeds a size or memory limit.
     fn handle_continuation(
         &mut self,
         now: Monotonic,
@@ -442,7 +446,7 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Done)
     }
 
-    /// Decodes a header block, which begins or ends a request.
+    /// Decodes a complete header block of stream `id`: request headers or trailers. `end` is the END_STREAM flag.
     fn handle_header_block<S: FieldSink>(
         &mut self,
         now: Monotonic,
@@ -561,8 +565,8 @@ impl<T: Default> H2Connection<T> {
         }
     }
 
-    /// Handles RST_STREAM by removing its stream. This counts against the reset limit, unless the stream has been open
-    /// for a while or a fair share of its response was sent.
+    /// Handles RST_STREAM by removing its stream. This counts against the rate limit on resets, unless the stream has
+    /// been open for a while or the client has received a substantial part of the response.
     fn handle_reset(
         &mut self,
         now: Monotonic,
@@ -586,8 +590,8 @@ impl<T: Default> H2Connection<T> {
         Ok(ReadStep::Give(H2Event::Gone { stream: StreamId(stream.id), app: stream.app }))
     }
 
-    /// Handles a frame for a stream that is not live. Fails with the text `what` if the stream was never opened.
-    /// Otherwise the frame is rate-limited by `charge_late_frame`.
+    /// Handles a frame for a stream that is not open. If the stream never existed, this is a protocol error with the
+    /// text `what`. Otherwise the frame only counts against the rate limits.
     fn handle_absent_stream(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), H2Error> {
         self.check_not_idle(id, what)?;
         self.charge_late_frame(now)
@@ -601,7 +605,8 @@ impl<T: Default> H2Connection<T> {
         Ok(())
     }
 
-    /// Grows a send window. An update that neither unblocks data nor matches sent bytes is rate-limited.
+    /// Enlarges the send window of the connection or of a stream. Updates are rate-limited, unless they unblock
+    /// queued data or return window for data that we sent.
     fn handle_window_update(
         &mut self,
         now: Monotonic,
@@ -642,6 +647,8 @@ impl<T: Default> H2Connection<T> {
         if idle && !self.returns.admit() { self.charge_frame_without_effect(now) } else { Ok(()) }
     }
 
+    /// Applies and acknowledges the client's SETTINGS, which are rate-limited, or records its acknowledgement of
+    /// ours.
     fn handle_settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), H2Error> {
         if head.stream != 0 {
             return Err(H2Error::protocol("SETTINGS on a stream"));
@@ -668,7 +675,8 @@ impl<T: Default> H2Connection<T> {
         self.count_reply()
     }
 
-    /// Section 6.9.2: a new initial window changes the windows of all streams.
+    /// Adds `change` to every stream's send window after the client has changed its initial window size (section
+    /// 6.9.2).
     fn move_send_windows(&mut self, change: i64) -> Result<(), H2Error> {
         for key in self.streams.keys() {
             let stream = self.streams.get_mut(key).expect("listed alive");
@@ -732,7 +740,7 @@ impl<T: Default> H2Connection<T> {
         Err(H2Error::Bound(ClientLimit::CheapFrames, "too many frames without effect"))
     }
 
-    /// Counts a control reply in the output, and fails if the client has left too many unread.
+    /// Counts a queued acknowledgement or RST_STREAM, and fails if the client has left too many of them unread.
     fn count_reply(&mut self) -> Result<(), H2Error> {
         self.control_replies += 1;
         if self.control_replies > CONTROL_REPLIES_MAX {
