@@ -182,6 +182,7 @@ impl DraftTxn<'_> {
         ResponseBody::Txn { succeeded, responses }
     }
 
+    /// Evaluates one operation of a transaction. `None` for an empty operation.
     fn op(&mut self, op: &RequestOp) -> Option<ResponseBody> {
         match op {
             RequestOp::None => None,
@@ -192,6 +193,7 @@ impl DraftTxn<'_> {
         }
     }
 
+    /// Evaluates one comparison of a transaction, on a single key.
     fn compare(&self, compare: &Compare) -> bool {
         let found = self.get(&compare.key);
         let kv = found.clone().unwrap_or_default();

@@ -271,7 +271,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// The list of all commands.
+/// The top-level help page, which lists all subcommands.
 pub(crate) fn overview() -> String {
     let rows: String =
         COMMANDS.iter().map(|Command { name, summary, .. }| format!("  {name:<9} {summary}\n")).collect();

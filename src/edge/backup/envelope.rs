@@ -22,6 +22,7 @@ use etchd_tool::command_line::{CommandLine, looks_like_private_key};
 const MAGIC: &str = "etchd-backup";
 const VERSION: &str = "1";
 
+/// The first line of an object's envelope: the magic word, the format version and the object's name.
 fn header_line(object: &BackupObject) -> String {
     format!("{MAGIC} {VERSION} {object}\n")
 }
@@ -51,7 +52,7 @@ pub(crate) fn scratch_failed(error: io::Error) -> String {
 /// The public keys that a run encrypts to. With none, it does not encrypt.
 pub(crate) struct AgeRecipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 
-/// Reads a post-quantum key, or a classic one.
+/// Parses an age public key, classic or post-quantum. `None` if it is neither.
 #[allow(deprecated, reason = "the age-keygen of most distributions makes only classic keys")]
 fn parse_recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
     let classic = key.parse::<age::x25519::Recipient>().ok().map(|key| Box::new(key) as _);
@@ -211,6 +212,7 @@ impl AgeIdentities {
     }
 }
 
+/// The error for an object that is corrupt or truncated, with `why` escaped for a terminal.
 fn corrupt(why: impl ToString) -> ObjectReadError {
     ObjectReadError::Corrupt(format!("is corrupt or truncated: {}", visible(why.to_string())))
 }
@@ -253,6 +255,7 @@ mod tests {
 
     const NAME: &str = "00000000000000ab/1798500000000-0000cdef/changes-0000000000000000007-0000000000000000009-1798500000123.gz";
 
+    /// Decrypts and unpacks the stored bytes `sealed`, and returns the contents or the error as text.
     fn opened(identities: &AgeIdentities, object: &BackupObject, sealed: &[u8]) -> Result<Vec<u8>, String> {
         let mut contents = Vec::new();
         identities.open(object, sealed, &mut contents).map(|_| contents).map_err(|error| format!("{error:?}"))

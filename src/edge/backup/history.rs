@@ -37,8 +37,8 @@ struct HistoryPrinter<'a> {
     has_failed: bool,
 }
 
-/// Runs the command. The exit code is 1 if changes are missing or could not be read. A hole between two
-/// chains is no failure.
+/// Runs `etchd-backup log`. The exit code is 1 if changes within a chain are missing or unreadable. Revisions missing
+/// between two chains do not count.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let (selection, is_json) =
         (KeySelection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
@@ -100,8 +100,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
 }
 
 impl HistoryPrinter<'_> {
-    /// True if this interval overlaps the period of `--since` and `--until`, by either the latest clock setting or
-    /// the one in effect at the time.
+    /// True if the interval between `from` and `to` overlaps the period of `--since` and `--until`. If the system clock
+    /// was stepped, both its latest setting and the one in effect at the time are tried.
     fn overlaps_requested_period(&self, from: BackupTime, to: BackupTime) -> bool {
         let overlaps =
             |[one, other]: [BackupTime; 2]| one.min(other) <= self.until && self.since <= one.max(other);
@@ -111,8 +111,8 @@ impl HistoryPrinter<'_> {
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
-    /// Shows the changes between two chains, from the history in the later one's first base snapshot, and any hole
-    /// that remains.
+    /// Shows the changes between the spans `before` and `after`, from the history in the first base snapshot of
+    /// `chain`, the later chain. Prints a HOLE line for revisions that are not there.
     fn show_gap(
         &mut self,
         chain: BackupChain<'_>,
@@ -164,8 +164,8 @@ impl HistoryPrinter<'_> {
         self.show_events(chain, base, changes).map(drop)
     }
 
-    /// Shows a chain's changes in the requested period, and the holes between its objects. Stops if an object shows
-    /// that the whole chain is unreadable.
+    /// Shows a chain's changes in the requested period, and any missing revisions. `extent` has the chain's first and
+    /// last positions. Stops if an object shows that the whole chain is unreadable.
     fn show_chain(&mut self, chain: BackupChain<'_>, extent: &RestorableSpan) -> Result<(), CommandFailure> {
         let (backup, steps, mut reached, mut is_named) =
             (self.backup, chain.clock_steps(), extent.first, false);
@@ -282,6 +282,8 @@ impl HistoryPrinter<'_> {
         )
     }
 
+    /// Prints a HOLE line for a period whose changes are unknown, between `last` and the other position. `what`
+    /// explains the hole.
     fn show_hole(
         &mut self,
         what: &str,

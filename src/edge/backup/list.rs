@@ -20,8 +20,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
-/// The spans, grouped by cluster, each with the gap before it, if any. A span's first revision is lowered to
-/// include those revisions of the gap that its base can restore.
+/// The restorable spans, grouped by cluster, each with the gap before it, if any. After a gap, the span's first
+/// revision is lowered to include the gap's revisions that its base snapshot can restore.
 fn spans_with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, RestorableSpan)> {
     let mut gaps = catalogue.gaps().into_iter().peekable();
     let with_gap = |span: RestorableSpan| {
@@ -110,6 +110,7 @@ pub(crate) fn position_json(BackupPosition { revision, time }: BackupPosition) -
     json!({"revision": revision, "time": rfc_3339(time)})
 }
 
+/// The JSON output of `list`: the restorable spans, the holes between them, and the warnings.
 fn json(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableSpan)]) -> Value {
     let span = |(_, RestorableSpan { chain, first, last, .. }): &(_, RestorableSpan)| {
         let cluster = format!("{:x}", chain.cluster);

@@ -31,7 +31,7 @@ pub(crate) fn chain_name(chain: ChainId) -> String {
     format!("{:08x}", chain.random)
 }
 
-/// Describes the objects missing from a chain.
+/// One message for each run of change objects that a chain lacks, and one if it has no base snapshot.
 pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
     let id = chain.id;
     let missing = |[before, _]: [BackupObject; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
@@ -42,13 +42,13 @@ pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
     chain.missing_changes().into_iter().map(missing).chain(baseless).collect()
 }
 
-/// The point that `--revision` or `--time` names, or else the newest.
+/// The restore point that `--revision` or `--time` names, or else the newest state.
 pub(crate) fn point(line: &CommandLine) -> Result<RestorePoint, String> {
     Ok(point_of(line, "revision", "time")?.unwrap_or(RestorePoint::Newest))
 }
 
-/// Parses a restore point from the flags whose names are `revision` and `time`. `None` if neither is given, and an
-/// error if both are.
+/// Parses a restore point from a pair of flags: `revision` and `time` are the flags' names. `None` if neither is given,
+/// and an error if both are.
 pub(crate) fn point_of(
     line: &CommandLine,
     revision: &str,
@@ -60,7 +60,7 @@ pub(crate) fn point_of(
     }
 }
 
-/// The revision that a flag gives, which must be positive.
+/// Parses a flag as a positive revision. `None` if it is not given.
 pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revision>, String> {
     let number = |text: &str| {
         text.parse()
@@ -126,12 +126,13 @@ impl OpenBackup {
         })
     }
 
-    /// Formats a time on a chain's steady clock, using the latest wall clock setting.
+    /// Formats one of a chain's timestamps in UTC, corrected for the system clock steps recorded in the chain.
     pub(crate) fn format_time(&self, chain: ChainId, time: BackupTime) -> String {
         format!("{} UTC", exact(self.catalogue.chain(chain).clock_steps().to_wall_time(time)))
     }
 
-    /// The output lines with a state's revision, time and chain, and whether it is uncertain.
+    /// The output lines that give a restored state's revision, time and chain, and warn if the next revision may also
+    /// precede `point`.
     pub(crate) fn describe(&self, state: &ReplayedState, point: RestorePoint) -> String {
         let BackupPosition { revision, time } = state.table.reached();
         let mut text = match point {
@@ -198,7 +199,7 @@ impl OpenBackup {
     }
 }
 
-/// Names the revision that can be restored instead.
+/// The message that suggests the nearest restorable state, with the flags that select it, or says that there is none.
 pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String {
     nearest.map_or(
         "Nothing else can be restored.".to_owned(),

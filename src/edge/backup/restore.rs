@@ -25,8 +25,9 @@ use etchd_tool::units;
 const UNSEEN_MIN: u64 = 1_000_000_000;
 const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 
-/// Replays the chosen state, writes it as a snapshot with a bumped revision, and prints the next steps. Fails if
-/// the file exists, or if the users are stale and `--allow-stale-auth` is not set.
+/// Runs `etchd-backup restore`: replays the chosen state, writes it as a snapshot with a bumped revision, and prints
+/// the next steps. Fails if the file exists, or if users or roles changed after the base snapshot and
+/// `--allow-stale-auth` is not set.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let path = Path::new(
         *line.words().first().ok_or_else(|| "specify an output file, such as restored.db".to_owned())?,
@@ -100,6 +101,8 @@ fn default_bump(backup: &OpenBackup, revision: Revision) -> u64 {
     backup.highest.revision.abs_diff(revision).saturating_add(unseen)
 }
 
+/// The error message for a state whose users or roles changed after its base snapshot. It suggests revisions that are
+/// safe to restore.
 fn stale_users_error(chain: ChainId, StaleUsers { before, next_base }: StaleUsers) -> String {
     let choice = |revision, what| format!("\n  --chain {} --revision {revision}   {what}", chain_name(chain));
     format!(

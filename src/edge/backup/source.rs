@@ -22,6 +22,7 @@ pub(crate) struct ObjectReader {
     pub bytes_max: usize,
 }
 
+/// Converts an error from unpacking `object`. A wrong key or a newer format affects the object's whole chain.
 fn read_error(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
     match unreadable {
         ObjectReadError::Corrupt(why) => ReadError::Object(*object, why, false),
@@ -30,6 +31,7 @@ fn read_error(object: &BackupObject, unreadable: ObjectReadError) -> ReadError {
     }
 }
 
+/// Returns a closure for `map_err` that reports a failed download of `object` as a storage failure, not as corruption.
 fn fetch_error(object: &BackupObject) -> impl Fn(String) -> ReadError {
     move |why| ReadError::Other(format!("{object} can't be fetched: {why}"))
 }
@@ -52,7 +54,7 @@ impl ObjectReader {
         })
     }
 
-    /// The encoded contents of change objects, in order.
+    /// Downloads, decrypts and decompresses change objects, and yields each with its protobuf contents, in order.
     fn contents<'a>(
         &self,
         objects: &'a [BackupObject],
@@ -69,8 +71,8 @@ impl ObjectReader {
 }
 
 impl ObjectSource for ObjectReader {
-    /// Reads the objects into a temporary file, and maps that. Returns the base's verified database without its
-    /// checksum, and the encoded contents of each change object.
+    /// Unpacks the objects into a temporary file, and memory-maps it. Returns the base snapshot's verified database
+    /// without its checksum, and the encoded contents of each change object.
     fn load(&self, base: &BackupObject, changes: &[BackupObject]) -> Result<(Bytes, Vec<Bytes>), ReadError> {
         let no_space = |error| ReadError::Other(scratch_failed(error));
         let mut file =

@@ -15,11 +15,12 @@ use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::complain;
 use etchd_tool::spans;
 
+/// Converts milliseconds of Unix time to a `Timestamp`.
 fn instant(time: BackupTime) -> Timestamp {
     timestamp(Duration::from_millis(time))
 }
 
-/// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
+/// Formats a time in UTC with milliseconds, such as `2026-05-04 14:03:20.417`.
 pub(crate) fn exact(time: BackupTime) -> String {
     instant(time).strftime("%F %T%.3f").to_string()
 }

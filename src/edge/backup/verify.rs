@@ -144,9 +144,9 @@ fn read_all(backup: &OpenBackup) -> Result<Vec<ReadError>, String> {
     Ok(problems)
 }
 
-/// Builds a span's last state from its newest base snapshot. An earlier base, if there is one, must yield the same
-/// keys, which also proves that the watch missed nothing in between. The inner result is the text to print for a
-/// good or a bad span, and the outer error is an unreadable object.
+/// Restores a span's last state from its newest base snapshot. If there is an earlier base, replaying from it must
+/// yield the same keys, which also proves that the watch missed nothing. The inner result is the text to print for a
+/// good or a bad span. The outer error is an unreadable object.
 fn verify_span(backup: &OpenBackup, span: &RestorableSpan) -> Result<Result<String, String>, ReadError> {
     let point = RestorePoint::Revision(span.last.revision);
     let chain = backup.catalogue.chain(span.chain);

@@ -77,8 +77,8 @@ impl CoverageGap {
         self.before.last.time < time && time < self.after.first.time
     }
 
-    /// True if the history in the later span's base has all revisions committed during the gap, and the earlier
-    /// chain has no `kept` note. Otherwise the gap is a hole.
+    /// True if the gap's revisions can still be restored: the later span's base snapshot has all of them in its
+    /// history, and the earlier chain has no `kept` note, which would mark the possible end of its history.
     pub fn is_filled(&self) -> bool {
         !self.is_noted && (self.after.oldest..=self.after.first.revision).contains(&self.before.last.revision)
     }
@@ -125,7 +125,7 @@ impl BackupCatalogue {
         self.0.retain(is_kept);
     }
 
-    /// The chains that have a base or changes, sorted by id.
+    /// The chains that have a base snapshot or a change object, sorted by id.
     pub fn chains(&self) -> impl Iterator<Item = BackupChain<'_>> {
         let all = self.0.chunk_by(|one, next| one.chain == next.chain);
         all.filter(|objects| objects[0].kind <= ObjectKind::Changes)
@@ -188,7 +188,8 @@ impl<'a> BackupChain<'a> {
         ClockSteps::of(self.id, self.notes)
     }
 
-    /// True if the chain has a `kept` note, so its last state never expires.
+    /// True if the chain has a `kept` marker object: no other chain is known to continue it, so its last state never
+    /// expires.
     pub fn is_kept(&self) -> bool {
         self.notes.last().is_some_and(|note| note.kind == ObjectKind::Kept)
     }
@@ -205,8 +206,8 @@ impl<'a> BackupChain<'a> {
         Some(RestorableSpan { chain: self.id, first, last, oldest })
     }
 
-    /// The restorable spans, in revision order. Each starts at a base, and absorbs the later bases that its changes
-    /// reach.
+    /// The restorable spans, in revision order. Each starts at a base snapshot and extends while the change objects are
+    /// contiguous, so it may include later bases.
     pub fn spans(&self) -> Vec<RestorableSpan> {
         let (mut spans, steps) = (Vec::<RestorableSpan>::new(), self.clock_steps());
         for base in self.bases {
@@ -229,7 +230,7 @@ impl<'a> BackupChain<'a> {
         spans
     }
 
-    /// The oldest revision that can be restored from a base.
+    /// The oldest revision that can be restored from a base snapshot, which may hold uncompacted history.
     pub fn oldest_restorable(&self, base: &BackupObject) -> Revision {
         let is_its =
             |it: &&BackupObject| (it.kind, it.last, it.time) == (ObjectKind::History, base.last, base.time);
@@ -269,8 +270,8 @@ impl<'a> BackupChain<'a> {
         Some(RestorePlan { base, changes: &following[..count.min(following.len())] })
     }
 
-    /// The last revision and time restorable from a base, and the contiguous changes that follow it. `None` if
-    /// changes up to the base's upper bound are missing.
+    /// The last position restorable from a base snapshot, and the contiguous change objects that lead there. `None` if
+    /// the changes end before `base.last`, the first revision at which the snapshot's state is exact.
     pub(crate) fn restorable_from(
         &self,
         base: &BackupObject,

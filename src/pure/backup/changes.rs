@@ -150,7 +150,8 @@ impl ChangeBatch {
         if is_whole { Ok(changes) } else { Err("its revisions do not match its name".to_owned()) }
     }
 
-    /// Extracts revisions from the history in a base's database. All of them get the given time bounds.
+    /// Extracts `revisions` from the uncompacted history in a base snapshot. Their commit times are unknown, so all get
+    /// the same bounds, `earliest` and `latest`.
     ///
     /// # Errors
     /// The database is corrupt.

@@ -94,9 +94,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok(state)
     }
 
-    /// Restores the newest state: the end of the span that ends last. If the cluster's span with the highest
-    /// revision overlaps or continues that one, it is used instead. Fails on concurrent clusters, times in the
-    /// future, missing objects or a rollback. `spans` are sorted by their ends, latest first.
+    /// Restores the end of the span that ends last, or of the cluster's span with the highest revision if that overlaps
+    /// or continues it. Fails on concurrent clusters, times in the future, missing objects or a rollback. `spans` must
+    /// be sorted by end time, latest first.
     fn newest_state(
         &mut self,
         spans: &[RestorableSpan],
@@ -134,8 +134,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((span, self.replay_chain(span.chain, RestorePoint::Revision(span.last.revision))?))
     }
 
-    /// Restores a revision from the first span that has it, and requires all others that have it to agree. If none
-    /// has it, this falls back to the history in a base.
+    /// Restores a revision from the first span that covers it. Fails if another span has different keys at that
+    /// revision. If no span covers it, falls back to the history in a base snapshot.
     fn restore_revision(
         &mut self,
         spans: &[RestorableSpan],
@@ -227,9 +227,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((span, state))
     }
 
-    /// Replays a span up to a wall-clock time, which clock steps can map to several steady times. Returns the state
-    /// at the earliest of these, and the latest of these times. Fails with `ClockSet` if the steps make the
-    /// revision ambiguous or unknown.
+    /// Replays a span up to a wall-clock time. After a system clock step, that time can mean several times on the
+    /// chain's steady clock. Returns the state at the earliest candidate, and the time of the latest candidate. Fails
+    /// with `ClockSet` if the steps make the revision ambiguous or unknown.
     fn replay_to_wall_time(
         &mut self,
         span: &RestorableSpan,
@@ -256,7 +256,8 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((state, latest))
     }
 
-    /// True if a `clock` note is missing from backup storage, so that none of the chain's times can be trusted.
+    /// True if the record of a system clock step is missing from backup storage, so that none of the chain's times can
+    /// be trusted.
     fn lacks_clock_notes(&self, chain: ChainId) -> bool {
         let noted = self.catalogue.chain(chain).clock_steps().count();
         self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
@@ -271,15 +272,14 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         is_before && span.last.revision < later.oldest && span.overlaps(later)
     }
 
-    /// The newest readable one of a chain's last few change objects.
+    /// Decodes the chain's newest readable change object. `None` if none of the last `LAST_OBJECTS` is readable.
     fn last_changes(&self, chain: ChainId) -> Option<ChangeBatch> {
         let mut last = self.catalogue.chain(chain).changes.rchunks(1).take(LAST_OBJECTS);
         last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
-    /// Restores a time in a gap between two spans, if the later span fills the gap and has the same history. The
-    /// commit times of revisions in a gap are unknown, so any time in the gap yields the state before them, marked
-    /// as uncertain.
+    /// Restores a time between two spans, if the later span's base snapshot has the gap's revisions and the same
+    /// history. Their commit times are unknown, so this returns the state before the gap, marked as uncertain.
     fn restore_time_in_gap(
         &mut self,
         time: BackupTime,
@@ -303,8 +303,9 @@ impl<S: ObjectSource> RestorePointSearch<'_, S> {
         Ok((gap.before, state))
     }
 
-    /// Compares the contents of the cluster's chains that were written at the same time. A mismatch with the chosen
-    /// `span` is an error. A mismatch between other chains, or another chain's `kept` note, is a warning.
+    /// Compares the contents of the cluster's chains that were written at the same time. Fails if one differs from the
+    /// chosen `span`, whose restored state is `state`. Warns if other chains differ from each other, or one is marked
+    /// as the possible end of another history.
     fn check_concurrent_chains(
         &mut self,
         spans: &[RestorableSpan],

@@ -21,7 +21,7 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
-    /// The wall-clock time at a later instant, assuming that the clock is not stepped meanwhile.
+    /// Predicts the wall-clock time at the instant `later`, assuming that the system clock is not stepped meanwhile.
     pub fn at(&self, later: Monotonic) -> BackupTime {
         self.unix + later.0.saturating_sub(self.monotonic.0).div_ceil(1_000_000)
     }
@@ -52,7 +52,8 @@ impl SteadyClock {
         time.saturating_add_signed(self.shift)
     }
 
-    /// Builds the `clock` note that records the system clock's current setting from the steady time `time` on.
+    /// Builds the empty `clock` object whose name records a system clock step: what that clock showed at the steady
+    /// time `time`.
     pub(crate) fn note(&self, chain: ChainId, time: BackupTime, is_encrypted: bool) -> BackupObject {
         let shown = self.to_wall_time(time).cast_signed();
         BackupObject { chain, kind: ObjectKind::Clock, after: shown, last: shown, time, is_encrypted }
@@ -63,7 +64,8 @@ impl SteadyClock {
 pub struct ClockSteps(Vec<(BackupTime, i64)>);
 
 impl ClockSteps {
-    /// Collects the steps from the `clock` notes among a chain's notes. The first setting has offset 0.
+    /// Collects the steps from the `clock` objects among `notes`, a chain's empty marker objects. The first setting has
+    /// offset 0.
     pub(crate) fn of(chain: ChainId, notes: &[BackupObject]) -> ClockSteps {
         let notes = notes.iter().filter(|note| note.kind == ObjectKind::Clock);
         let mut steps = vec![(chain.began, 0)];

@@ -23,7 +23,7 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Returns a closure for `map_err` that reports `object` as corrupt, for the reason that it is given.
+    /// Returns a closure for `map_err` that turns a reason into an "`object` is corrupt" error.
     pub fn corrupt(object: &BackupObject) -> impl Fn(String) -> ReadError {
         move |why| ReadError::Object(*object, format!("is corrupt: {why}"), false)
     }
@@ -46,7 +46,8 @@ impl ReadError {
 
 /// Provides the contents of objects.
 pub trait ObjectSource {
-    /// Loads the database of a base, and the contents of change objects. Together they may exceed memory.
+    /// Returns the etcd database in the snapshot `base`, and the encoded contents of each of `changes`. Together they
+    /// may exceed memory.
     ///
     /// # Errors
     /// The first object that can't be read.
@@ -94,8 +95,9 @@ pub fn replay(
 }
 
 impl ReplayedState {
-    /// Looks up the lease TTLs that this state has not confirmed, because a run queries them only after the events.
-    /// Searches the later change objects, and then the next chain's base. TTLs in unreadable objects stay unknown.
+    /// Fills in lease TTLs that are unknown or possibly outdated in this state. The backup process queries a TTL only
+    /// after a key uses the lease, so this searches later change objects, and then the next chain's base snapshot. TTLs
+    /// in unreadable objects stay unknown.
     pub fn find_ttls(&mut self, source: &impl ObjectSource, catalogue: &BackupCatalogue) {
         let (revision, changes) = (self.table.reached().revision, catalogue.chain(self.chain).changes);
         let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
@@ -114,8 +116,8 @@ impl ReplayedState {
         }
     }
 
-    /// The leases in the first base of the chain that fills the gap after this one. `None` if there is none, or it
-    /// can't be read.
+    /// The lease TTLs in the first base snapshot of the chain that continues this one after a gap. `None` if there is
+    /// no such snapshot, or it can't be read.
     fn ttls_of_next_base(
         &self,
         source: &impl ObjectSource,
@@ -152,6 +154,7 @@ pub(crate) mod tests {
             Storage { fork: Some(revision), ..Storage::default() }
         }
 
+        /// Generates the object's revisions, each with one put of `key`.
         fn contents(&self, object: &BackupObject) -> ChangeBatch {
             let put = |revision| {
                 let writer = self.fork.filter(|fork| *fork <= revision).map_or(0, |_| object.chain.began);

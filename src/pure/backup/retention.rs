@@ -91,8 +91,9 @@ impl Retention {
         }
     }
 
-    /// Runs one retention pass over a complete listing of a cluster's directory, and updates the ages for the next
-    /// pass. `own` is this run's chain. `empty` has the zero-length objects, and `catalogue` the others.
+    /// Runs one retention pass over a complete listing of a cluster's directory, and returns what to delete and to
+    /// store. Updates the ages for the next pass. `own` is the chain that this process writes. `empty` lists the
+    /// zero-length objects, and `catalogue` all others.
     pub fn expired(
         &mut self,
         (catalogue, empty): (&BackupCatalogue, &[BackupObject]),
@@ -135,8 +136,8 @@ impl Retention {
         expired
     }
 
-    /// The chains with their ages, sorted by end time, latest first. It records when each chain's last objects were
-    /// first seen.
+    /// The chains with their ages, sorted by end time, latest first. Also records when each chain's last objects were
+    /// first seen. `own` is the chain that this process writes.
     fn summarize_chains<'a>(
         &mut self,
         catalogue: &'a BackupCatalogue,
@@ -170,8 +171,8 @@ impl Retention {
         entries
     }
 
-    /// Decides what happens to a chain other than the run's own. It is deleted only once it has expired and another
-    /// chain replaces it. If a following or concurrent chain may have a different history, it gets a `kept` note.
+    /// Decides what happens to a chain that this process does not write. It is deleted only once it has expired and
+    /// another chain replaces it. It is marked as `kept` if a later or concurrent chain may have a different history.
     fn choose_action(
         &self,
         entry: &ChainSummary<'_>,
@@ -247,7 +248,7 @@ impl Retention {
 }
 
 impl ChainSummary<'_> {
-    /// A lower bound on the age of its first base.
+    /// A lower bound on the age of the chain's first base snapshot, in milliseconds.
     fn age_of_start(&self) -> BackupTime {
         let began = self
             .chain
@@ -257,8 +258,8 @@ impl ChainSummary<'_> {
         self.age.millis.saturating_add(self.extent.last.time.saturating_sub(began))
     }
 
-    /// A lower bound on the age of the end of `earlier`, counted from when this chain passed that end in both
-    /// revision and time. `None` if it has not passed it.
+    /// A lower bound on how long ago the chain `earlier` ended, counted from when this chain overtook it in both
+    /// revision and time. `None` if this chain has not overtaken it.
     fn age_of_earlier_chain(&self, earlier: &RestorableSpan) -> Option<MinimumAge> {
         let BackupPosition { revision, time } = earlier.last;
         let first_beyond = |objects: &[BackupObject]| {

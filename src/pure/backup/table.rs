@@ -84,7 +84,8 @@ impl ReplayTable {
         Ok(table)
     }
 
-    /// Fails unless an event can follow the current version of its key.
+    /// Fails if an event contradicts its key's current state: it deletes an absent key, or puts the wrong version or
+    /// create revision.
     fn check_event_follows_key(
         &self,
         &KeyRecord { main, key, change, .. }: &KeyRecord<'_>,
@@ -133,8 +134,8 @@ impl ReplayTable {
         }
     }
 
-    /// Applies the next changes up to a point, but at least up to the base's upper bound. Returns the time bounds
-    /// of the first revision that was not applied.
+    /// Applies the next changes up to `point`. A time never stops this before the base snapshot's upper revision bound.
+    /// Returns the earliest and latest commit time of the first revision not applied, or `None` if all were.
     ///
     /// # Errors
     /// An event is malformed, or contradicts the state of its key.
@@ -213,9 +214,9 @@ impl ReplayTable {
         self.ttls.in_use()
     }
 
-    /// Streams a snapshot database to `put` in chunks, passing the database's total length with each. The snapshot
-    /// is at `revision`, which is at least the table's. It is compacted at that revision, because a day of history
-    /// would exceed the quota.
+    /// Streams an etcd snapshot database to `put` in chunks, passing the database's total length with each. The
+    /// snapshot has `revision`, which must be at least the table's. It is compacted at that revision, because a day of
+    /// history would exceed the quota.
     ///
     /// # Errors
     /// The first error of `put`.

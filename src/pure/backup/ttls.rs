@@ -45,9 +45,9 @@ impl LeaseTtls {
         }
     }
 
-    /// Records a TTL that was read, unless the lease has keys and a confirmed TTL. The TTL is confirmed if it was
-    /// read after the lease got its first key, or has no `read_after`. Call it in the order in which TTLs were
-    /// read.
+    /// Records a TTL read from the cluster, unless the lease has keys and its TTL is already confirmed. A TTL is
+    /// confirmed if it was read after the lease got its first key, or has no `read_after`. Pass TTLs in the order in
+    /// which they were read.
     pub(crate) fn learn(&mut self, LeaseTtl { id, ttl, read_after }: LeaseTtl) {
         let usage = self.leases.entry(id).or_default();
         if usage.keys == 0 || self.unconfirmed.contains(&id) {

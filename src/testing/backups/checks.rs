@@ -49,15 +49,15 @@ impl BackupWorld {
         self.taken.get(object).copied().or_else(of_changes).unwrap_or(0)
     }
 
-    /// True if the chain's clock was never wrong, or storage has one of its change objects from after the
-    /// correction.
+    /// True if the system clock of the chain's backup process was never wrong, or the chain has a stored change object
+    /// from after the correction.
     fn has_reliable_times(&self, chain: BackupChain<'_>) -> bool {
         let wrong_at = self.chains[&chain.id].wrong_at;
         wrong_at == 0 || chain.changes.iter().rev().any(|object| self.true_time_of(object) > wrong_at)
     }
 
-    /// True if the seed has one cluster, and no clock steps, cluster restores or lost objects. No restore may then
-    /// be rejected, and no expired base kept.
+    /// True if the simulation has one cluster, and no clock steps, cluster restores or lost objects. Every restore must
+    /// then succeed, and every expired base snapshot be removed.
     fn is_plain(&self) -> bool {
         self.clusters.len() == 1 && !(self.plan.sets_clocks || self.plan.restores || self.plan.loses_objects)
     }
@@ -160,8 +160,9 @@ impl BackupWorld {
         }
     }
 
-    /// Describes the problem with the state chosen for `point`, if it has one. `is_warned` is true if the user got
-    /// a warning other than one about a bypassed object.
+    /// Checks the `state` that a restore of `point` has chosen against the cluster's true history. Returns what is
+    /// wrong, or `None` if it is acceptable. `is_warned` is true if the user got a warning other than one about a
+    /// bypassed object.
     fn check_state(
         &self,
         catalogue: &BackupCatalogue,
@@ -233,8 +234,8 @@ impl BackupWorld {
         one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
     }
 
-    /// Checks the `safe_until` metric of run `nth` while it is at most two seconds old: it must not be in the
-    /// future, and storage must have the revision that the run claims. Also updates `current_at`.
+    /// Checks the `safe_until` metric of backup process `nth`, if it is at most two seconds old: it must not be in the
+    /// future, and storage must have the revision that the process reports. Also updates `current_at`.
     pub(super) fn check_safety_metric(&mut self, nth: usize) {
         let machine = &mut self.machines[nth];
         let status = machine.process.run.status();
@@ -292,8 +293,8 @@ impl BackupWorld {
         }
     }
 
-    /// True if retention had to keep `last`, the last state of `chain`: no chain in `left` continues it, and
-    /// retention could have known that from the object names.
+    /// True if retention must keep `last`, the last state of `chain`: none of the remaining chains in `left` continues
+    /// it, and the object names suffice to show that.
     fn is_last_of_history(&self, chain: ChainId, last: &ExpectedKeys, left: &BackupCatalogue) -> bool {
         let truth = &self.chains[&chain];
         let histories = &self.clusters[truth.cluster].histories;
@@ -314,8 +315,8 @@ impl BackupWorld {
         !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
     }
 
-    /// Checks the TTLs at the last revisions of each running backup. A run that lags can only learn the TTL
-    /// of a later grant, which is longer in this model.
+    /// Checks that restores of each active chain's last revisions give no lease the TTL of an earlier grant of its ID.
+    /// A longer TTL is accepted: a lagging backup process may see a later grant, and those are longer in this model.
     pub(super) fn check_ttls(&mut self) {
         let catalogue = self.storage.catalogue();
         for span in catalogue.spans() {
@@ -349,7 +350,7 @@ impl BackupWorld {
         }
     }
 
-    /// Checks that after the fault-free period each run has caught up, and expired objects are gone.
+    /// Checks that after the final fault-free period each backup process has caught up, and expired objects are gone.
     pub(super) fn check_end(&mut self) {
         let (catalogue, mut wrong) = (self.storage.catalogue(), Vec::new());
         for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {

@@ -49,7 +49,7 @@ impl RevisionHistory {
 }
 
 impl ModelCluster {
-    /// A cluster with one write, so that no other one has its keys.
+    /// Creates a cluster with one random write, so that no other cluster has the same keys.
     pub(crate) fn new(id: u64, prng: &mut Prng) -> ModelCluster {
         let histories = vec![RevisionHistory { since: 0, revisions: vec![Rc::default()] }];
         let users = vec![(0, 0, AuthVersion { revision: 1, enabled: false })];
@@ -58,6 +58,7 @@ impl ModelCluster {
         cluster
     }
 
+    /// The revisions of the current history, which the last restore began, from revision 1 on.
     pub(crate) fn revisions(&self) -> &[Rc<ModelRevision>] {
         &self.histories.last().expect("there is one").revisions
     }
@@ -91,7 +92,8 @@ impl ModelCluster {
         (history, history.revisions.partition_point(|it| it.at <= time) as Revision)
     }
 
-    /// Commits a revision with one or more puts and deletes. Values are unique, and deletes are not.
+    /// Commits a revision with one to three random puts and deletes. Put values are unique, whereas identical deletes
+    /// can recur.
     pub(crate) fn write(&mut self, prng: &mut Prng, now: BackupTime) {
         let first = b'a' + prng.below(6) as u8;
         let last = first + prng.below(3) as u8;
@@ -127,7 +129,8 @@ impl ModelCluster {
         }));
     }
 
-    /// Rolls back to an earlier revision. New writes may pass the old revision before the next probe.
+    /// Simulates a restore from a snapshot: rolls back to an earlier revision, and then makes a few writes, which may
+    /// pass the old revision before the backup process notices.
     pub(crate) fn restore(&mut self, prng: &mut Prng, now: BackupTime) {
         let most = if prng.chance(1, 3) { 60 } else { 5 };
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);

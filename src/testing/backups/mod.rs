@@ -160,7 +160,7 @@ struct BackupWorld {
     violations: Vec<Violation>,
 }
 
-/// Runs a seed.
+/// Simulates backup processes for one seed, and reports the first violation, if any.
 pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::SeedReport {
     let mut prng = Prng::new(seed);
     let mut config = RunConfig {
@@ -260,7 +260,7 @@ impl BackupMachine {
         ClockReading { monotonic, unix: now.saturating_add_signed(self.error.0) }
     }
 
-    /// Passes the outcome of an effect to the machine's run.
+    /// Passes the outcome of an effect to this machine's backup process.
     fn handle(&mut self, outcome: EffectOutcome, now: BackupTime) {
         self.process.run.handle(outcome, self.clocks(now));
     }
@@ -272,11 +272,12 @@ impl BackupWorld {
         self.now < CALM && self.prng.chance(1, one_in)
     }
 
-    /// The end of a fault that lasts for a quarter of a second up to 16 seconds.
+    /// A random end time for a fault that starts now and lasts from 0.25 to 16 seconds.
     fn draw_fault_end(&mut self) -> BackupTime {
         self.now + (250 << self.prng.below(7))
     }
 
+    /// Increments the counter of one of the `EVENTS`.
     fn count(&mut self, what: &'static str) {
         *self.counts.get_mut(what).expect("all events are listed") += 1;
     }
@@ -372,8 +373,8 @@ impl BackupWorld {
         }
     }
 
-    /// Delivers the watch message and the work that are due for run `nth`, gives it a turn, and starts its new
-    /// effects.
+    /// Runs one step of backup process `nth`: delivers its due watch message and pending work, lets its state machine
+    /// advance, and starts the effects that it requests.
     fn step_process(&mut self, nth: usize) {
         self.deliver_watch_message(nth);
         let (now, work) = (self.now, &mut self.machines[nth].process.work);
@@ -457,8 +458,8 @@ impl BackupWorld {
         }
     }
 
-    /// Advances work in flight by one stage. A request is executed and its outcome scheduled, a snapshot or a
-    /// retention pass takes several stages, and an outcome goes to the run.
+    /// Advances one piece of backup process `nth`'s pending work by one stage. A request is executed and its outcome
+    /// scheduled. A snapshot or a retention pass takes several stages. A finished outcome goes to the state machine.
     fn carry_out(&mut self, nth: usize, work: PendingWork) {
         let (now, machine) = (self.now, &mut self.machines[nth]);
         let (cluster, monotonic) = (&self.clusters[machine.cluster], machine.clocks(now).monotonic);
@@ -562,8 +563,8 @@ impl BackupWorld {
         self.schedule_work(nth, PendingWork::Done(outcome));
     }
 
-    /// Schedules a response from the storage for run `nth`. A fault replaces it with an error, after the usual
-    /// delay or after the timeout `SILENCE`.
+    /// Schedules the storage's `result` for backup process `nth`, wrapped by `outcome`. A fault may replace it with an
+    /// error, which arrives after the usual delay or after the timeout `SILENCE`.
     fn respond<T>(
         &mut self,
         nth: usize,
@@ -602,7 +603,7 @@ impl BackupWorld {
         Ok(self.storage.length(&object).expect("it was stored"))
     }
 
-    /// Removes the expired objects, and then stores the notes of the retention pass. A fault may stop it halfway.
+    /// Removes the expired objects, and then stores the pass's `kept` markers. A fault may stop it halfway.
     fn apply_retention(&mut self, RetentionResult { objects, notes }: RetentionResult) -> Result<(), String> {
         for object in objects {
             if self.draws_fault(50) {

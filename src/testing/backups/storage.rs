@@ -22,12 +22,13 @@ pub(super) struct SimBackupStorage {
 }
 
 impl SimBackupStorage {
-    /// The length of an object, with one byte for its envelope.
+    /// An object's stored size, or `None` if it is missing. The envelope counts as one byte, so only a truncated object
+    /// has size 0.
     pub(crate) fn length(&self, object: &BackupObject) -> Option<u64> {
         self.objects.get(object).map(|contents| contents.as_ref().map_or(0, |it| it.len() as u64 + 1))
     }
 
-    /// The objects that have their contents.
+    /// A catalogue of the stored objects, without the truncated ones.
     pub(crate) fn catalogue(&self) -> BackupCatalogue {
         BackupCatalogue::new(
             self.objects.iter().filter(|(_, it)| it.is_some()).map(|(object, _)| *object).collect(),

@@ -14,13 +14,14 @@ use etchd_backup_core::replay::{ObjectSource, ReplayedState, replay};
 use etchd_backup_core::run::StopSummary;
 
 impl BackupWorld {
-    /// Like `draws_fault`, but draws from `users_prng`. Always false for `None`.
+    /// True with a probability of 1 in `one_in` until the faults end, and never for `None`. It uses `users_prng`, which
+    /// decides user changes and graceful stops.
     pub(super) fn has_users_event(&mut self, one_in: Option<u64>) -> bool {
         self.now < CALM && one_in.is_some_and(|one_in| self.users_prng.chance(1, one_in))
     }
 
-    /// Now and then, sends a run SIGTERM and starts it again once it has stopped. Checks that a complete stop has
-    /// saved the users.
+    /// Occasionally sends SIGTERM to backup process `nth`, and restarts it once it has stopped. Checks that a complete
+    /// stop has saved the users.
     pub(super) fn step_stop(&mut self, nth: usize) {
         let is_signalled = self.has_users_event(self.plan.changes_users.map(|_| 1_500));
         let clocks = self.machines[nth].clocks(self.now);
@@ -55,15 +56,16 @@ impl BackupWorld {
         .ok()
     }
 
-    /// The newest users that a chain's run had observed before the end of its stored objects.
+    /// The newest auth version that the chain's backup process had seen within the period that its stored changes
+    /// cover.
     fn recorded_users(&self, catalogue: &BackupCatalogue, chain: ChainId) -> Option<AuthVersion> {
         let last = self.storage.changes(catalogue.chain(chain).changes.rchunks(1).next()?).next()?.ok()?;
         let is_recorded = |(at, _): &&(BackupTime, AuthVersion)| Some(*at) < last.complete_until;
         self.chains[&chain].users_shown.iter().rfind(is_recorded).map(|(_, users)| *users)
     }
 
-    /// Checks that a restore of `point` is rejected if `state` lacks users that its run had recorded, and is not
-    /// rejected if it has the current ones.
+    /// Checks the stale-users test of a restore: it must reject `state` if the backup process had recorded newer users
+    /// by `point`, and must accept it if it has the cluster's current users.
     pub(super) fn check_users(
         &mut self,
         catalogue: &BackupCatalogue,

@@ -12,9 +12,9 @@ use crate::history::{
 use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
-/// Checker C8 after a restart: compares the changes `found` in the recovered member, whose revisions are `revision`
-/// and `compact_revision`, with those published. It must have reached `least`, the last revision published before
-/// the restart. Other members may have published more since.
+/// Checker C8 after a restart: the changes `found` in the recovered member must match those published. `revision` and
+/// `compact_revision` are the member's. `revision` must be at least `least`, the last revision published before the
+/// restart.
 pub fn check_recovery(
     truth: &GroundTruth,
     least: Revision,
@@ -68,6 +68,7 @@ fn key_lost_by_compaction(
 
 /// All puts that a request may make, in both branches of its transactions.
 fn possible_puts(request: &RecordedRequest) -> Vec<&PutRequest> {
+    /// Appends the puts in both branches of `txn`, including nested transactions, to `puts`.
     fn of_txn<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
@@ -133,8 +134,8 @@ fn lost_write(call: &RecordedCall, truth: &GroundTruth) -> Option<Violation> {
     })
 }
 
-/// The rules for revisions: each one changes something and carries its own number, and no view is ahead of
-/// the log or behind it.
+/// Checks that each revision has changes that carry its number, and that every observed current revision was the last
+/// one published at that time.
 fn check_revision_rules(truth: &GroundTruth) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (at, published) in truth.revisions.iter().enumerate() {

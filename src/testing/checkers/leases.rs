@@ -41,20 +41,20 @@ fn nanos(ttl: i64) -> SimTime {
     u64::try_from(ttl).unwrap_or(0) * SECOND
 }
 
-/// The longest that a TTL of `seconds` may last on a member's clock, in nanoseconds of true time.
+/// The longest that a TTL of `seconds` may really last, in nanoseconds, when a member measures it with a slow clock.
 fn longest_true_time(seconds: i64, truth: &GroundTruth) -> SimTime {
     // A member adds 500 ppm to each TTL, because its clock may be wrong by that much.
     nanos(seconds) + nanos(seconds) / 2_000 + clock_error_allowance(nanos(seconds), truth)
 }
 
-/// The extra time to allow because this run's clock error exceeds what leases tolerate.
+/// The tolerance to apply to a duration `time`, in runs whose clocks drift more than leases allow for. 0 in other runs.
 fn clock_error_allowance(time: SimTime, truth: &GroundTruth) -> SimTime {
     // The relative error of a slow clock is slightly larger when measured in true time.
     time / 100 * (truth.clock_error / (SECOND / 100)) * 9 / 8
 }
 
-/// The time that a lease had left, according to the log, when a member began to lead. This is the full TTL if
-/// the log has no record of the remaining time.
+/// The time that the lease had left according to the log, when a new leader took over at the time `ready`. If the log
+/// has no TTL checkpoint for it, this is `ttl`, its full TTL in nanoseconds.
 fn remaining_at_election(life: &LeaseLife, ready: SimTime, ttl: SimTime, truth: &GroundTruth) -> SimTime {
     let noted = truth.lease_times.iter().rev().find(|(at, id, _)| *id == life.id && *at <= ready);
     noted
@@ -70,7 +70,7 @@ pub(super) fn is_revoked(history: &History, lease: LeaseId, by: SimTime) -> bool
     })
 }
 
-/// The shortest true time for which a lease lives after a renewal.
+/// The shortest time in nanoseconds that a lease of `ttl` seconds must live after a renewal, allowing for clock drift.
 pub(super) fn shortest_life(ttl: i64, truth: &GroundTruth) -> SimTime {
     nanos(ttl) - clock_error_allowance(nanos(ttl), truth)
 }

@@ -19,7 +19,8 @@ const LATE_MAX: SimTime = 7 * SECOND / 2;
 /// another member.
 pub const DEPARTURE_MAX: SimTime = 5 * SECOND;
 
-/// Checks the time after the last fault.
+/// Runs the liveness checks (C12): the cluster responds after the last fault, no client is starved, removed members
+/// stop, and a leader with a hung disk steps down.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let departures = truth.departures.iter().filter_map(|departure| late_departure(departure, truth));
     let late_leads = truth.late_leads.iter().filter_map(|late| late_leadership_transfer(late, truth));
@@ -30,7 +31,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     calls.chain(departures).chain(late_leads).collect()
 }
 
-/// Reports a cluster whose healthy members, after it had settled, responded to none of at least `CALLS_MIN` calls.
+/// Reports a violation if, after the recovery time, the healthy members got at least `CALLS_MIN` calls and responded to
+/// none.
 fn stuck_cluster(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_checked =
         |invoked: SimTime| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
@@ -48,7 +50,8 @@ fn stuck_cluster(history: &History, truth: &GroundTruth) -> Option<Violation> {
     })
 }
 
-/// Reports a call to a healthy member that did not respond in time, while other members are faulty.
+/// Reports a call that a healthy member did not respond to within `RESPONSE_MAX`, in a run in which a minority stays
+/// faulty.
 fn late_response(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let is_late = |call: &&RecordedCall| {
         let waited = call.returned.min(truth.ended).saturating_sub(call.invoked);
@@ -66,7 +69,7 @@ fn late_response(history: &History, truth: &GroundTruth) -> Option<Violation> {
     Some(Violation::new("C12", text))
 }
 
-/// In a run with greedy clients, reports a call of client 0, the modest one, that has waited longer than
+/// In a run in which all other clients flood the member with writes, reports a call of client 0 that waited longer than
 /// `modest_wait_max`.
 fn starved_client(history: &History, truth: &GroundTruth) -> Option<Violation> {
     let most = truth.modest_wait_max?;

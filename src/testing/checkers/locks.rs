@@ -89,8 +89,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
 }
 
-/// The lifetimes of all lock keys, in the order of their creation. Adds the puts that no call has requested to
-/// `wrong`.
+/// The lifetimes of all lock keys, in the order of their creation. For each put that no call has requested, adds a
+/// message to `wrong`.
 fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<LockTenure<'a>> {
     let mut tenures: Vec<LockTenure<'_>> = Vec::new();
     for (revision, published) in (2..).zip(&truth.revisions) {
@@ -139,8 +139,8 @@ fn check_lock_grant(
     Some(format!("{call:?} was told yes while {:?} held the lock", holder.key))
 }
 
-/// Reports a key that was deleted without a release or the end of its lease. This applies to keys that a client
-/// holds, and to those that several calls have used and that are first in line.
+/// Reports a lock key that was deleted although nobody released it and its lease did not end. Only keys that a client
+/// held are checked, and keys that were first in line after being put more than once.
 fn check_deletion(
     tenure: &LockTenure<'_>,
     all: &[LockTenure<'_>],
@@ -170,7 +170,7 @@ fn check_deletion(
         .then(|| format!("revision {revision} deletes {:?}, {which}, for no reason", tenure.key))
 }
 
-/// Reports a holder that got a revision no higher than one that an earlier holder of the lock got.
+/// Reports a lock holder whose response had a revision no higher than an earlier holder's.
 fn check_revisions(tenure: &LockTenure<'_>, all: &[LockTenure<'_>]) -> Option<String> {
     let least = tenure.reported.iter().min()?;
     let before =

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use crate::history::{CommittedEntry, RaftStatus, SentRaftState, Violation, WrittenCheckpoint};
 
-/// Checks the Raft statuses of all members, in the order in which they were observed.
+/// Checks that members agree on committed entries, that each term has one leader, and that a leader's newly committed
+/// entries end in its own term. `statuses` must be in the order of observation.
 pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut log: BTreeMap<u64, &CommittedEntry> = BTreeMap::new();
@@ -38,7 +39,7 @@ pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
     violations
 }
 
-/// Checks the Raft state in the messages that members have sent to each other.
+/// Checks that no member has sent a term or an index that was not on its disk yet, or voted twice in a term.
 pub fn check_sent_states(sent_states: &[SentRaftState]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut votes: BTreeMap<(u64, u64), u64> = BTreeMap::new();
@@ -58,7 +59,7 @@ pub fn check_sent_states(sent_states: &[SentRaftState]) -> Vec<Violation> {
     violations
 }
 
-/// Checks the checkpoints that members have written.
+/// Reports each checkpoint that includes entries that its member's WAL did not have yet.
 pub fn check_checkpoints(checkpoints: &[WrittenCheckpoint]) -> Vec<Violation> {
     let early = checkpoints.iter().filter(|checkpoint| checkpoint.applied > checkpoint.logged);
     early.map(|checkpoint| Violation::new("C9", format!("{checkpoint:?} is ahead of the log"))).collect()

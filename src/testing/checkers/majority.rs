@@ -15,7 +15,8 @@ const RECOVERY_MAX: SimTime = 10 * SECOND;
 /// A keepalive is in time if it was sent this long before the end of its lease.
 const RENEWAL_MAX: SimTime = SECOND;
 
-/// Checks the periods in which a majority was healthy.
+/// Checks that a healthy majority served puts and kept renewed leases alive, and that no member dropped messages from a
+/// full stream.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let broken = truth.majorities.iter().flat_map(|majority| {
         [unserved_put(history, truth, majority), wrongly_expired_lease(history, truth, majority)]

@@ -10,7 +10,8 @@ use crate::history::{
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 use etchd_stdx::types::Revision;
 
-/// Checks the calls that the restricted client made while its role was in effect.
+/// Checks that the restricted client's calls were allowed or denied according to its role while that was in effect, and
+/// that its watches leaked no event.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(guest @ RestrictedClient { since: Some(since), .. }) = &truth.guest else { return Vec::new() };
     let calls = history.calls.iter().filter(|call| call.client == guest.client && call.invoked > *since);
@@ -28,7 +29,8 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     wrong.chain(leaked_event(history, guest)).map(|text| Violation::new("C11", text)).collect()
 }
 
-/// Reports an event that the client got although it has had no permission for it since the write.
+/// Reports a watch event that the restricted client received although it had no read permission at any time between the
+/// write and the delivery.
 fn leaked_event(history: &History, guest: &RestrictedClient) -> Option<String> {
     guest.watches.iter().map(|watch| &history.watches[*watch]).find_map(|watch| {
         watch.responses.iter().find_map(|response| {
@@ -53,7 +55,7 @@ impl AccessPeriod {
 }
 
 impl RestrictedClient {
-    /// The periods in which a revision may have been written, and all later ones.
+    /// The client's permission periods, from the first one in which `revision` may have been written.
     pub fn periods_since(&self, revision: Revision) -> impl Iterator<Item = &AccessPeriod> {
         let later = self.periods.partition_point(|period| period.revision < revision);
         self.periods[later.saturating_sub(1)..].iter()
@@ -108,8 +110,8 @@ fn allows_txn(grants: &[Permission], txn: &TxnRequest) -> bool {
         })
 }
 
-/// True if each key of an interval is covered by a permission of this kind. The search goes from the first
-/// key towards the end, one permission at a time.
+/// True if `grants` give the permission type `needed` for every key in the range. Several grants may each cover a part
+/// of it.
 fn covers(grants: &[Permission], needed: i32, key: &[u8], range_end: &[u8]) -> bool {
     let (mut covered_to, end) = interval(key, range_end);
     let fitting = grants.iter().filter(|grant| [needed, Permission::READWRITE].contains(&grant.perm_type));
@@ -127,7 +129,8 @@ fn covers(grants: &[Permission], needed: i32, key: &[u8], range_end: &[u8]) -> b
     true
 }
 
-/// The first key of an interval, and the first key after it; `None` if the interval has no end.
+/// Converts etcd's `key` and `range_end` to an inclusive start and an exclusive end. The end is `None` if the range is
+/// unbounded.
 fn interval(key: &[u8], range_end: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
     let end = match range_end {
         b"" => Some([key, b"\0"].concat()),

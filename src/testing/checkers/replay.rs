@@ -62,7 +62,8 @@ fn is_serializable_or_historical(request: &RecordedRequest) -> bool {
     as_range(request).is_some_and(|range| range.serializable || range.revision > 0)
 }
 
-/// Replays the log and checks all linearizable calls.
+/// Replays all published revisions in the model, finds the call that wrote each, and checks linearizability (C1).
+/// Returns the model with those writers, and the violations.
 pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violation>) {
     let mut violations = Vec::new();
     let mut response: BTreeMap<Revision, Vec<usize>> = BTreeMap::new();
@@ -137,6 +138,7 @@ fn response_matches(call: &RecordedCall, right: &ResponseBody) -> bool {
     }
 }
 
+/// The violation for a revision that no call and no lease expiry can have written.
 fn unexplained(revision: Revision, published: &PublishedRevision) -> Violation {
     Violation::new(
         "C8",
@@ -149,8 +151,8 @@ fn produces_changes(call: &RecordedCall, model: &KvModel, published: &PublishedR
     call.request.is_mutation() && model.evaluate(&call.request, model.revision()).1 == published.changes
 }
 
-/// Finds the call that reported this revision and wrote it, or the lease whose expiry wrote it. `response` lists
-/// the calls by the revision in their response.
+/// Finds what wrote `published`, the model's next revision: a call whose response has that revision, or a lease expiry.
+/// `response` maps each revision to the calls whose response has it.
 fn find_writer(
     history: &History,
     truth: &GroundTruth,
@@ -203,10 +205,12 @@ fn writers_with_unknown_outcome(
     (0..history.calls.len()).filter(unheard).collect()
 }
 
-/// Assigns a different call to each revision, as far as possible. A delete with an unknown result may explain
-/// several revisions, but it happened at most once. This is a maximum matching, found with augmenting paths.
+/// Assigns a different call to each revision in `unheard`, which lists the calls with an unknown outcome that could
+/// have written it. `None` where no call is left. One delete may explain several revisions, but happened at most once,
+/// so this is a maximum bipartite matching.
 fn match_calls_to_revisions(unheard: &[(Revision, Vec<usize>)]) -> Vec<Option<usize>> {
-    /// Looks for an augmenting path that gives revision number `at` a call. `taken` maps calls to their revisions.
+    /// Looks for an augmenting path that gives `unheard[at]` a call, and returns whether there is one. `taken` maps
+    /// each assigned call to its index in `unheard`.
     fn find(
         at: usize,
         unheard: &[(Revision, Vec<usize>)],
@@ -245,9 +249,9 @@ fn rejected_writer(history: &History, model: &KvModel, published: &PublishedRevi
     Some(Violation::new("C1", text))
 }
 
-/// Chooses between several calls that each explain a revision, such as a delete, and the revoke of the lease that
-/// the key was attached to. The right one is the call after which all others are no-ops that match their
-/// responses.
+/// Picks the call that wrote `published` among `candidates` that would each produce it, such as a delete and a revoke
+/// of the key's lease. Prefers one after which all other calls in `response`, those that reported this revision, are
+/// no-ops with matching responses. `None` without candidates.
 fn best_writer(
     history: &History,
     model: &KvModel,
@@ -282,8 +286,8 @@ fn ended_lease(truth: &GroundTruth, model: &KvModel, published: &PublishedRevisi
     (lease != 0 && gone && all).then_some(lease)
 }
 
-/// Checks the responses of the calls that reported the model's revision. Those that did not write it must not have
-/// changed anything.
+/// Compares the responses that carry the model's current revision with the model's own. Only the revision's `writer`
+/// may have changed anything. `response` maps each revision to the calls whose response has it.
 fn check_responses_at_revision(
     history: &History,
     response: &BTreeMap<Revision, Vec<usize>>,
@@ -389,6 +393,7 @@ fn named_leases(request: &RecordedRequest) -> Vec<LeaseId> {
 
 /// The revisions that the reads of a request name, or the revision of a compaction.
 fn named_revisions(request: &RecordedRequest) -> Vec<Revision> {
+    /// The explicit revisions of the reads in both branches of `txn`, including nested transactions.
     fn of_txn(txn: &TxnRequest) -> Vec<Revision> {
         let ops = txn.success.iter().chain(&txn.failure);
         let of_op = |op: &RequestOp| match op {

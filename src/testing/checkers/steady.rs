@@ -20,7 +20,7 @@ const CALLS_MIN: usize = 5;
 /// Calls are served steadily if at least this percentage of them get a response.
 const STEADY_PERCENT: usize = 90;
 
-/// Checks a steady run. Other runs pass.
+/// Runs C24 to C26 on a run whose only faults are run-wide conditions, such as latency. Other runs pass.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(steady) = &truth.steady else { return Vec::new() };
     let lines = LockQueues::new(history, truth);
@@ -40,6 +40,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 struct ResponseRatio(usize, usize);
 
 impl ResponseRatio {
+    /// Counts one call.
     fn add(&mut self, has_response: bool) {
         *self = ResponseRatio(self.0 + usize::from(has_response), self.1 + 1);
     }
@@ -50,7 +51,8 @@ impl ResponseRatio {
     }
 }
 
-/// Reports a member that serves its puts steadily, but not its linearizable reads or its keepalives.
+/// Reports a member process that responds to at least `STEADY_PERCENT` of its puts, but not of its linearizable reads
+/// or its keepalives.
 fn unserved_calls(history: &History, steady: &SteadyPeriod) -> Option<String> {
     // The puts, the linearizable reads and the keepalives of each life of a member.
     let mut lives: BTreeMap<usize, [ResponseRatio; 3]> = BTreeMap::new();
@@ -93,8 +95,8 @@ fn unreported_holder(
     })
 }
 
-/// Reports a key that is still in line `PROMPT` after its last call has ended. A key that is the first in line may
-/// stay, because a successful response may have been in flight.
+/// Reports a lock key that still waits in its queue `PROMPT` after its last call has ended. The first key in the queue
+/// may stay, because a successful response may have been in flight.
 fn abandoned_key(
     history: &History,
     truth: &GroundTruth,

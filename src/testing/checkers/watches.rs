@@ -59,7 +59,7 @@ impl WatchChecker<'_> {
         contains(&request.key, &request.range_end, &change.kv.key) && !filtered
     }
 
-    /// All changes that the watch has to report, up to a revision.
+    /// The published changes that the watch has to report, from its start revision to `up_to` inclusive.
     fn wanted(&self, up_to: Revision) -> impl Iterator<Item = &StoredChange> {
         let start = self.start().unwrap_or(Revision::MAX).max(2);
         let first = usize::try_from(start - 2).unwrap_or(usize::MAX).min(self.truth.revisions.len());
@@ -167,7 +167,7 @@ impl WatchChecker<'_> {
         ControlFlow::Continue(())
     }
 
-    /// The revisions at which clients had requested a compaction by then.
+    /// The revisions of all Compact requests sent before the time `by`.
     fn compactions(&self, by: SimTime) -> impl Iterator<Item = Revision> {
         self.history.calls.iter().filter_map(move |call| match &call.request {
             RecordedRequest::Compact(compact) if call.invoked < by => Some(compact.revision),
@@ -242,8 +242,8 @@ impl WatchChecker<'_> {
         }
     }
 
-    /// Checker C31: a client that resumes skips no event, and one that ignores `canceled` loses its stream
-    /// with its last watch.
+    /// Checker C31: a client that resumes a watch skips no event. Also, after a response that etcd would not have sent,
+    /// the stream must end, so that clients that ignore `canceled` notice.
     fn check_continuity(&self, violations: &mut Vec<Violation>) {
         if self.watch.awaits_end && self.watch.closed.is_none() {
             violations.push(self.watch_violation(
@@ -269,8 +269,8 @@ impl WatchChecker<'_> {
         }
     }
 
-    /// Checker C5: a progress notification means that all events up to its revision have arrived. So
-    /// does the header of a response with events, for a watch that wants such notifications.
+    /// Checker C5: when a progress notification arrives, all events up to its revision have arrived. For a watch with
+    /// `progress_notify`, the same holds for the header revision of a response with events.
     fn check_progress_notifications(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else { return };
         let mut mark = 0;

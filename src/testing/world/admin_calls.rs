@@ -52,7 +52,7 @@ impl AdminCall {
         "restarts after downgrades",
     ];
 
-    /// The entry of `EVENTS` for this kind of call.
+    /// The name of the statistics counter for restarts after this kind of call.
     pub(super) fn event(self) -> &'static str {
         AdminCall::EVENTS[match self {
             AdminCall::Add { .. } => 0,
@@ -66,8 +66,8 @@ impl AdminCall {
         }]
     }
 
-    /// The call that has to follow this one, so that the cluster accepts writes and new members again. `None` if
-    /// this call blocks neither.
+    /// The call that reverses an alarm or a downgrade, so that the cluster accepts writes and new members again. `None`
+    /// for any other call.
     pub(super) fn undo(self) -> Option<AdminCall> {
         match self {
             AdminCall::Alarm { is_on: true } => Some(AdminCall::Alarm { is_on: false }),
@@ -76,6 +76,7 @@ impl AdminCall {
         }
     }
 
+    /// True if `view`, a member's applied state, shows this call's effect.
     pub(super) fn is_in_effect(self, view: &View) -> bool {
         let member = |id: u64| view.members.iter().find(|member| member.id == id);
         match self {
@@ -99,8 +100,8 @@ fn user_name(number: u64) -> String {
 }
 
 impl World {
-    /// Draws the next step in growing or shrinking the cluster. A learner is promoted or removed first. `None` if
-    /// the cluster should grow and has no spare machine.
+    /// Randomly picks the next call that grows the cluster if `grows`, and otherwise shrinks it. An existing learner is
+    /// promoted or removed first. `None` if the cluster should grow and has no spare machine.
     pub(super) fn draw_resize(&mut self, grows: bool) -> Option<AdminCall> {
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
         match learner {
@@ -116,7 +117,7 @@ impl World {
         }
     }
 
-    /// Draws a call that leaves the size of the cluster as it is.
+    /// Randomly picks a call that does not change the size of the cluster.
     pub(super) fn draw_admin_call(&mut self) -> AdminCall {
         match self.later.below(5) {
             0 => {
@@ -130,7 +131,7 @@ impl World {
         }
     }
 
-    /// Queues a call on the connection of a client, and returns its stream.
+    /// Queues a call on a client's connection, and returns its HTTP/2 stream ID.
     pub(super) fn send_admin_call(&mut self, client: usize, call: AdminCall) -> u32 {
         // Both kinds of request number their actions like this.
         let action = |is_on| if is_on { 1 } else { 2 };

@@ -84,6 +84,7 @@ const DIAL_DELAY_MAX: SimTime = SECOND;
 const RETRIES_MAX: usize = 16;
 
 impl SimClient {
+    /// Creates a disconnected client. `seed` and the injected `bug` also determine how it handles watches.
     pub(super) fn new(id: usize, seed: u64, bug: Option<InjectedBug>) -> SimClient {
         SimClient {
             id,
@@ -121,6 +122,7 @@ impl SimClient {
         }
     }
 
+    /// The HTTP/2 state of the client's connection. Panics if it is not connected.
     pub(super) fn wire(&mut self) -> &mut WireState {
         self.wire.as_mut().expect("the client is connected")
     }
@@ -139,6 +141,7 @@ fn rpc_path(request: &RecordedRequest) -> &'static str {
 }
 
 fn encode_request(request: &RecordedRequest) -> Vec<u8> {
+    /// Encodes a protobuf message.
     fn bytes(message: &impl Encode) -> Vec<u8> {
         encode(message)
     }
@@ -181,7 +184,8 @@ fn outcome_of_status(code: u32, text: &str) -> CallOutcome {
 }
 
 impl World {
-    /// Lets a client connect if it has no connection, or do one thing if it is ready. Schedules its next action.
+    /// Runs one step of client `id`: it connects if disconnected, or performs one random action if ready. Schedules its
+    /// next step.
     pub(super) fn step_client(&mut self, id: usize) {
         let every = self.plan.call_every;
         let client = &mut self.clients[id];
@@ -206,7 +210,7 @@ impl World {
         self.flush(id);
     }
 
-    /// Sends the bytes that the client's protocol has queued.
+    /// Sends the HTTP/2 bytes that client `id` has queued to the simulated network.
     pub(super) fn flush(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let (Some(link), Some(wire)) = (client.link, client.wire.as_mut()) else { return };
@@ -219,12 +223,12 @@ impl World {
         self.clients[id].ready
     }
 
-    /// The number of calls in flight.
+    /// The number of client `id`'s recorded unary calls in flight.
     pub(super) fn calls_waiting(&self, id: usize) -> usize {
         self.clients[id].calls.len()
     }
 
-    /// Sends a request that is recorded for the checkers, and returns its stream.
+    /// Sends a request from client `id`, records it in the history for the checkers, and returns its HTTP/2 stream ID.
     pub(super) fn call(&mut self, id: usize, request: RecordedRequest) -> u32 {
         let (now, timeout) = (self.now, self.call_timeout());
         let client = &mut self.clients[id];
@@ -246,7 +250,7 @@ impl World {
         stream
     }
 
-    /// Requests all keys many times at once, and stops reading for a while.
+    /// Makes client `id` request all keys many times at once, and then stop reading responses for a while.
     pub(super) fn flood(&mut self, id: usize) {
         self.counts.floods += 1;
         for _ in 0..self.plan.flood {
@@ -264,7 +268,7 @@ impl World {
         self.send_request(id, "/etcdserverpb.Maintenance/Defragment", &[]);
     }
 
-    /// Sends a request whose response is ignored, and returns its stream.
+    /// Queues an unrecorded request on client `id`'s connection, and returns its HTTP/2 stream ID.
     pub(super) fn send_request(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
         let wire = self.clients[id].wire();
         let stream = wire.open(path);
@@ -272,7 +276,7 @@ impl World {
         stream
     }
 
-    /// Sends a request whose response is ignored through any connected client. If there is none, nothing happens.
+    /// Sends an unrecorded request through a random connected client. Does nothing if none is connected.
     pub(super) fn send_via_any_client(&mut self, path: &'static str, message: &[u8]) {
         let connected: Vec<usize> =
             self.clients.iter().filter(|client| client.ready).map(|client| client.id).collect();
@@ -283,8 +287,8 @@ impl World {
         }
     }
 
-    /// Cancels the call on a stream, if it is still open. If it was a recorded unary call and the connection has
-    /// been silent for too long, the client abandons the connection too.
+    /// Cancels the call on `stream`, if it is still open on the connection `link`. For a call recorded in the history,
+    /// the client also abandons the connection if that has been silent for too long.
     pub(super) fn call_timed_out(&mut self, id: usize, link: usize, stream: u32) {
         let client = &mut self.clients[id];
         if client.link != Some(link) {
@@ -320,7 +324,8 @@ impl World {
         self.hang_up(link, abort);
     }
 
-    /// Handles a call without a known result: a read may be retried, a write may not.
+    /// Handles the history's call number `call`, whose outcome is unknown: a read is usually queued for a retry, a
+    /// write never.
     fn retry_if_safe(&mut self, id: usize, call: usize) {
         let request = &self.history.calls[call].request;
         let client = &mut self.clients[id];
@@ -407,8 +412,8 @@ impl World {
         }
     }
 
-    /// Sends a progress request on each watch stream that can get a response, and marks its watches for checker
-    /// C5.
+    /// At the end of a run, sends a progress request on each watch stream that can get a response, and marks its
+    /// watches so that the watch checker (C5) expects one.
     pub(super) fn request_progress_at_end(&mut self) {
         let revision = self.truth.revision();
         for id in 0..self.clients.len() {
@@ -449,7 +454,7 @@ impl World {
         });
     }
 
-    /// Takes a watch that the last connection had and that is to be opened again.
+    /// Takes the create request of a closed watch that client `id` is to reopen, if any.
     pub(super) fn take_watch_to_resume(&mut self, id: usize) -> Option<WatchCreateRequest> {
         let request = self.clients[id].resume.pop()?;
         self.counts.resumed += 1;
@@ -603,8 +608,8 @@ impl World {
         }
     }
 
-    /// Records a message of the watch stream in the history of its watch, and notes what the checkers need about
-    /// cancellations. A `OneShot` client replaces its watch after complete events.
+    /// Records a message of the watch stream in its watch's history, with what the checkers need to know about
+    /// cancellations. A `OneShot` client cancels and reopens its watch after each unfragmented batch of events.
     fn handle_watch_response(&mut self, id: usize, message: &[u8]) {
         let now = self.now;
         let response = responses::decode_watch(message);
@@ -703,8 +708,8 @@ impl World {
         }
     }
 
-    /// Closes all watches of the lost watch stream. Most of them will be opened again at the revision that
-    /// they had reached.
+    /// Marks all watches of client `id` as closed, after its watch stream has ended. Most are queued to reopen at the
+    /// revision that they had reached.
     fn watches_closed(&mut self, id: usize) {
         let now = self.now;
         let client = &mut self.clients[id];
@@ -770,7 +775,7 @@ impl World {
         self.phase < RunPhase::Rest && self.mistakes.allows_traffic()
     }
 
-    /// Stops reading the whole connection for a while.
+    /// Makes client `id` stop reading from its connection for a random time of up to 500 ms.
     pub(super) fn pause_reading(&mut self, id: usize) {
         let Some(link) = self.clients[id].link else { return };
         let time = self.delay(MILLI, 500 * MILLI);

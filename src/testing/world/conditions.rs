@@ -67,8 +67,9 @@ pub(super) enum CycleStart {
 }
 
 impl RunConditions {
-    /// Draws distant machines if `election` is over a second, and otherwise perhaps an uplink. Disk stalls and
-    /// slow applies are independent of these, and only a cluster with neither may get a barrier.
+    /// Picks random conditions. With an `election` timeout over a second, some machines are distant; otherwise one may
+    /// have a slow uplink. Disk stalls and slow applies are independent of that. A firewall or proxy is possible only
+    /// without distant machines and a slow uplink.
     fn draw(prng: &mut Prng, machines: usize, election: SimTime) -> RunConditions {
         // The first machine is the only voter of a small cluster.
         let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;
@@ -116,13 +117,14 @@ impl RunConditions {
         queue + if is_far { self.round_trip / 2 } else { 0 }
     }
 
-    /// The bandwidth of a connection from this machine, in bytes per second.
+    /// The bandwidth of a connection from machine `from`, in bytes per second. `u64::MAX` unless it has the slow
+    /// uplink.
     pub(super) fn bandwidth(&self, from: usize) -> u64 {
         self.uplink.filter(|uplink| uplink.machine == from).map_or(u64::MAX, |uplink| uplink.bandwidth)
     }
 
-    /// How much longer a call may take because of these conditions. A lock needs four round trips at a
-    /// follower.
+    /// How much longer a call may take because of these conditions. It allows for four round trips, which a Lock call
+    /// needs at a follower.
     fn delay(&self) -> SimTime {
         let round_trip = self.round_trip + self.uplink.map_or(0, |uplink| uplink.queue);
         let cycles = [self.stalls, self.slow_applies.map(|(_, cycle)| cycle)];
@@ -131,9 +133,9 @@ impl RunConditions {
 }
 
 impl RunPlan {
-    /// Draws run-wide conditions for some runs, with a separate PRNG. Two in three of these runs are steady.
-    /// Unless the membership `changes`, it also draws the cluster size anew. It adapts the rest of the plan to the
-    /// conditions.
+    /// Gives some runs conditions that last throughout, and adapts the rest of the plan to them. `changes` is true if
+    /// members join and leave. Otherwise this also picks a new cluster size, and two in three such runs get no other
+    /// faults.
     pub(super) fn draw_conditions(
         &mut self,
         prng: &mut Prng,
@@ -200,7 +202,8 @@ impl RunPlan {
         self.scale_times_to_election_timeout();
     }
 
-    /// Removes all other faults, and all limits that would make a client queue behind its own requests.
+    /// Removes all faults but the run-wide conditions, and all limits that would make a client queue behind its own
+    /// requests.
     fn make_steady(&mut self, prng: &mut Prng) {
         self.fault_every = 0;
         self.repeat_every = 0;
@@ -235,7 +238,7 @@ impl RunPlan {
         self.rest_time = (45 * self.election).max(if reads_slowly { self.rest_time } else { 0 });
     }
 
-    /// How much longer anything may take than in a low-latency cluster with the default timeouts.
+    /// The extra time that checkers allow in this run, compared with a low-latency cluster with the default timeouts.
     pub(super) fn slack(&self) -> SimTime {
         self.election - SECOND + self.conditions.delay()
     }
@@ -247,7 +250,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// Schedules the first cycles, and records for the checkers what they may expect.
+    /// Schedules the first disk stall, slow apply and proxy restart, as planned. Records the checkers' extra time
+    /// allowance, and the fault-free period if the run has one.
     pub(super) fn begin_conditions(&mut self) {
         let RunConditions { round_trip, uplink, stalls, slow_applies, barrier, .. } = self.plan.conditions;
         self.counts.far_clusters += u64::from(round_trip > 0);
@@ -266,7 +270,7 @@ impl World {
         });
     }
 
-    /// Begins a cycle, and schedules the next one.
+    /// Starts one occurrence of a periodic disk stall, slow apply or proxy restart, and schedules the next.
     pub(super) fn begin_cycle(&mut self, recurrence: CycleStart) {
         let (now, machines) = (self.now, self.machines.len());
         match (recurrence, self.plan.conditions) {

@@ -45,7 +45,8 @@ pub(super) fn contest_name(contender: usize) -> String {
 }
 
 impl World {
-    /// Picks a random contender, and lets it acquire, release or cancel through client `id`.
+    /// Picks a random contender, a program that competes for the lock or in the election, and lets it acquire, release
+    /// or cancel through client `id`.
     pub(super) fn step_contender(&mut self, id: usize) {
         let client = &mut self.clients[id];
         let number = client.prng.below(CONTENDERS as u64) as usize;
@@ -75,7 +76,8 @@ impl World {
         }
     }
 
-    /// Cancels a contender's calls, and idles it long enough for the others to notice any key it left behind.
+    /// Cancels contender `number`'s calls, and pauses it long enough for the others to notice any key that it left
+    /// behind.
     fn idle_contender(&mut self, number: usize) {
         self.contenders[number].rests_until =
             self.now + self.plan.slack() + self.later.below(6 * self.plan.election);
@@ -117,13 +119,13 @@ impl World {
         }
     }
 
-    /// The key with which a contender competes, which depends on its lease.
+    /// The key with which contender `number` competes: the lock's or election's name, and its lease ID.
     fn key_of(&self, number: usize) -> bytes::Bytes {
         format!("{}/{:x}", contest_name(number), self.contenders[number].lease).into()
     }
 
-    /// Sends a call. Half of the Lock and Campaign calls have a deadline, which may expire while their log entry
-    /// is in flight.
+    /// Sends a Lock or Election call through client `id`, and records it in the history. Half of the Lock and Campaign
+    /// calls have a deadline, which may expire while their log entry is in flight.
     fn begin_lock_call(&mut self, id: usize, contender: usize, rpc: LockRpc, path: &str, request: &[u8]) {
         let (timeout, key) = (self.call_timeout(), self.key_of(contender));
         let client = &mut self.clients[id];
@@ -157,7 +159,8 @@ impl World {
         }
     }
 
-    /// Handles the response to a contender's call.
+    /// Records the response to a Lock or Election call. A successful Lock or Campaign makes its contender the holder,
+    /// unless it has changed its lease since.
     pub(super) fn lock_call_responded(&mut self, open: OpenCall, message: &[u8]) {
         let call = &mut self.history.lock_calls[open.number];
         call.reported = Some(responses::lock_revision(call.rpc, message));
@@ -169,8 +172,8 @@ impl World {
         }
     }
 
-    /// Handles the end of a stream, which may be that of a contender's call. After an error, the contender usually
-    /// drops its lease.
+    /// If `stream` carried a Lock or Election call, records its end with the gRPC status `code`. After an `Unknown`
+    /// status, which may mean that the lease has ended, the contender usually drops its lease.
     pub(super) fn lock_call_ended(&mut self, id: usize, stream: u32, code: u32) {
         let client = &mut self.clients[id];
         let Some(open) = client.lock_calls.remove(&stream) else { return };

@@ -35,7 +35,7 @@ struct SimCore {
 }
 
 impl SimCores {
-    /// Creates all cores.
+    /// Creates the event loops for a new process on machine `member`, one for each of `parts`.
     pub(super) fn new(
         world: &Rc<RefCell<World>>,
         member: usize,
@@ -52,7 +52,7 @@ impl SimCores {
         self.0[FIRST].work.as_mut().expect("the life ends with its first core")
     }
 
-    /// True if the member has published its attributes.
+    /// True once the member has finished starting, which includes publishing its name and client URLs to the cluster.
     pub(super) fn is_ready(&mut self) -> bool {
         self.node().status().is_ready()
     }
@@ -62,7 +62,7 @@ impl SimCores {
         &mut self.first_event_loop().sequencer().node
     }
 
-    /// Lets the node measure its memory, if that is due.
+    /// Makes the node check its memory usage, if a measurement is due. `measure` supplies the simulated usage.
     pub(super) fn watch_memory(&mut self, measure: impl FnOnce() -> MemoryUse) {
         let now = self.first_event_loop().io().now();
         self.node().watch_memory(now, |_| measure());
@@ -89,12 +89,12 @@ impl SimCores {
         loops.filter_map(EventLoop::shard).map(|shard| &mut shard.front)
     }
 
-    /// A reader of the newest view.
+    /// A reader of the member's newest published `View` of its applied state.
     pub(super) fn views(&mut self) -> &mut EpochReader<View> {
         self.first_event_loop().views()
     }
 
-    /// The cores that have work or a timeout, each with the time at which it may take its next turn.
+    /// The number of each core that has work or a timeout, with the earliest time at which its event loop may run next.
     pub(super) fn due(&self, machine: &SimMachine, now: SimTime) -> impl Iterator<Item = (usize, SimTime)> {
         self.0.iter().enumerate().filter(|(_, core)| core.work.is_some()).filter_map(move |(number, core)| {
             let has_work = core.busy || !machine.completions[number].is_empty();

@@ -121,7 +121,7 @@ pub(super) struct CorruptionState {
 }
 
 impl RunPlan {
-    /// Draws a run with corruption. The cluster has the other faults of the plan, too.
+    /// Turns the plan into one that corrupts members' data, in addition to its other faults.
     pub(super) fn draw_corruption(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         let diverges = bug.map_or(prng.chance(1, 12), |bug| bug == InjectedBug::M85);
         let is_any = bug.is_none() && prng.chance(1, 3);
@@ -156,6 +156,7 @@ impl RunPlan {
     }
 }
 
+/// Parses a WAL segment's number from its file name. `None` for any other file.
 fn segment_number(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(".log")?, 16).ok()
 }
@@ -183,7 +184,8 @@ impl World {
         *self.corruption.counts.entry(what).or_default() += 1;
     }
 
-    /// The first valid copy of the repair marker on a machine's disk.
+    /// Reads the repair marker, the file that records a repair in progress, from machine `number`'s disk. Uses the
+    /// first valid copy.
     pub(super) fn marker_of(&self, number: usize) -> Option<RepairMarker> {
         marker_names()
             .iter()
@@ -224,8 +226,9 @@ impl World {
         self.after(delay, WorldEvent::Corruption);
     }
 
-    /// Gives C36's verdict once the time for repairs is over. Members that are still `impaired` are a violation if
-    /// their repair was possible, and otherwise the run stops early. So does a run with wrong values.
+    /// Checks the end state for C36, once the time for repairs is over. Machines that are still `impaired` are a
+    /// violation if their repair was possible. Otherwise the run stops early, as does a run in which a member applied
+    /// wrong values.
     fn check_repairs(&mut self, impaired: &[usize]) {
         let has_alarm = self.machines.iter().any(|machine| machine.running && machine.integrity.has_alarm);
         if impaired.is_empty() {
@@ -285,14 +288,14 @@ impl World {
         manifest.is_some() || remains.identity.is_some() || self.marker_of(number).is_some()
     }
 
-    /// The vote floor in a member's repair marker. `None` without a marker or a known floor, and while the member
-    /// has corruption that no start has handled yet.
+    /// The minimum term and log position that a member under repair requires for its vote, from its repair marker.
+    /// `None` without a marker or a known minimum, and while the member has corruption that no start has handled yet.
     fn vote_floor_of(&self, number: usize) -> Option<VoteFloor> {
         self.marker_of(number).filter(|_| self.machines[number].integrity.latent == 0)?.floor
     }
 
-    /// True if some intact member's log is recent enough to win a majority, given the vote floors of the `impaired`
-    /// members.
+    /// True if some intact member's log is recent enough to win a majority. The `impaired` members vote only for a log
+    /// that is at least as recent as the one that they lost.
     fn can_elect(&self, impaired: &[usize]) -> bool {
         let last = |number: usize| self.machines[number].integrity.promised.1;
         let demands = |voter: usize| match impaired.contains(&voter) {
@@ -348,8 +351,9 @@ impl World {
         }
     }
 
-    /// Flips, zeroes or misplaces a block of a file, or truncates or deletes it. In the WAL, only what a later
-    /// write has proven durable is affected. Returns the event to count, or `None` if nothing was corrupted.
+    /// Corrupts a random file on machine `number`: flips a bit, zeroes or misplaces a block, or truncates or deletes
+    /// the file. In the WAL, it hits only data before the last write. Returns the name of the counter to increment, or
+    /// `None` if nothing was corrupted.
     fn corrupt_file(&mut self, number: usize) -> Option<&'static str> {
         let (machine, prng) = (&mut self.machines[number], &mut self.later);
         // A file's kind is its index in `FILES`.
@@ -394,8 +398,8 @@ impl World {
         Some(FILES[kind])
     }
 
-    /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the event to count, or
-    /// `None` if nothing was corrupted.
+    /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the name of the counter to
+    /// increment, or `None` if nothing was corrupted.
     fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
         let erases = self.later.chance(1, 3) || self.injected_bug == Some(InjectedBug::M87);
         if erases && self.erase_end(number).is_some() {
@@ -439,9 +443,9 @@ impl World {
         }
     }
 
-    /// Erases the end of the WAL, so that only the end mark reveals the loss. Zeroes a segment from the last write
-    /// that the mark covers or from its start, or deletes it, and deletes all later ones. `None` if nothing was
-    /// changed.
+    /// Erases the end of the WAL, so that only the separate end mark file reveals the loss. Zeroes the segment that the
+    /// mark points into, from the marked write or from its start, and may delete it. Deletes all later segments. `None`
+    /// if nothing was changed.
     fn erase_end(&mut self, number: usize) -> Option<()> {
         let machine = &mut self.machines[number];
         let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
@@ -465,8 +469,8 @@ impl World {
         Some(())
     }
 
-    /// Removes a member's votes from the records for checker C9. `is_forgotten` selects them; its argument is true
-    /// for a vote for the member itself.
+    /// Removes a member's votes from the records of the Raft safety checker (C9). `is_forgotten` selects the votes to
+    /// remove, and is passed whether the member voted for itself.
     fn forget_votes(&mut self, number: usize, is_forgotten: impl Fn(bool) -> bool) {
         let id = self.machines[number].member_config.as_ref().expect("it runs a member").id;
         for sent in self.truth.sent_states.iter_mut().filter(|sent| sent.member == id) {
@@ -498,8 +502,8 @@ impl World {
             .map_or(RepairDecision::Stop, RepairDecision::Repair)
     }
 
-    /// Records that a start has accepted the data. May inject a fault, because random faults would rarely hit the
-    /// short window of a repair.
+    /// Records that machine `number` has started with its data. If it `is_repairing`, may schedule a kill or a power
+    /// cut, because random faults would rarely hit the short window of a repair.
     pub(super) fn record_start(&mut self, number: usize, is_repairing: bool) {
         if std::mem::take(&mut self.machines[number].integrity.is_erased) && !is_repairing {
             self.violation("C36", format!("member {number} starts without the end of its WAL"));
@@ -517,8 +521,8 @@ impl World {
         (integrity.latent, integrity.is_fragile, integrity.listed) = (0, false, None);
     }
 
-    /// Checks that a member's vote floor and the messages of its last turn keep the promises of its discarded
-    /// data. Records its new promises.
+    /// Checks that a member that has discarded corrupt data still honors the terms and entries that it had
+    /// acknowledged, both in its minimum for votes and in the messages just `sent`. Records its new acknowledgements.
     pub(super) fn check_promises(&mut self, number: usize, raft: &Raft, sent: &[Message]) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         let integrity = &mut self.machines[number].integrity;
@@ -564,7 +568,8 @@ impl World {
         }
     }
 
-    /// Records what a running member would report to a corrupt peer, and what its scrubber has found.
+    /// Records the member list that a running member would report to a corrupt peer, and whether it has a CORRUPT
+    /// alarm. Reports a violation if it has rewritten a file although nothing was corrupted.
     pub(super) fn record_integrity(&mut self, number: usize, status: &SharedNodeState, has_alarm: bool) {
         let integrity = &mut self.machines[number].integrity;
         integrity.listed = status.repair().is_none().then(|| Arc::clone(status.members()));
@@ -586,18 +591,23 @@ impl World {
 }
 
 impl RepairStore for SimDataDirectory<'_> {
+    /// True if the error means that a file is missing or unreadable.
     fn is_unreadable(error: &DiskError) -> bool {
         matches!(error, DiskError::Io | DiskError::NotFound)
     }
 
+    /// Describes the corruption by the error's debug text. The corrupt file's name, the second value, is never known
+    /// here.
     fn describe(&self, error: &RecoverError<DiskError>) -> (String, Option<String>) {
         (format!("{error:?}"), None)
     }
 
+    /// True if the disk has the marker of an unfinished snapshot install.
     fn has_corrupt_install(&self) -> bool {
         self.world.borrow().machines[self.member].has_install_mark()
     }
 
+    /// Durably writes both copies of the repair marker. A scheduled crash may interrupt this.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         let content = marker.encode();
         marker_names()
@@ -605,6 +615,8 @@ impl RepairStore for SimDataDirectory<'_> {
             .try_for_each(|name| self.step(|machine| machine.replace_file(name, Some(&content))))
     }
 
+    /// Discards the member's data for a repair. It deletes all files but the repair marker, where the server would move
+    /// them.
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         self.world.borrow_mut().record_repair(self.member, marker);
         for directory in [RECEIVED, CONVERTED, OWN] {
@@ -629,8 +641,8 @@ impl RepairStore for SimDataDirectory<'_> {
 }
 
 impl World {
-    /// Checks that a member that is about to set its data aside was corrupted. Records the promises that it owes
-    /// from now on, and counts the kind of repair.
+    /// Checks that a member that is about to discard its data really was corrupted. Records the terms and entries that
+    /// it had acknowledged and must still honor, and counts the kind of repair.
     fn record_repair(&mut self, number: usize, marker: &RepairMarker) {
         assert_eq!(marker.stage, RepairStage::MovingData, "only then is there anything to move");
         let is_beside_another = self.impaired().iter().any(|other| *other != number);

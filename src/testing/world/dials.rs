@@ -24,7 +24,7 @@ pub(super) struct DialAttempts {
 }
 
 impl World {
-    /// A member opens a connection to another member.
+    /// Starts a connection attempt from `process` to the member at `url`. Its result is reported with `token`.
     pub(super) fn member_dials(&mut self, process: SimProcess, token: u64, url: &str) {
         let member = (0..self.machines.len()).find(|member| peer_url(*member) == url);
         let member = member.expect("members know only each other");
@@ -32,7 +32,7 @@ impl World {
         self.begin_dials(process);
     }
 
-    /// Starts the process's waiting attempts: all of them, or with M31 as many as it has free threads.
+    /// Starts the process's queued connection attempts. With the injected bug M31, at most `THREADS` are in flight.
     fn begin_dials(&mut self, process: SimProcess) {
         let has_threads = self.injected_bug == Some(InjectedBug::M31);
         while let Some(dials) = self.dials.get_mut(&process.life)
@@ -47,7 +47,8 @@ impl World {
         }
     }
 
-    /// A member cancels an attempt.
+    /// Fails the connection attempt with this `token`, if it is still in flight. The injected bug M31 ignores the
+    /// cancellation.
     pub(super) fn member_cancels_dial(&mut self, process: SimProcess, token: u64) {
         let mut in_flight = self.dials[&process.life].in_flight.iter();
         let link = in_flight.find(|(_, of)| **of == token).map(|(link, _)| *link);
@@ -58,7 +59,8 @@ impl World {
         }
     }
 
-    /// Ends the attempt of a link. Returns its token, unless it had ended before.
+    /// Removes the connection attempt on `link` from those in flight, and starts any queued ones. Returns its token, or
+    /// `None` if it had already ended.
     pub(super) fn take_dial(&mut self, process: SimProcess, link: usize) -> Option<u64> {
         let token = self.dials.get_mut(&process.life)?.in_flight.remove(&link)?;
         self.begin_dials(process);

@@ -19,7 +19,7 @@ const CALLS_MAX: u64 = 8;
 const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
 impl RunPlan {
-    /// Draws whether operators make calls, with a separate PRNG.
+    /// Decides at random whether the run includes administrative RPCs, such as Status and MoveLeader.
     pub(super) fn draw_operator_calls(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_errands =
             injected_bug.map_or(self.greed == 0 && prng.chance(1, 2), |bug| bug == InjectedBug::M47);
@@ -57,8 +57,8 @@ impl World {
         self.flush(id);
     }
 
-    /// Draws the path and the message of a call. `kind`, below 16, selects the RPC. A kind that the plan does not
-    /// allow becomes a Status call.
+    /// Builds the gRPC path and the encoded request of an operator's call, with random arguments. `kind`, below 16,
+    /// selects the RPC. A kind that the plan does not allow becomes a Status call.
     fn draw_operator_call(&mut self, kind: u64, client: usize) -> (&'static str, Vec<u8>) {
         let member = &self.members[self.later.below(self.members.len() as u64) as usize];
         let (id, peer_urls) = (member.id, member.peer_urls.clone());

@@ -55,11 +55,13 @@ impl MachineFlags {
         extra_ttl_seconds: [0; 2],
     };
 
-    /// The seconds added to the minimum lease TTL in this life of the process. Even and odd lives may differ.
+    /// The seconds added to the minimum lease TTL. It depends on whether `life`, the number of the process start, is
+    /// even or odd, so that a restart can change it.
     pub(super) fn extra_ttl_seconds(&self, life: usize) -> i64 {
         self.extra_ttl_seconds[life % 2]
     }
 
+    /// Picks random flags that are compatible with the plan.
     fn draw(prng: &mut Prng, plan: &RunPlan) -> MachineFlags {
         MachineFlags {
             election_ticks: [5, 10, 10, 20][prng.below(4) as usize],
@@ -80,7 +82,7 @@ impl MachineFlags {
 }
 
 impl RunPlan {
-    /// Draws the flags of each machine for half of the runs, with a separate PRNG.
+    /// In about half of the runs, gives each machine its own random command-line flags.
     pub(super) fn draw_flags(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_special =
             self.greed > 0 || matches!(self.operation, TestedFeature::Stops | TestedFeature::Disarms);

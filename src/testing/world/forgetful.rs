@@ -31,8 +31,8 @@ pub(super) enum LossyDisk {
 }
 
 impl World {
-    /// Advances a disk's data loss by one stage. First the disk starts to ignore syncs, or is copied. Later it
-    /// loses data, as soon as the other members no longer need it.
+    /// Advances a disk's data loss by one stage, and schedules the next. First the disk starts to ignore fsyncs, or an
+    /// old copy is saved. Later the disk loses data, once the other members no longer need that data.
     pub(super) fn step_lossy_disk(&mut self, member: usize) {
         let Some((_, forgets)) = self.plan.forgetful.filter(|_| self.phase == RunPhase::Faults) else {
             return;
@@ -77,8 +77,8 @@ impl World {
         self.begin_process_death(member, ProcessDeath::PowerCut);
     }
 
-    /// True if this member can lose its data safely: a quorum of the others has applied everything that it may have
-    /// acknowledged, and also an entry of the last term in which it may have voted.
+    /// True if a quorum of the other members has applied everything that this member may have acknowledged, and also an
+    /// entry of the last term in which it may have voted.
     pub(super) fn is_dispensable(&self, member: usize) -> bool {
         let (term, last) = self.machines[member].known;
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != member);
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// Repairs all disks that have not lost data yet. They will not lose any later.
+    /// Cancels the data loss of disks that ignore fsyncs or were copied, unless that loss has already been triggered.
     pub(super) fn heal_disks(&mut self) {
         for machine in &mut self.machines {
             if matches!(machine.memory, LossyDisk::Lies | LossyDisk::Copied(_)) {

@@ -46,6 +46,7 @@ impl WakeBackend for SimWake {
 }
 
 impl SimIo {
+    /// Creates the I/O for one core of the process that is starting on machine `member`.
     pub(super) fn new(world: &Rc<RefCell<World>>, member: usize, core: usize) -> SimIo {
         let (life, now) = {
             let world = world.borrow();
@@ -69,6 +70,7 @@ impl Io for SimIo {
         self.now
     }
 
+    /// Always zero, because simulated time does not pass while the event loop runs.
     fn since_wait(&self) -> Duration {
         Duration::ZERO
     }
@@ -81,12 +83,13 @@ impl Io for SimIo {
         RunQueueWaits::default()
     }
 
+    /// The machine's monotonic time, which the simulator also uses as Unix time.
     fn unix_time(&self) -> Duration {
         Duration::from_nanos(self.now.0)
     }
 
-    /// Lets the time of a turn pass, runs the events that are due, and takes the core's completions. Never waits,
-    /// because a core gets a turn only when it has something to do ([`super::cores`]).
+    /// Advances simulated time by the cost of one event loop iteration, runs the due events, and moves the core's
+    /// completions to `out`. Never blocks, because a core runs only when it has something to do ([`super::cores`]).
     fn wait(&mut self, _timeout: Option<Duration>, out: &mut Vec<Completion<SimSocket>>) {
         let mut world = self.world.borrow_mut();
         world.now += world.prng.below(TURN_COST);
@@ -116,6 +119,7 @@ impl Io for SimIo {
 impl SocketIo for SimIo {
     type Socket = SimSocket;
 
+    /// Starts connecting to the member at `url`. The result arrives as a completion with `token`.
     fn dial(&mut self, token: u64, url: &str) {
         self.if_alive(|world, process| world.member_dials(process, token, url));
     }
@@ -124,6 +128,7 @@ impl SocketIo for SimIo {
         self.if_alive(|world, process| world.member_cancels_dial(process, token));
     }
 
+    /// Makes this core the owner of an established socket, and returns the connection's ID.
     fn adopt(&mut self, socket: SimSocket) -> ConnId {
         // Connections of a life that is over have no owner.
         self.world.borrow_mut().adopt(socket, self.process.member, self.core)
@@ -147,6 +152,7 @@ impl SocketIo for SimIo {
         self.if_alive(|world, process| world.member_closes(process.member, conn.0));
     }
 
+    /// Makes the connection break if sent bytes do not arrive within `time`, like `TCP_USER_TIMEOUT`.
     fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
         self.if_alive(|world, process| {
             world.limit_unacknowledged(process.member, conn.0, time.as_nanos() as SimTime)
@@ -157,6 +163,7 @@ impl SocketIo for SimIo {
         Some((self.world.borrow().client_address(self.process.member, conn.0)?, 0).into())
     }
 
+    /// The number of connections that this core owns.
     fn connections(&self) -> usize {
         self.world.borrow().connections_of(self.process.member, self.core)
     }
@@ -167,27 +174,31 @@ impl SocketIo for SimIo {
 }
 
 impl WalIo for SimIo {
+    /// Allocates a buffer for a WAL write.
     fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer {
         AlignedBuffer::new(capacity)
     }
 
+    /// Starts writing `buffer` to a WAL segment. The result arrives as a completion with `token`.
     fn log_write(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         self.if_alive(|world, process| world.log_write(process, token, segment, offset, buffer));
     }
 
+    /// Makes the next WAL write complete without an fsync.
     fn log_skip_sync(&mut self) {
         self.if_alive(|world, process| world.machines[process.member].skip_sync = true);
     }
 }
 
 impl FileIo for SimIo {
+    /// Starts reading pages of a memory-mapped file into the page cache. The core is woken after a random delay.
     fn fetch(&mut self, fetch: Fetch) {
         let core = self.core;
         self.if_alive(|world, process| world.begin_fetch(process, core, fetch));
     }
 
-    /// Schedules the job after a random delay. A mapping is checked for C17 at once, and a job for a received
-    /// snapshot may schedule a crash.
+    /// Schedules the job after a random delay. A job that maps a file is first checked against the records in memory
+    /// (C17), and a job for a received snapshot may schedule a crash.
     fn file_job(&mut self, token: JobToken, job: FileJob) {
         self.if_alive(|world, process| {
             world.machines[process.member].file_jobs += 1;
@@ -205,7 +216,8 @@ impl FileIo for SimIo {
 }
 
 impl CredentialIo for SimIo {
-    /// Computes the result at once, with randomness from the seed. Only the completion is delayed.
+    /// Hashes or compares a password at once, with randomness from the seed, and delivers the result after a random
+    /// delay.
     fn credential_job(&mut self, token: u64, job: CredentialJob) {
         let core = self.core;
         self.if_alive(|world, process| {
@@ -272,7 +284,7 @@ impl World {
         self.after(taken + synced, WorldEvent::LogDone { process });
     }
 
-    /// Writes the bytes to the disk, without making them durable.
+    /// Writes the bytes of the WAL write in flight to the disk, without making them durable.
     pub(super) fn write_log_unsynced(&mut self, process: SimProcess) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {
@@ -330,8 +342,8 @@ impl World {
         }
     }
 
-    /// Carries out a file job. The bytes that it writes become durable a little later. The steps of an install are
-    /// only queued for `run_install_job`.
+    /// Carries out a file job that is due. The files that it writes are synced a little later. The steps of a snapshot
+    /// install are only queued for `run_install_job`.
     pub(super) fn file_job(&mut self, process: SimProcess, token: JobToken, job: FileJob) {
         let machine = &mut self.machines[process.member];
         if machine.life != process.life {

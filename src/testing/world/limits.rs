@@ -44,8 +44,8 @@ pub struct RunLimits {
 }
 
 impl RunLimits {
-    /// The memory limit of all members but the small one. It is higher if they are to overrun that member, because
-    /// the leader has to keep the log for it.
+    /// The memory limit of all members except `small_member`. It is four times as high if clients are to overload that
+    /// member, because the leader then has to keep the log for it.
     fn large_bytes(self) -> u64 {
         if self.overruns_small_member { 4 * self.bytes } else { self.bytes }
     }
@@ -96,6 +96,7 @@ enum FillStep {
     Done,
 }
 
+/// The key with this number among those that clients fill the memory with.
 fn key(number: u64) -> Bytes {
     format!("g{number:06}").into()
 }
@@ -106,7 +107,7 @@ fn delete(from: u64, to: u64) -> RecordedRequest {
 }
 
 impl RunPlan {
-    /// Makes this a run with small limits. It keeps the faults of processes, disks and links.
+    /// Turns the plan into one with small memory limits. It keeps the faults of processes, disks and links.
     pub(super) fn draw_limits(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         let growth = [GrowthKind::ShortKeys, GrowthKind::LongKeys, GrowthKind::History, GrowthKind::Values];
         let (bytes, growth) = ((256 + prng.below(256)) << 10, growth[prng.below(4) as usize]);
@@ -161,7 +162,7 @@ impl RunPlan {
 }
 
 impl World {
-    /// Gives the machines their limits.
+    /// Sets each machine's memory limit, and schedules the first change of a limit, if the plan has these.
     pub(super) fn begin_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {
@@ -173,8 +174,8 @@ impl World {
         }
     }
 
-    /// The memory usage that a member would measure with `held` in memory, or with no data for `None`. Returns
-    /// `None` in a run without limits.
+    /// The memory usage that a member would measure when its data takes the bytes in `held`, or when it has no data for
+    /// `None`. Returns `None` in a run without memory limits.
     pub(super) fn memory_use_under_limit(
         &self,
         member: usize,
@@ -185,7 +186,8 @@ impl World {
         Some(MemoryUse::within(limit, used, Some(limit)))
     }
 
-    /// Draws a new limit for a running member.
+    /// During the fault phase, picks a new memory limit for a random running member, which takes effect at its next
+    /// measurement. Schedules the next change.
     pub(super) fn change_limit(&mut self) {
         if self.phase != RunPhase::Faults {
             return;
@@ -199,8 +201,8 @@ impl World {
         }
     }
 
-    /// Applies a member's pending memory limit. Call it just before the member measures its memory, because it
-    /// can't respect a limit that it has not seen. The limit stays above the member's usage by a margin.
+    /// Applies a member's pending memory limit. Call it just before the member measures its memory, because it can't
+    /// respect a limit that it has not seen. A limit is never lowered below 4/3 of the member's usage.
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
         if let Some(wanted) = machine.next_memory_limit.take()
@@ -212,8 +214,8 @@ impl World {
         }
     }
 
-    /// Gives all members but the small one the same limit, which is at least the greatest that any may have had.
-    /// The small one counts as faulty until the run is over, and then gets that limit too.
+    /// Gives all members the same memory limit, at least the highest that any may have had. The plan's `small_member`
+    /// instead counts as faulty, and gets that limit only once the run is over.
     pub(super) fn equalize_limits(&mut self) {
         let Some(limits) = self.plan.limits else { return };
         for (number, machine) in self.machines.iter_mut().enumerate() {
@@ -227,13 +229,13 @@ impl World {
         }
     }
 
-    /// Checks that a member that has just read its data fitted into its limit while doing so.
+    /// Checks that a member stayed within its memory limit while it loaded its data.
     pub(super) fn check_startup_memory(&mut self, member: usize, held: HeldMemory) {
         self.check_fit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
     }
 
-    /// Checks, after a turn of its first core, that a member is within its limit, and does not keep rejecting
-    /// writes while its keys leave free memory.
+    /// Checks that a member is within its memory limit, and does not keep rejecting writes while its keys leave memory
+    /// free. `held` is its memory usage by kind, and `leads` is true for the leader.
     pub(super) fn check_memory(&mut self, member: usize, held: HeldMemory, is_rejecting: bool, leads: bool) {
         self.check_fit(member, held, "while it runs");
         let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
@@ -263,8 +265,9 @@ impl World {
         }
     }
 
-    /// Checks that the small member's keys and log leave headroom for the entries that the leader keeps sending.
-    /// Bulk deletes and snapshots may use that headroom.
+    /// Checks that the keys and the log of the member with the smaller memory limit leave headroom for the entries that
+    /// the leader keeps sending. Bulk deletes and snapshots may use that headroom, so the check ends once they can
+    /// occur.
     fn check_burst(&mut self, member: usize, leads: bool, held: HeldMemory, memory: MemoryUse) {
         let is_only_growing =
             self.phase == RunPhase::Faults && !self.filling.has_been_short && self.counts.restored == 0;
@@ -280,7 +283,8 @@ impl World {
         }
     }
 
-    /// Records the member's usage, and reports a violation if it exceeds the limit. `when` goes into the message.
+    /// Records the member's memory usage, and reports a violation if it exceeds the limit. `when` goes into the
+    /// message.
     fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
         let Some(MemoryUse { used, limit, .. }) = self.memory_use_under_limit(member, Some(held)) else {
             return;
@@ -316,8 +320,8 @@ impl World {
         }
     }
 
-    /// Draws a request: mostly a transaction that grows the store, sometimes an ordinary request, and often a
-    /// range delete once a member has rejected writes.
+    /// Builds a random request to fill the memory: mostly a transaction that grows the store, sometimes an ordinary
+    /// request, and often a range delete once a member has rejected writes.
     fn filling_request(&mut self, id: usize, limits: RunLimits) -> RecordedRequest {
         let (client, FillState { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
         let dice = client.prng.below(100);
@@ -349,7 +353,8 @@ impl World {
         RecordedRequest::Txn(TxnRequest { success, ..TxnRequest::default() })
     }
 
-    /// Takes the next step of the operator, who repeatedly deletes some of the keys and compacts.
+    /// Sends client `id`'s next request to empty the store, once the previous one has returned. It alternates between
+    /// deleting keys and compacting, and ends with a put that must succeed.
     fn step_emptying_store(&mut self, id: usize, limits: RunLimits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
         let end = |way: &WayOut| way.from + 1 + (keys >> way.rejections.min(20));

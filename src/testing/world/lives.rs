@@ -21,7 +21,7 @@ pub(super) const DOWN_TIME: SimTime = 2 * SECOND;
 /// After the run all members have to be ready again within this time.
 const LAST_START: SimTime = 60 * SECOND;
 
-/// Runs a seed and checks the run.
+/// Simulates one seed and runs all checkers on it, including the check that logs contain no client data.
 pub fn run(seed: u64, options: RunOptions) -> SeedReport {
     let logs = LogChecker::default();
     let mut report = logs.watch(|| run_without_log_check(seed, options));
@@ -43,7 +43,8 @@ fn run_without_log_check(seed: u64, options: RunOptions) -> SeedReport {
     finish(&world, &mut members, seed)
 }
 
-/// Gives one core a turn, or lets time pass until a core has something to do.
+/// Runs the due events, starts or ends processes, and then runs one iteration of a random core's event loop. If no core
+/// can run, advances time instead.
 fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
     world.borrow_mut().run_due_events();
     for member in &mut *members {
@@ -55,8 +56,8 @@ fn step(world: &Rc<RefCell<World>>, members: &mut [SimMember]) {
     }
 }
 
-/// Draws the member and the core that have the next turn. If none can run, advances time to the next thing that is
-/// due and returns `None`. Also returns `None` if the run is over.
+/// Picks a random runnable core, as `(member, core)`. If none can run, advances time to the next event or timeout and
+/// returns `None`. Also returns `None` if the run is over.
 fn draw_next_turn(world: &mut World, members: &[SimMember]) -> Option<(usize, usize)> {
     if world.over || !world.violations.is_empty() {
         return None;
@@ -83,9 +84,9 @@ fn draw_next_turn(world: &mut World, members: &[SimMember]) -> Option<(usize, us
     Some(runnable[drawn as usize])
 }
 
-/// Cuts the power of all machines once more after the run, restarts them, and checks that everything that was
-/// published is there. Then runs the checkers and builds the report. A run that has failed or stopped early gets
-/// no restart, and only some checkers.
+/// Ends a run: cuts the power of all machines, restarts them, and checks that every published revision has survived.
+/// Then runs the checkers and builds the report. A run that has failed or stopped early gets no restart, and only some
+/// checkers.
 fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> SeedReport {
     let failed = !world.borrow().violations.is_empty() || world.borrow().corruption.has_stopped;
     members.iter_mut().for_each(|member| member.end(world));
@@ -156,8 +157,8 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [SimMember], seed: u64) -> S
 }
 
 impl World {
-    /// Lowers `--max-learners` to 0 for later starts, which must not change any member's state (C6). As in
-    /// etcd, that is only safe if no member lags.
+    /// Lowers `--max-learners` to 0 for later starts, to test that this changes no member's state (C6). Does nothing if
+    /// a member lags, because, as in etcd, it would then be unsafe.
     fn forbid_learners(&mut self) {
         let mut configured = self.machines.iter().filter(|machine| machine.member_config.is_some());
         if configured.all(|machine| !machine.is_faulty && machine.applied >= self.members_index) {
@@ -205,8 +206,8 @@ impl World {
         }
     }
 
-    /// Cuts the power. Each sector that was not synced becomes old, new or garbage. If the plan has `rot`, the WAL
-    /// may also be corrupted.
+    /// Applies a power cut to a member's disk: each unsynced sector keeps its old content, gets the new one, or becomes
+    /// garbage. If the plan has bit rot (`rot`), durable WAL data may also be corrupted.
     pub(super) fn power_cut(&mut self, member: usize) {
         let mut dice = Prng::new(self.prng.next_u64());
         let disk = &mut self.machines[member].disk;

@@ -35,6 +35,7 @@ impl<'a> MakeWriter<'a> for LogChecker {
 }
 
 impl Write for &LogChecker {
+    /// Checks a log line for client data, and records a violation instead of printing the line.
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         let violation = permissions::check_text("the log", &String::from_utf8_lossy(line));
         self.0.lock().expect("no thread panics with it").extend(violation);

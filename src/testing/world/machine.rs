@@ -144,6 +144,7 @@ pub(super) fn segment_name(number: u64) -> String {
 }
 
 impl SimMachine {
+    /// Creates a spare machine with an empty disk. `life` is the number that its first process gets.
     pub(super) fn new(life: usize, cores: usize) -> SimMachine {
         SimMachine {
             disk: SimDisk::default(),
@@ -200,7 +201,7 @@ impl SimMachine {
         }
     }
 
-    /// The monotonic clock of the machine at a true time.
+    /// What the machine's drifting monotonic clock shows at the simulated time `now`.
     pub(super) fn clock(&self, now: SimTime) -> Monotonic {
         let gained = i128::from(now) * i128::from(self.gains) / i128::from(SECOND);
         Monotonic(now.saturating_add_signed(i64::try_from(gained).expect("runs are short")))
@@ -227,15 +228,16 @@ impl SimMachine {
         self.disk.names().map(size).sum()
     }
 
-    /// Counts a file that recovery reads. True if this is the one that can't be read.
+    /// Counts down to the injected read error. Call it for each file that recovery reads. Returns true if this file's
+    /// read has to fail.
     pub(super) fn is_next_unreadable(&mut self) -> bool {
         let is_next = self.unreadable == Some(0);
         self.unreadable = self.unreadable.and_then(|left| left.checked_sub(1));
         is_next
     }
 
-    /// Carries out a file job. Jobs that write a file are handled elsewhere. So are those of received snapshots
-    /// and of the scrubber. Failures to write the end mark are ignored.
+    /// Carries out a file job that completes in one step, such as a rename. Panics on the jobs that `World` handles:
+    /// file writes, received snapshots and integrity checks. Failures to write the WAL's end mark are ignored.
     pub(super) fn carry_out(&mut self, job: FileJob) -> Result<(), DiskError> {
         let is_there = |done: Result<(), DiskError>, but: DiskError| match done {
             Err(error) if error == but => Ok(()),
@@ -281,7 +283,7 @@ impl SimMachine {
         }
     }
 
-    /// Overwrites the WAL's end mark in the same steps as the server.
+    /// Durably overwrites the file that records where the WAL ends, with the same disk operations as the server.
     fn write_end_mark(&mut self, mark: &[u8]) -> Result<(), DiskError> {
         let (name, is_new) = (wal::END_MARK_FILE, self.disk.read(wal::END_MARK_FILE).is_err());
         if is_new {
@@ -309,7 +311,8 @@ impl SimMachine {
         self.disk.sync_directory()
     }
 
-    /// Carries out a job of the scrubber.
+    /// Carries out a job of the background integrity check: `Check` verifies one file's contents, and `Find` verifies
+    /// that files exist.
     pub(super) fn scrub(&self, job: FileJob) -> Result<(), FileError> {
         let read = |file: StoredFile| self.disk.read(&file.to_string());
         let (file, bytes) = match job {
@@ -350,7 +353,7 @@ impl SimMachine {
         Ok(paths)
     }
 
-    /// Reuses a WAL segment in the same steps as the server.
+    /// Reuses the WAL segment `old` under a new `name`, with the same disk operations as the server.
     pub(super) fn recycle_segment(&mut self, old: &str, name: &str) -> Result<(), DiskError> {
         self.disk.rename(old, name)?;
         self.disk.sync_directory()

@@ -83,8 +83,8 @@ impl SimMember {
         }
     }
 
-    /// Starts the process if it is due. If it is running, carries out a pending install job, and ends it if it was
-    /// killed.
+    /// Starts the member's process if its downtime is over. If it is already running, carries out any pending step of a
+    /// snapshot install, and ends the process if it was killed.
     pub(super) fn start_or_end(&mut self, world: &Rc<RefCell<World>>) {
         if self.cores.is_some() {
             super::received::run_install_job(world, self.number);
@@ -108,7 +108,7 @@ impl SimMember {
         }
     }
 
-    /// Ends the process, if one runs, and schedules its restart. First checks its metrics for stored data.
+    /// Ends the process, if one runs, and schedules its restart. First checks that its metrics leak no client data.
     pub(super) fn end(&mut self, world: &Rc<RefCell<World>>) {
         let Some(mut cores) = self.cores.take() else { return };
         let leak = checkers::permissions::check_text("metrics", &cores.metrics());
@@ -123,8 +123,8 @@ impl SimMember {
         world.after_death(self.number);
     }
 
-    /// Gives a core one turn, runs the per-turn checks, and records what has changed. Ends the process if its
-    /// event loop has exited.
+    /// Runs one iteration of a core's event loop, then runs the checks on the member's state and records what has
+    /// changed. Ends the process if the event loop has exited.
     pub(super) fn turn(&mut self, world: &Rc<RefCell<World>>, core: usize) {
         let cores = self.cores.as_mut().expect("it has something to do");
         inject_bug(world, self.number, cores);
@@ -250,8 +250,8 @@ impl SimMember {
         }
     }
 
-    /// Ends a removed member that has run for too long. This is a violation only if a member that it knows is
-    /// still in the cluster and could have notified it.
+    /// Kills a removed member that has not stopped by itself in time. The checkers see a late departure only if some
+    /// member that it knows is still in the cluster and could have notified it.
     fn end_if_removed_too_long(&mut self, world: &mut World) {
         let Some(removed) = world.machines[self.number].left_alone else { return };
         if world.now <= removed.max(world.truth.settled) + 2 * DEPARTURE_MAX + world.truth.slack {
@@ -330,8 +330,8 @@ impl SimMember {
         }
     }
 
-    /// Checker C24: at the end of a run the member has no waiting calls, has all its credits back, and has freed
-    /// the states that snapshots have replaced.
+    /// Checker C24: at the end of a run, the member has no calls waiting and no request slots (credits) in use, and has
+    /// freed every old state that a snapshot replaced.
     pub(super) fn check_leftovers(&mut self, world: &mut World) {
         let Some(cores) = self.cores.as_mut() else { return };
         // A member that was paused may still be cleaning up after its clients.
@@ -356,9 +356,9 @@ impl SimMember {
         }
     }
 
-    /// Records the periods in which this member leads and therefore expires leases. That can begin before it serves
-    /// clients, for example while its initial corruption check waits for a paused peer. Once it serves as the
-    /// leader, this sets `World::leader` and may have clients revoke a lease. Later calls record its disk waits.
+    /// Records the periods in which this member is the leader and expires leases. A period can begin before it serves
+    /// clients, as when its initial corruption check waits for a paused peer. When it first serves as the leader, sets
+    /// `World::leader` and may have a client revoke a lease. After that, records long waits for its disk.
     fn track_leadership(&mut self, world: &mut World) {
         let leads = self.cores.as_mut().is_some_and(|cores| cores.node().status().leads());
         let has_served = std::mem::replace(&mut self.serves_as_leader, leads && self.is_ready);
@@ -388,8 +388,8 @@ impl SimMember {
         }
     }
 
-    /// Compares everything that the first view of a life or of a snapshot shows with what was published before,
-    /// and records what is new.
+    /// Checks the member's first state after a start or a snapshot install against the revisions that any member
+    /// published before, and records new revisions. The member then counts as serving.
     fn check_first_view(&mut self, world: &mut World) {
         self.is_ready = true;
         let views = self.cores.as_mut().expect("it runs").views().enter();
@@ -412,8 +412,8 @@ impl SimMember {
         machine.serving = machine.dying.is_none();
     }
 
-    /// Records what this turn has published. If another member published the same revision before, the
-    /// content has to be equal.
+    /// Records the revisions that the member has published since the last call. Reports a violation if another member
+    /// published one of them with different changes.
     fn record_new_revisions(&mut self, world: &mut World) {
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
@@ -542,7 +542,8 @@ struct SharedQueueLevels {
     buffers: usize,
 }
 
-/// Records for checker C13 the level and the bound of each queue of one shard, and of the shared queues.
+/// Records the fill level and the limit of each queue, for the checker of queue bounds (C13). `front` has the levels of
+/// one core's client frontend, and `shared` those of the whole member.
 fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, shared: &SharedQueueLevels) {
     let SharedQueueLevels { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } =
         *shared;
@@ -604,8 +605,8 @@ fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, share
     world.truth.note_queues(&marks);
 }
 
-/// Extracts from a message the vote and the log position that `member` commits itself to. `on_disk` is its durable
-/// term and last index.
+/// Extracts the term, the vote and the log index that `member` vouches for by sending the Raft message `said`.
+/// `on_disk` is its durable term and last index.
 fn sent_state(said: &Message, member: u64, on_disk: (u64, u64)) -> SentRaftState {
     let (vote, speaks_for_log) = match said.kind {
         MessageKind::Vote => (Some(member), true),
@@ -672,7 +673,7 @@ impl World {
         }
     }
 
-    /// Records the replicated state after an entry, for checker C6.
+    /// Records a summary of the replicated state at the view's applied index, so that C6 can compare the members.
     pub(super) fn record_applied_state(&mut self, view: &View) {
         self.truth.states.push(AppliedState {
             applied: view.applied.0,
@@ -687,9 +688,9 @@ impl World {
         });
     }
 
-    /// Checks a view and records its state for C6, once per applied index. Unless another member has shown a state
-    /// at least as new, also records its members, users, revisions and leases, and has clients query the leases
-    /// that appeared or ended.
+    /// Checks a member's applied state and records it for comparison between members (C6), once per applied index. If
+    /// no member has applied that far before, also records the members, users, revisions and leases, and has clients
+    /// query the leases that appeared or ended.
     fn record_view(&mut self, member: usize, view: &View) {
         let (machine, applied) = (&mut self.machines[member], view.applied.0);
         // Only log entries change what is recorded here.

@@ -14,8 +14,8 @@ use etchd_store::files::FileName;
 use etchd_store::revfile::HEADER_BYTES;
 
 impl World {
-    /// The memory usage that a member measures with `held` in memory. In a run with a budget but no limits, only
-    /// the budget is small. `None` in a run with neither.
+    /// The memory usage that a member measures when its data takes the bytes in `held`. If the plan has only a
+    /// `memory_budget`, the usage is 0 of a huge limit. `None` if the plan restricts memory in no way.
     pub(super) fn memory_use(&self, member: usize, held: Option<HeldMemory>) -> Option<MemoryUse> {
         self.memory_use_under_limit(member, held)
             .or_else(|| Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
@@ -34,7 +34,8 @@ impl World {
         }
     }
 
-    /// Maps a file, unless it was removed meanwhile.
+    /// Simulates memory-mapping the file `name` in place of `image`, its copy in memory. Does nothing if the file was
+    /// removed meanwhile.
     pub(super) fn map_file(&mut self, member: usize, name: FileName, image: &AppendBuf) {
         let machine = &self.machines[member];
         if machine.disk.read(&name.to_string()).is_ok() {
@@ -46,7 +47,7 @@ impl World {
         }
     }
 
-    /// Schedules the completion of a fetch after a random delay.
+    /// Starts reading pages of a mapped file into the page cache, which completes after a random delay.
     pub(super) fn begin_fetch(&mut self, process: SimProcess, core: usize, fetch: Fetch) {
         self.machines[process.member].fetches += 1;
         let most = self.plan.fetch_delay;
@@ -54,7 +55,8 @@ impl World {
         self.after(delay, WorldEvent::Fetch { process, core, fetch });
     }
 
-    /// Completes a fetch. Sometimes the kernel evicts the pages at once.
+    /// Loads the requested pages into the simulated page cache, and wakes the core. Sometimes the kernel evicts them at
+    /// once.
     pub(super) fn end_fetch(&mut self, process: SimProcess, core: usize, fetch: Fetch) {
         let machine = &mut self.machines[process.member];
         machine.fetches -= 1;
@@ -67,7 +69,8 @@ impl World {
         self.after(0, WorldEvent::Wake { process, core });
     }
 
-    /// Checks that the turn that has just ended caused no page fault. Sometimes evicts the page cache afterwards.
+    /// Checks that the member's last event loop iteration caused no page fault. Sometimes evicts the page cache
+    /// afterwards.
     pub(super) fn check_page_faults(&mut self, member: usize) {
         let cache = Arc::clone(&self.machines[member].page_cache);
         if cache.take_faults() > 0 {

@@ -31,8 +31,7 @@ impl LastingFault {
     ];
 }
 
-/// Draws the members that stay faulty, and what is wrong with each. They are always fewer than half of all
-/// members.
+/// Picks a random minority of the `members` to stay faulty to the end of the run, as `(member, fault)`.
 pub(super) fn draw(prng: &mut Prng, members: usize) -> Vec<(usize, LastingFault)> {
     let most = members.saturating_sub(1) / 2;
     if most == 0 {
@@ -44,7 +43,7 @@ pub(super) fn draw(prng: &mut Prng, members: usize) -> Vec<(usize, LastingFault)
 }
 
 impl World {
-    /// Starts the lasting faults, when all other faults have ended.
+    /// Starts the faults that last to the end of the run. Call it when all other faults have ended.
     pub(super) fn start_lasting_faults(&mut self) {
         for (member, fault) in self.plan.lasting_faults.clone() {
             self.counts.lasting_faults += 1;
@@ -82,7 +81,7 @@ impl World {
         if is_checked { RESPONSE_MAX } else { self.plan.call_timeout }
     }
 
-    /// Ends all lasting faults.
+    /// Ends the network faults, the run-wide conditions, and the faults of the members that stayed faulty.
     pub(super) fn heal_all(&mut self) {
         self.plan.conditions = Default::default();
         self.heal_network();

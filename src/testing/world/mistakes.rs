@@ -64,11 +64,12 @@ pub(super) struct OperatorMistakes {
 }
 
 impl OperatorMistakes {
+    /// Increments the statistics counter with this name.
     pub(super) fn count(&mut self, event: &'static str) {
         *self.counts.get_mut(event).expect("all events are listed") += 1;
     }
 
-    /// True during an episode's traffic, and outside of episodes.
+    /// True if random faults may begin: during an episode's traffic step, and whenever no episode is in progress.
     pub(super) fn allows_faults(&self) -> bool {
         matches!(self.step, OperatorStep::Done | OperatorStep::Traffic(_))
     }
@@ -82,7 +83,8 @@ impl OperatorMistakes {
 }
 
 impl RunPlan {
-    /// Turns a plan with changing members into one with operator mistakes.
+    /// Turns a plan with membership changes into one with operator mistakes: replaced disks, and restarts after
+    /// administrative calls.
     pub(super) fn draw_mistakes(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.episodes = 16 + prng.below(10) as u32;
         let machines = [2, 3, 3, 3, 4, 5][prng.below(6) as usize];
@@ -115,7 +117,8 @@ impl World {
         (self.mistakes.step, self.mistakes.since) = (step, self.now);
     }
 
-    /// Begins the next episode, or the end of the run.
+    /// Starts the next episode, a period of traffic and faults followed by one operator action. If none is left,
+    /// schedules the end of the run.
     pub(super) fn begin_episode(&mut self) {
         self.excuse_late_leases_until(self.now);
         if self.mistakes.episodes_left == 0 {
@@ -127,8 +130,8 @@ impl World {
         self.enter_operator_step(OperatorStep::Traffic(self.truth.calm));
     }
 
-    /// Advances to the next step if the current one is complete. A step that lasts longer than `STEP_MAX` is a
-    /// violation. Schedules the next poll until all episodes are done.
+    /// Advances the operator to its next step if the current one is complete. A step that lasts longer than `STEP_MAX`
+    /// is a violation. Schedules the next poll until all episodes are done.
     pub(super) fn poll_mistakes(&mut self) {
         let (step, waited) = (self.mistakes.step, self.now - self.mistakes.since);
         (0..self.machines.len()).for_each(|machine| self.assign_member(machine));
@@ -171,6 +174,7 @@ impl World {
         listed[self.later.below(listed.len() as u64) as usize]
     }
 
+    /// The ID of the member on this machine. Panics for a spare machine.
     pub(super) fn id_of(&self, machine: usize) -> u64 {
         self.machines[machine].member_config.as_ref().expect("it runs a member").id
     }
@@ -192,8 +196,8 @@ impl World {
         self.listed().filter(is_settled).count() == self.members.len()
     }
 
-    /// Replaces a member's disk, or sends an administrative call: one that undoes the last, resizes the cluster,
-    /// or is random. Does nothing until a client is ready.
+    /// Performs the episode's operator action: replaces a member's disk, or sends an administrative call. That call
+    /// undoes the previous one, resizes the cluster, or is random. Does nothing until a client is ready.
     fn make_mistake(&mut self) {
         let ready: Vec<usize> = (0..self.clients.len()).filter(|client| self.is_ready(*client)).collect();
         if ready.is_empty() {
@@ -221,8 +225,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Handles the end of any stream of a client, with its gRPC status. If it is the operator's call, a failure
-    /// ends the episode, and success leads to restarts, at once or after an idle time.
+    /// Called whenever a client's stream ends, with its gRPC status `code`. Acts only on the operator's administrative
+    /// call: a failure ends the episode, and success leads to restarts, at once or after an idle time.
     pub(super) fn admin_call_ended(&mut self, of_client: usize, of_stream: u32, code: u32) {
         let OperatorStep::Calling { call, client, link, stream } = self.mistakes.step else { return };
         if (of_client, self.clients[of_client].link, of_stream) != (client, Some(link), stream) {
@@ -239,8 +243,8 @@ impl World {
         self.enter_operator_step(OperatorStep::Idling(call, until));
     }
 
-    /// Wipes removed members, and restarts any set of the others. If all have applied the call, a minority may
-    /// stay down.
+    /// Wipes removed members, and restarts a random set of the others. If all have applied `call`, a minority may stay
+    /// down.
     fn restart_some(&mut self, call: AdminCall) {
         self.mistakes.count(call.event());
         let mut dispensable = if self.is_settled() { (self.voter_count() - 1) / 2 } else { 0 };
@@ -280,7 +284,8 @@ impl World {
         }
     }
 
-    /// Checks that the first view of a member that restarted after the operator's call shows the call's effect.
+    /// If the member was restarted after the operator's administrative call, checks that `view`, its first state, shows
+    /// the call's effect.
     pub(super) fn check_admin_call(&mut self, number: usize, view: &View) {
         if let OperatorStep::Restarting(call) = self.mistakes.step
             && self.machines[number].life >= self.mistakes.first_life_after_call

@@ -351,7 +351,7 @@ struct EventCounts {
 }
 
 impl EventCounts {
-    /// The counts that can differ from 0 in this kind of run. With spare machines no minority stays faulty.
+    /// Each counter's name and value, leaving out those that can't occur in this kind of run.
     fn list(&self, plan: &RunPlan) -> Vec<(&'static str, u64)> {
         if plan.limits.is_some() {
             return vec![
@@ -442,12 +442,13 @@ impl EventCounts {
     }
 }
 
-/// Everything that is drawn from the seed before the run begins.
+/// The plan of a seed: all parameters that are picked at random before the run begins.
 pub fn plan(seed: u64, options: RunOptions) -> RunPlan {
     draw_plan(seed, options).1
 }
 
-/// Draws the plan of a seed. Also returns the PRNG with which the run continues.
+/// Picks the random plan of a seed, whose range selects the kind of run. Also returns the PRNG with which the run
+/// continues.
 fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
     if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
@@ -605,7 +606,8 @@ impl World {
         world
     }
 
-    /// Schedules the end of the faults at `calm`, and the phases after it.
+    /// Schedules the end of the faults at the time `calm`, and then the end of the traffic, the last progress requests
+    /// and the end of the run.
     fn schedule_end(&mut self, calm: SimTime) {
         let rest = calm + self.plan.calm_time;
         self.truth.calm = calm;
@@ -639,6 +641,7 @@ impl World {
         self.trace.push(TraceEvent { at, what, bytes: bytes.len() as u64, crc });
     }
 
+    /// Records a violated guarantee, which ends the run. `checker` is its ID, such as `C6`.
     fn violation(&mut self, checker: &'static str, text: String) {
         self.violations.push(Violation::new(checker, text));
     }
@@ -658,6 +661,7 @@ impl World {
         stepped
     }
 
+    /// Dispatches a due event to its handler.
     fn carry_out(&mut self, event: WorldEvent) {
         match event {
             WorldEvent::Arrival { link, end } => self.deliver_arrived_bytes(link, end),
@@ -861,13 +865,14 @@ impl World {
         self.machines[member].disk.set_faults(faults);
     }
 
-    /// Allows leases to outlive their TTL until shortly after this time.
+    /// Records a disturbance that may delay lease expiry, so that the lease checker tolerates late expiries up to 2 s
+    /// after `until`.
     fn excuse_late_leases_until(&mut self, until: SimTime) {
         self.truth.disturbed_until = self.truth.disturbed_until.max(until + 2 * SECOND);
     }
 
-    /// Marks a running process as dying, unless it already is. A stop is only requested here, and a killed process
-    /// is ended later by `SimMember::start_or_end`.
+    /// Marks a running process as dying, unless it already is. For `Stop`, this requests a graceful shutdown. After a
+    /// kill or a power cut, `SimMember::start_or_end` ends the process later.
     fn begin_process_death(&mut self, member: usize, death: ProcessDeath) {
         let machine = &mut self.machines[member];
         if machine.dying.is_some() || !machine.running {

@@ -82,7 +82,8 @@ struct LinkPipe {
 }
 
 impl LinkPipe {
-    /// Queues bytes as segments with arrival times. Returns true if a planned reset cuts them off.
+    /// Queues bytes as TCP segments with random arrival times. Returns true if a planned connection reset drops some of
+    /// the bytes.
     fn send(&mut self, bytes: &[u8], now: SimTime, prng: &mut Prng) -> bool {
         let passed = self.reset_after.map_or(bytes.len(), |left| left.min(bytes.len()));
         let is_reset = self.reset_after.is_some_and(|left| left < bytes.len());
@@ -222,7 +223,7 @@ impl SimNetwork {
         }
     }
 
-    /// The life of the member that a client has connected to.
+    /// The number of the member process that a client's link leads to. Each start of any member gets a new number.
     pub(super) fn life(&self, link: usize) -> usize {
         match self.links[link].ends[DIALLED].owner {
             LinkOwner::Member(process) => process.life,
@@ -230,6 +231,7 @@ impl SimNetwork {
         }
     }
 
+    /// True if a partition blocks traffic from machine `from` to machine `to` at `now`.
     pub(super) fn is_cut(&self, from: usize, to: usize, now: SimTime) -> bool {
         self.cuts.iter().any(|(a, b, until)| (*a, *b) == (from, to) && *until > now)
     }
@@ -315,8 +317,8 @@ impl World {
         }
     }
 
-    /// Handles the arrival of a connection request. It is dropped across a partition, and rejected by a barrier, a
-    /// fault or a member that does not serve. Otherwise the member's first core gets the socket.
+    /// Handles the arrival of a connection request. A partition drops it. A firewall, a proxy, a fault or a member that
+    /// does not serve rejects it. Otherwise the member's first core gets the socket.
     pub(super) fn connect(&mut self, link: usize) {
         let [dialler, dialled] = &self.network.links[link].ends;
         let (LinkOwner::Member(process), is_over) = (dialled.owner, dialler.is_gone) else {
@@ -362,7 +364,7 @@ impl World {
         self.notify(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
     }
 
-    /// Makes a connection attempt fail at the end that opened it.
+    /// Makes a connection attempt fail at the side that opened it, as with "connection refused".
     fn reject(&mut self, link: usize) {
         match self.network.links[link].ends[DIALLER].owner {
             LinkOwner::Client(_) => self.notice_break(link, DIALLER),
@@ -370,7 +372,7 @@ impl World {
         }
     }
 
-    /// Reports the result of a connection attempt to its member, unless it already has one.
+    /// Reports the result of a connection attempt to the member that made it, unless the attempt has already ended.
     pub(super) fn dial_ends(&mut self, link: usize, result: Result<(), DialFailed>) {
         let LinkOwner::Member(process) = self.network.links[link].ends[DIALLER].owner else { return };
         let Some(token) = self.take_dial(process, link) else { return };
@@ -384,7 +386,8 @@ impl World {
         self.notify(process, FIRST, Completion::Dialled { token, result });
     }
 
-    /// A core of a member adopts a connection.
+    /// Makes a core of a member the owner of an established socket, starts delivering its data, and returns the
+    /// connection's ID.
     pub(super) fn adopt(&mut self, SimSocket(link, end): SimSocket, member: usize, core: usize) -> ConnId {
         let conn = self.machines[member].connections.insert((link, end));
         let state = &mut self.network.links[link];
@@ -443,8 +446,8 @@ impl World {
         }
     }
 
-    /// Cuts the network between two groups of members. Direction 0 cuts from the inside to the outside, 1 the
-    /// opposite, and any other number both.
+    /// Partitions two groups of members until the time `until`. `direction` 0 blocks traffic from `inside` to
+    /// `outside`, 1 the reverse, and any other number both.
     fn cut(&mut self, inside: &[usize], outside: &[usize], direction: u64, until: SimTime) {
         for inside in inside.iter().copied() {
             for outside in outside.iter().copied() {
@@ -478,7 +481,7 @@ impl World {
         Some((process, state.conn.filter(|_| self.machines[process.member].is_running_process(process))?))
     }
 
-    /// Sends bytes of a client.
+    /// Queues a client's bytes on its link, and schedules their arrival at the member.
     pub(super) fn client_sends(&mut self, link: usize, bytes: &[u8]) {
         let end = &mut self.network.links[link].ends[DIALLER];
         if end.is_gone || bytes.is_empty() {
@@ -497,7 +500,8 @@ impl World {
         self.after(delay, WorldEvent::Reset { link });
     }
 
-    /// Schedules the arrival of data that the other end has sent.
+    /// Schedules the next delivery of data to this `end` of a link, unless one is already scheduled or that end is not
+    /// reading.
     fn schedule_arrival(&mut self, link: usize, end: usize) {
         let now = self.now;
         let ends = &mut self.network.links[link].ends;
@@ -553,7 +557,8 @@ impl World {
         self.schedule_arrival(link, end);
     }
 
-    /// Sends bytes of a member.
+    /// Queues a member's bytes on a connection, and schedules their arrival and the send's completion. A closed or
+    /// unreachable other end may break the connection instead.
     pub(super) fn member_sends(&mut self, member: usize, conn: SlabKey, bytes: &[u8]) {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.trace_event(4, bytes);
@@ -603,8 +608,8 @@ impl World {
         self.network.links[link].ends[DIALLER].reads_from = self.now + time;
     }
 
-    /// One end notices that the link is broken. A member gets a failed receive. A client loses the connection and
-    /// the data that was in flight to it.
+    /// Makes this `end` of a link notice that the connection is broken. A member gets a failed receive. A client loses
+    /// the connection and the data in flight to it.
     pub(super) fn notice_break(&mut self, link: usize, end: usize) {
         let ends = &mut self.network.links[link].ends;
         if let LinkOwner::Member(_) = ends[end].owner {
@@ -677,7 +682,7 @@ impl World {
         }
     }
 
-    /// Draws one of two groups, and returns its links that are in use: those of clients, or those between members.
+    /// The open links of either the clients or the members among themselves. Which group is picked at random.
     fn links_in_use(&mut self) -> Vec<usize> {
         let of_clients = || self.clients.iter().filter_map(|client| client.link).collect();
         if !self.plan.has_peers() || self.prng.chance(1, 2) {
@@ -690,7 +695,7 @@ impl World {
         (0..self.network.links.len()).filter(is_used).collect()
     }
 
-    /// Injects a fault into a link that is in use.
+    /// Injects `fault` into a random open link.
     pub(super) fn link_fault(&mut self, fault: LinkFault) {
         let open = self.links_in_use();
         if open.is_empty() {
@@ -764,7 +769,7 @@ impl World {
         self.schedule_arrival(link, end);
     }
 
-    /// Lets a member's connection break when its bytes do not arrive within this time.
+    /// Makes a member's connection break if sent bytes do not arrive within `time`, like `TCP_USER_TIMEOUT`.
     pub(super) fn limit_unacknowledged(&mut self, member: usize, conn: SlabKey, time: SimTime) {
         if let Some((link, end)) = self.machines[member].connections.get(conn).copied() {
             self.network.links[link].ends[end].unacknowledged_max = Some(time);
@@ -779,7 +784,8 @@ impl World {
         Some([10, 0, 0, self.plan.address_of(client, self.injected_bug)])
     }
 
-    /// A member closes a connection.
+    /// Closes a member's connection, and drops its pending completions. The other end sees the end of the stream after
+    /// the data in flight.
     pub(super) fn member_closes(&mut self, member: usize, conn: SlabKey) {
         let machine = &mut self.machines[member];
         let Some((link, end)) = machine.connections.remove(conn) else { return };

@@ -59,7 +59,7 @@ pub(super) struct OperationObservations {
 }
 
 impl RunPlan {
-    /// Draws which of these features the run tests, with a separate PRNG. Adapts the plan to that feature.
+    /// Picks the [`TestedFeature`] of the run at random, and adapts the plan to it.
     pub(super) fn draw_tested_feature(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
@@ -114,8 +114,8 @@ impl RunPlan {
 }
 
 impl World {
-    /// For how long `holds` has been true in every call for this machine, not counting time before the end of its
-    /// last pause. Call it at each observation. A process has only one such timer.
+    /// Times a condition on machine `number`: returns for how long `holds` has been true in consecutive calls, counted
+    /// at most from the end of the machine's last pause. Each process has only one such timer.
     pub(super) fn condition_duration(&mut self, number: usize, holds: bool) -> SimTime {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
@@ -145,8 +145,8 @@ impl World {
         }
     }
 
-    /// Checker C34: once [`FULL_MACHINE`] has been stuck behind the others for some election timeouts, it has no
-    /// watchers.
+    /// Checker C34: once a full disk has kept [`FULL_MACHINE`] behind the others for some election timeouts, that
+    /// member must have dropped its watchers.
     fn check_full_disk(&mut self, number: usize, view: &View, has_watchers: bool) {
         let is_checked = number == FULL_MACHINE && self.allows_new_faults();
         let (seen, applied) = (&mut self.observations, view.applied.0);
@@ -168,8 +168,8 @@ impl World {
         }
     }
 
-    /// Checker C21: a learner has every entry that was applied anywhere before its `fresh_at`, and drops its
-    /// watchers when its data stays too old.
+    /// Checker C21: a learner that claims its data is current as of `view.fresh_at` has every entry applied anywhere
+    /// before then. It also drops its watchers when its data stays too old.
     fn check_learner_age(&mut self, number: usize, view: &View, has_watchers: bool) {
         let applied = &mut self.observations.applied;
         if applied.last().is_none_or(|(_, index)| *index < view.applied.0) {
@@ -193,7 +193,8 @@ impl World {
         }
     }
 
-    /// Checker C22: members that avoid leading do not lead for long while a healthy voter is willing to.
+    /// Checker C22: members with `--avoid-leading` do not lead for long while a healthy voter lacks that flag. `leads`
+    /// is true if machine `number` is the leader.
     pub(super) fn check_avoid_leading(&mut self, number: usize, leads: bool) {
         if !leads {
             return;

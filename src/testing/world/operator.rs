@@ -44,7 +44,7 @@ pub(super) struct MemberConfig {
 }
 
 impl MemberConfig {
-    /// The configuration of a member of the new cluster.
+    /// The configuration of the founding member with index `member`, in a new cluster of `members` members.
     pub(super) fn first(member: usize, members: usize) -> MemberConfig {
         let cluster = first_members(members);
         MemberConfig { id: cluster[member].id, cluster, joins: false }
@@ -52,8 +52,8 @@ impl MemberConfig {
 }
 
 impl World {
-    /// Starts or wipes machines to match the member list, and may request a membership change during the fault
-    /// phase. Schedules its next call.
+    /// Starts or wipes machines to match the member list, and may request a membership change during the fault phase.
+    /// Schedules the next step.
     pub(super) fn operate(&mut self) {
         let next = self.delay(SECOND / 4, 3 * self.plan.election);
         self.after(next, WorldEvent::Operator);
@@ -118,7 +118,8 @@ impl World {
         };
     }
 
-    /// Draws a membership change that is possible now.
+    /// Picks a random membership change that is possible now, as its gRPC path and encoded request. `None` if there is
+    /// none.
     fn draw_change(&mut self) -> Option<(&'static str, Vec<u8>)> {
         let spare = (0..self.machines.len()).find(|number| self.machines[*number].member_config.is_none());
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
@@ -146,8 +147,9 @@ impl World {
         }
     }
 
-    /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
-    /// everything exists. If the plan revokes permissions, later calls change users and permissions instead.
+    /// Sends the requests that create the plan's users and enable authentication, and repeats them periodically until
+    /// they have taken effect. After that, if the plan revokes permissions, each step changes users and permissions
+    /// instead.
     pub(super) fn step_auth_operator(&mut self) {
         let Some(RestrictedClient { since, .. }) = self.truth.guest else { return };
         if since.is_some() && !self.plan.revokes || self.phase == RunPhase::Rest {
@@ -216,8 +218,9 @@ impl World {
         self.flush(client);
     }
 
-    /// Revokes one or all permissions of the restricted client when it has had them for a while. In most runs,
-    /// they are repeatedly regranted.
+    /// Occasionally revokes one or all permissions of the restricted user, or grants them again if the plan allows
+    /// that. `client` sends the requests. Does nothing within an election timeout of `since`, when the permissions
+    /// first took effect.
     fn change_permissions(&mut self, client: usize, since: SimTime) {
         if self.now < since + self.plan.election || !self.later.chance(1, 4) {
             return;
@@ -244,8 +247,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Records when the restricted client's role takes effect, and a new access period whenever users or roles
-    /// change.
+    /// Records for the checkers when the restricted client's role first takes effect, and its permissions from now on
+    /// whenever users or roles have changed.
     pub(super) fn record_permissions(&mut self, auth: &AuthState, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));

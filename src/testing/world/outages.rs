@@ -49,8 +49,8 @@ impl FlowLimits {
 }
 
 impl RunPlan {
-    /// Draws the bandwidth between members, and an outage for some clusters, with a separate PRNG. An outage
-    /// removes the plan's other faults.
+    /// Picks the bandwidth between members at random, and gives some clusters an [`Outage`], which replaces the plan's
+    /// other faults.
     pub(super) fn draw_outage(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.bandwidth = 10_000_000 << prng.below(7);
         if self.value_bytes < 1_000 && prng.chance(1, 3) {
@@ -130,8 +130,8 @@ impl World {
         }
     }
 
-    /// Cuts this number of machines off from all members and clients until the network is healed. They often
-    /// include the leader's.
+    /// Cuts off this number of machines from all members and clients until the network is healed. The leader is often
+    /// among them.
     pub(super) fn silence_machines(&mut self, machines: usize) {
         let all = self.machines.len();
         let first = if self.later.chance(1, 2) { self.leader } else { self.later.below(all as u64) as usize };
@@ -144,7 +144,8 @@ impl World {
         self.expect_majority(self.now, false);
     }
 
-    /// Cuts off a random member that is not silent, for long enough that its connections have to be opened again.
+    /// Partitions one random member of the healthy majority for 1 to 10 s, so that its connections have to be opened
+    /// again.
     pub(super) fn interrupt_majority(&mut self) {
         let is_well = |member: &usize| !self.truth.silent_lives.contains(&self.machines[*member].life);
         let well: Vec<usize> = (0..self.machines.len()).filter(is_well).collect();
@@ -155,8 +156,8 @@ impl World {
         self.expect_majority(until, true);
     }
 
-    /// Records for C16 that the members that are not silent can reach each other from `from` on, and schedules the
-    /// next interruption, if there is time. `was_parted` is true if they were partitioned from each other before.
+    /// Records for checker C16 that the healthy majority is connected from the time `from` on and must serve clients.
+    /// Schedules its next partition, if there is time. `was_parted` is true if such a partition ends at `from`.
     fn expect_majority(&mut self, from: SimTime, was_parted: bool) {
         let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
         if until + 10 * SECOND < self.truth.calm {

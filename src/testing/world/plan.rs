@@ -281,7 +281,8 @@ const SMALL_SEND: SendLimits = SendLimits {
 };
 
 impl RunPlan {
-    /// Draws a plan. With `changes`, members join and leave the cluster.
+    /// Picks a random base plan, which the other `draw_*` methods then refine. With `changes`, members join and leave
+    /// the cluster.
     pub(super) fn draw(prng: &mut Prng, injected_bug: Option<InjectedBug>, changes: bool) -> RunPlan {
         let big = prng.chance(1, 6);
         let small = prng.chance(1, 2);
@@ -439,7 +440,8 @@ impl RunPlan {
         }
     }
 
-    /// Draws a minority that stays faulty to the end, with a separate PRNG. Never if the membership `changes`.
+    /// In some runs, picks a minority of the members that stays faulty to the end. Does nothing if `changes`, which
+    /// means that members join and leave.
     pub(super) fn draw_lasting_faults(&mut self, prng: &mut Prng, changes: bool) {
         if !changes && !self.leader_sticks && prng.chance(1, 2) {
             self.lasting_faults = minority::draw(prng, self.members);
@@ -452,8 +454,9 @@ impl RunPlan {
         }
     }
 
-    /// Draws large clock errors, read errors, repeated messages, recorded lease times, a long hang of the leader's
-    /// disk and, unless the membership `changes`, a disk that loses synced data. It has a separate PRNG.
+    /// Adds these at random: large clock errors, read errors, duplicated messages, lease TTL checkpoints, a long hang
+    /// of the leader's disk, and a disk that loses synced data. The last needs a fixed membership, so `changes` must be
+    /// false.
     pub(super) fn draw_further_faults(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
             self.clocks_drift = true;
@@ -498,7 +501,8 @@ impl RunPlan {
         self.members + self.spares > 1
     }
 
-    /// Draws users for some clusters, with a separate PRNG. Without users the plan stays as it is.
+    /// In some runs, turns on authentication and picks the restricted client's permissions, and whether they get
+    /// revoked.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         let needs_revocation = |bug| {
             matches!(
@@ -557,18 +561,20 @@ impl RunPlan {
         self.grants.clear();
     }
 
-    /// Draws whether clients use the Lock and Election services. These calls replace others.
+    /// Decides at random whether clients use the Lock and Election services. Such calls replace some of their other
+    /// calls.
     pub(super) fn draw_contests(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
     }
 
-    /// True if fetches have the slowest ordinary delay and a watcher's queue holds a single event. A watcher can then
-    /// wait for one fetch per event that it has missed.
+    /// True if a lagging watcher may wait for one slow disk read per missed event: reads of mapped files have their
+    /// longest ordinary delay, and its queue holds a single event.
     pub(super) fn fetches_each_event(&self) -> bool {
         self.fetch_delay == 50 * MILLI && self.queue_bytes_max < 1 << 10
     }
 
-    /// Draws whether the data is larger than the memory. Only a checkpoint gives segments their files.
+    /// In some runs, sets a memory budget smaller than the data, so that records are read from mapped files. Also makes
+    /// checkpoints frequent, because only a checkpoint writes those files.
     pub(super) fn draw_memory(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         use InjectedBug::{M34, M35, M36};
         if !injected_bug.map_or(self.greed == 0 && prng.chance(1, 3), |bug| matches!(bug, M34 | M35 | M36)) {
@@ -603,13 +609,14 @@ impl RunPlan {
         }
     }
 
-    /// The longest time that client 0 may wait behind greedy clients: three WAL writes of up to two `disk_delay`
-    /// each (the one in flight, one that the others fill, and its own), plus the network delays in both directions.
+    /// The longest time that client 0 may wait while all other clients flood the member with writes: three WAL writes
+    /// of up to two `disk_delay` each (the one in flight, one that the others fill, and its own), plus the network
+    /// delays in both directions.
     pub(super) fn modest_wait_max(&self) -> SimTime {
         3 * 2 * self.disk_delay + 4 * self.network_delay
     }
 
-    /// The last byte of a client's address. Clients with the same address are one client for a member.
+    /// The last byte of a client's IP address. A member treats all connections from one address as one client.
     pub(super) fn address_of(&self, client: usize, injected_bug: Option<InjectedBug>) -> u8 {
         let addresses = if self.greed > 0 { 1 } else { 2 };
         match client {
@@ -638,14 +645,14 @@ impl RunPlan {
         self.compares_data = prng.chance(1, 2);
     }
 
-    /// The approximate length of the longest response to a single call, in bytes. It belongs to a transaction with
-    /// three ranges over all keys. The lists of a run with limits fit into memory, and their responses are a few
-    /// times as long.
+    /// The approximate length of the longest response to a single call, in bytes: a transaction with three ranges over
+    /// all keys. A run with memory limits adds four times the limit, because a response that lists all its keys is a
+    /// few times as large as they are in memory.
     pub(super) fn response_bytes_max(&self) -> u64 {
         4 * self.keys * (self.value_bytes + 100) + 1_000 + self.limits.map_or(0, |limits| 4 * limits.bytes)
     }
 
-    /// Sets the conditions without which an injected bug can't show. The seed decides how and when it shows.
+    /// Adjusts the plan so that the injected bug can show, for example by making the fault that it needs frequent.
     fn favour_injected_bug(&mut self, injected_bug: Option<InjectedBug>) {
         match injected_bug {
             Some(InjectedBug::M1 | InjectedBug::M18) => self.make_fault_frequent(FaultKind::PowerCut),
@@ -766,12 +773,12 @@ impl RunPlan {
         self.faults[fault as usize] = 4;
     }
 
-    /// True if members often get snapshots.
+    /// True if members keep less of the Raft log than by default, so that lagging ones often need a snapshot.
     pub(super) fn has_short_log(&self) -> bool {
         self.log_bytes_kept < LOG_BYTES_KEPT
     }
 
-    /// True if processes may die.
+    /// True if the random faults include kills or power cuts.
     pub(super) fn has_deaths(&self) -> bool {
         self.fault_every > 0
             && self.faults[FaultKind::Kill as usize] + self.faults[FaultKind::PowerCut as usize] > 0

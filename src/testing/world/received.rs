@@ -81,8 +81,9 @@ impl World {
         }
     }
 
-    /// Makes a completely received snapshot durable. One in memory is converted to a checkpoint and loaded
-    /// instead. A state that is too large for the member's memory fails with `NoSpace`.
+    /// Makes a completely received snapshot durable. If it was received into memory, converts it to a checkpoint and
+    /// loads it instead. `mark` is the text of its `InstallMark`. Fails with `NoSpace` if the state is too large for
+    /// the member's memory.
     fn finish_snapshot(&mut self, member: usize, mark: &str) -> Result<(), DiskError> {
         if self.is_received_snapshot_too_large(member) {
             return Err(DiskError::NoSpace);
@@ -145,7 +146,7 @@ impl SimMachine {
         self.remove_dir(RECEIVED)
     }
 
-    /// Durably writes the mark that makes the next start install the snapshot.
+    /// Durably writes the marker file that makes the next start install the received snapshot.
     fn mark_snapshot(&mut self, text: &str) -> Result<(), DiskError> {
         self.replace_file(MARK, Some(text.as_bytes()))
     }
@@ -156,14 +157,14 @@ impl SimMachine {
         names.iter().try_for_each(|name| self.disk.remove(name))
     }
 
-    /// True if the next start installs a snapshot.
+    /// True if the marker file exists that makes the next start install the received snapshot.
     pub(super) fn has_install_mark(&self) -> bool {
         self.disk.read(MARK).is_ok()
     }
 }
 
-/// Begins to convert a snapshot's database. Its last member is first replaced by an outdated record, to test that
-/// the import takes the members from the install mark.
+/// Starts converting a received etcd database to etchd's format. First replaces its last member by an outdated record,
+/// to test that the import takes the members from `mark` instead.
 fn begin_import(
     database: &[u8],
     mut mark: InstallMark,
@@ -184,7 +185,8 @@ fn begin_import(
     Ok(mark.import(source, SimDataDirectory::PAGES).map_err(StepError::Source)?)
 }
 
-/// Writes the remaining segments, and returns them with the rest of the state.
+/// Converts the rest of `import` into record segments, and writes them to `files`. Returns the imported state, and the
+/// segments' contents in memory.
 fn write_imported_segments(
     mut import: EtcdImport<'_>,
     files: &impl CheckpointFiles<Error = DiskError>,
@@ -208,6 +210,7 @@ struct ConvertedSnapshot<'a> {
 impl CheckpointFiles for ConvertedSnapshot<'_> {
     type Error = DiskError;
 
+    /// Writes the files to the conversion's directory, and fsyncs each unless `skips_syncs`.
     fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
         let mut machine = self.machine.borrow_mut();
         let paths = machine.write_batch(CONVERTED, files)?;
@@ -221,18 +224,20 @@ impl CheckpointFiles for ConvertedSnapshot<'_> {
             .rename(&format!("{CONVERTED}{source}"), &format!("{CONVERTED}{target}"))
     }
 
+    /// Fsyncs the directory, so that file creations and renames are durable.
     fn sync_names(&self) -> Result<(), DiskError> {
         self.machine.borrow_mut().disk.sync_directory()
     }
 }
 
-/// Finishes an install that the previous life left incomplete, if there is one. `salt` is random, and also decides
-/// whether the old records are deleted first.
+/// Finishes a snapshot install that the previous process left incomplete, if there is one. `own` is the member's data
+/// directory. `salt` is random, and also decides whether the old records are deleted first.
 pub(super) fn finish_pending_install(own: SimDataDirectory<'_>, salt: u64) -> Result<(), NotStarted> {
     received::install_received(&SimMemberFiles { own, salt, makes_space: salt.is_multiple_of(3) })
 }
 
-/// Carries out the job of a running member's install, if one is due. The process may die at any step.
+/// Carries out the running member's pending step of a snapshot install, if any. May inject a crash or an fsync failure
+/// into it.
 pub(super) fn run_install_job(shared: &RefCell<World>, member: usize) {
     let mut world = shared.borrow_mut();
     let Some((process, job)) = world.machines[member].install_job.take() else { return };
@@ -299,6 +304,7 @@ struct SimMemberFiles<'a> {
 }
 
 impl<'a> SimMemberFiles<'a> {
+    /// The directory in which the received snapshot is converted to a checkpoint.
     fn converted_store(&self) -> SimDataDirectory<'a> {
         SimDataDirectory { directory: CONVERTED, ..self.own }
     }
@@ -336,6 +342,7 @@ impl From<StepError<DiskError>> for NotStarted {
 impl StateReplacer for SimMemberFiles<'_> {
     type Error = NotStarted;
 
+    /// Reads the marker file of a pending snapshot install. `None` if there is none.
     fn mark(&self) -> Result<Option<InstallMark>, NotStarted> {
         let text = self.own.step(|machine| match machine.disk.read(MARK) {
             Err(DiskError::NotFound) => Ok(None),
@@ -345,16 +352,19 @@ impl StateReplacer for SimMemberFiles<'_> {
         text.map(|text| InstallMark::parse(&text).ok_or_else(|| unreadable(&text))).transpose()
     }
 
+    /// Durably writes the marker file that commits the member to installing the snapshot.
     fn write_mark(&self, mark: &InstallMark) -> Result<(), NotStarted> {
         let mark =
             InstallMark { keeps_wal: mark.keeps_wal && !self.has_bug(InjectedBug::M77), ..mark.clone() };
         Ok(self.own.step(|machine| machine.mark_snapshot(&mark.to_string()))?)
     }
 
+    /// Fsyncs the directory, so that the install's marker file is durable.
     fn sync_mark(&self) -> Result<(), NotStarted> {
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
+    /// Replaces the WAL with one that continues from `position`, the snapshot's term and index, and returns its writer.
     fn reset_wal(
         &self,
         mark: &InstallMark,
@@ -372,6 +382,8 @@ impl StateReplacer for SimMemberFiles<'_> {
         Ok(writer)
     }
 
+    /// Converts the received etcd database into a checkpoint, resuming an interrupted attempt, and then deletes the
+    /// database. If it is already gone, only fsyncs the directory.
     fn convert(&self, mark: &InstallMark) -> Result<(), NotStarted> {
         let database = self.own.step(|machine| Ok(machine.disk.read(DATABASE).ok().map(<[u8]>::to_vec)))?;
         if let Some(database) = database {
@@ -388,10 +400,12 @@ impl StateReplacer for SimMemberFiles<'_> {
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
+    /// The term and index of the converted checkpoint, or `None` if there is none.
     fn converted(&self) -> Result<Option<(Term, LogIndex)>, NotStarted> {
         Ok(steps::position(&self.converted_store())?)
     }
 
+    /// Deletes the member's old files except the WAL, and moves the converted checkpoint into their place.
     fn replace_checkpoint(&self, _: &InstallMark) -> Result<(), NotStarted> {
         self.own.step(|machine| {
             let is_of_wal = |name: &str| name.contains(".log");
@@ -409,11 +423,13 @@ impl StateReplacer for SimMemberFiles<'_> {
         Ok(())
     }
 
+    /// Durably removes the install's marker file.
     fn unmark(&self) -> Result<(), NotStarted> {
         self.own.step(|machine| machine.disk.remove(MARK))?;
         Ok(self.own.step(|machine| machine.disk.sync_directory())?)
     }
 
+    /// Deletes what is left of the received snapshot and its conversion.
     fn clear(&self) -> Result<(), NotStarted> {
         let directories = [CONVERTED, RECEIVED];
         Ok(self
@@ -425,6 +441,7 @@ impl StateReplacer for SimMemberFiles<'_> {
 impl CheckpointFiles for SimDataDirectory<'_> {
     type Error = DiskError;
 
+    /// Writes the files to this directory, and then fsyncs each.
     fn write(&self, files: SyncBatch) -> Result<(), DiskError> {
         let paths = self.step(|machine| machine.write_batch(self.directory, files))?;
         paths.iter().try_for_each(|path| self.step(|machine| machine.disk.sync(path)))
@@ -434,6 +451,7 @@ impl CheckpointFiles for SimDataDirectory<'_> {
         self.step(|machine| machine.disk.rename(&self.path_of(source), &self.path_of(target)))
     }
 
+    /// Fsyncs the directory, so that file creations and renames are durable.
     fn sync_names(&self) -> Result<(), DiskError> {
         self.step(|machine| machine.disk.sync_directory())
     }

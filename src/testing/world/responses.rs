@@ -18,6 +18,7 @@ fn signed(value: u64) -> i64 {
     value.cast_signed()
 }
 
+/// Decodes an `mvccpb.KeyValue`.
 fn key_value(message: &[u8]) -> KeyValue {
     let mut kv = KeyValue::default();
     for_each_field(message, |number, value| match (number, value) {
@@ -32,6 +33,7 @@ fn key_value(message: &[u8]) -> KeyValue {
     kv
 }
 
+/// The revision in an encoded `ResponseHeader`.
 fn header_revision(message: &[u8]) -> Revision {
     let mut revision = 0;
     for_each_field(message, |number, value| {
@@ -65,7 +67,8 @@ pub fn decode_response(request: &RecordedRequest, message: &[u8]) -> (Revision, 
     (revision, response)
 }
 
-/// The revision in a response of the Lock or Election service (see `LockCall::reported`).
+/// The revision in a response of the Lock or Election service: that of the leader key for Campaign, and otherwise the
+/// header's.
 pub(super) fn lock_revision(rpc: LockRpc, message: &[u8]) -> Revision {
     // The revision is the third field of both the header and the leader's key.
     let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
@@ -178,6 +181,7 @@ pub fn decode_watch(message: &[u8]) -> WatchResponse {
     response
 }
 
+/// Decodes an `mvccpb.Event`.
 fn watch_event(message: &[u8]) -> RecordedEvent {
     let mut event = RecordedEvent::default();
     for_each_field(message, |number, value| match (number, value) {

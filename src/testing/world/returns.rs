@@ -79,8 +79,8 @@ impl World {
         }
     }
 
-    /// Replaces the disk of a random member with an empty one or an old copy, and returns whether it did. If the
-    /// other voters are no quorum, it usually does not, and never if the copy knows none of them.
+    /// Replaces a random member's disk with an empty one or an old copy, and returns whether it did. If the other
+    /// voters do not form a quorum, it usually skips that, and always if the copy lists none of those voters.
     pub(super) fn replace_a_disk(&mut self) -> bool {
         let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_listed() };
         let id = self.id_of(number);
@@ -115,8 +115,8 @@ impl World {
         true
     }
 
-    /// Cuts a machine's power and replaces its disk with its old copy or an empty one. With `is_split` it is also
-    /// partitioned from the other members.
+    /// Cuts a machine's power, so that it restarts with its old disk copy if `has_old_copy`, and otherwise with an
+    /// empty disk. With `is_split`, it is also partitioned from the other members.
     fn begin_return(&mut self, machine: usize, has_old_copy: bool, is_split: bool) {
         let copy = self.machines[machine].old_copy.clone().filter(|_| has_old_copy);
         let disk = copy.map(|(disk, _)| disk).unwrap_or_default();
@@ -141,8 +141,8 @@ impl World {
         }
     }
 
-    /// Ends the episode once the returning member serves or was removed. If it has stopped instead, removes it or
-    /// moves the leadership. Too many new terms are a violation.
+    /// Checks on the member whose disk was replaced. Ends the episode once it serves or was removed. If it has stopped
+    /// instead, removes it or transfers the leadership. Too many new terms are a violation.
     pub(super) fn poll_return(&mut self, mut returning: MemberReturn) {
         let number = returning.machine;
         let term = self.machines[self.leader].known.0;
@@ -184,8 +184,9 @@ impl World {
         }));
     }
 
-    /// Draws how much less than an election timeout a sole voter listens for a leader at this start. `is_new` means
-    /// that it has no data. `seed` decides whether the machines count as one host, and how long loading took.
+    /// A starting sole voter first listens for another leader for an election timeout. Returns a random time by which
+    /// this start shortens that wait. `is_new` means that the member has no data. `seed` decides whether the machines
+    /// count as one host, and how long loading took.
     pub(super) fn draw_saved_wait(&mut self, number: usize, is_new: bool, seed: u64) -> SimTime {
         let (election, mut prng) = (self.plan.election, Prng::new(seed));
         let may_connect = |peer: usize| {
@@ -204,15 +205,16 @@ impl World {
         saved
     }
 
-    /// The state of this machine's return, if it is the one whose disk was replaced and its old process has ended.
+    /// The state of the disk replacement in progress, if it affects machine `number` and that machine's old process has
+    /// ended.
     fn return_of(&mut self, number: usize) -> Option<&mut MemberReturn> {
         let OperatorStep::Returning(returning) = &mut self.mistakes.step else { return None };
         (returning.machine == number && returning.lost_life != self.machines[number].life)
             .then_some(returning)
     }
 
-    /// Records that a member has rejected its data. Returns true if it is the returning one, which its supervisor
-    /// keeps restarting.
+    /// Call it when a member has rejected its data. If the operator has just replaced that member's disk, records the
+    /// stop as expected and returns true.
     pub(super) fn record_stop_if_returning(&mut self, number: usize) -> bool {
         let Some(returning) = self.return_of(number) else { return false };
         returning.has_stopped = true;
@@ -220,9 +222,9 @@ impl World {
         true
     }
 
-    /// Runs checker C29 after a member's turn, and takes a split brain to its next stage by healing or cutting the
-    /// network. Returns true if the member has a history of its own, which no client and no other checker must
-    /// see.
+    /// Checks the member whose disk was replaced (C29), and advances a simulated split brain by healing or cutting the
+    /// network. `is_superseded` means that the member rejects clients because it hears another leader. Returns true if
+    /// it has a history of its own, which clients and other checkers must not see.
     pub(super) fn check_returning_member(
         &mut self,
         number: usize,

@@ -18,7 +18,8 @@ use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName};
 use etchd_state::apply::Applier;
 use etchd_stdx::work::WorkBudget;
 
-/// Checks the disk of a member that is about to start.
+/// Converts the disk of a member that is about to start to etcd's files, as `etchd rollback` would, and checks the
+/// result (C33). The disk is not changed.
 pub(super) fn check(store: SimDataDirectory<'_>, config: wal::WalConfig) {
     if !store.world.borrow().can_check_rollback(store.member) {
         return;
@@ -50,8 +51,8 @@ pub(super) fn check(store: SimDataDirectory<'_>, config: wal::WalConfig) {
 }
 
 impl World {
-    /// False where the check would disturb the run or be wrong. Reading mapped segments would change the simulated
-    /// page cache, and a replaced disk may have a history of its own.
+    /// False if the rollback check would disturb the run or be wrong: reading mapped segments would change the
+    /// simulated page cache, and a replaced disk may have a history of its own.
     fn can_check_rollback(&self, member: usize) -> bool {
         self.injected_bug.is_none_or(|bug| bug == InjectedBug::M68)
             && self.plan.limits.is_none()

@@ -16,7 +16,7 @@ use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::prng::Prng;
 
 impl RunPlan {
-    /// Draws whether the learners that stay learners are shadows.
+    /// Decides at random whether the permanent learners are shadows, which only compare their data with the cluster's.
     pub(super) fn draw_shadows(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if matches!(injected_bug, Some(InjectedBug::M37 | InjectedBug::M38)) {
             self.spares = 1;
@@ -33,12 +33,12 @@ impl RunPlan {
 }
 
 impl World {
-    /// True if the member of this machine is a shadow.
+    /// True if the machine's member is a shadow: a permanent learner that compares its data with the cluster's.
     pub(super) fn is_shadow(&self, machine: usize) -> bool {
         self.plan.has_shadows && machine >= self.plan.members
     }
 
-    /// A shadow's timing configuration, and the verdict stored in its file.
+    /// A shadow learner's timing configuration, and the results of its earlier data comparisons, as stored in its file.
     pub(super) fn shadow_config_and_verdict(&self, machine: usize) -> (ShadowConfig, ShadowVerdict) {
         let machine = &self.machines[machine];
         let began = (machine.clock(self.now), Duration::from_nanos(self.now));
@@ -46,7 +46,8 @@ impl World {
         (ShadowConfig { delay, present_interval, began }, machine.verdict)
     }
 
-    /// Checks a verdict that is being written to the file, and stores it.
+    /// Simulates a shadow learner writing the results of its data comparisons to a file. Checks that it forgets no
+    /// earlier result, except that a snapshot resets the count of matches.
     pub(super) fn write_verdict(&mut self, machine: usize, text: &str) {
         let verdict = ShadowVerdict::parse(text).expect("it was just written");
         let before = std::mem::replace(&mut self.machines[machine].verdict, verdict);
@@ -65,8 +66,8 @@ impl World {
         }
     }
 
-    /// Checks that a shadow has authored no committed entry but the one that publishes its name. A request's id
-    /// begins with the lowest 16 bits of its member's id.
+    /// Checks that no shadow learner has proposed this committed entry, unless it only publishes the member's name. A
+    /// request's ID begins with the lowest 16 bits of its member's ID.
     pub(super) fn check_author(&mut self, entry: &Entry) {
         let Ok(request) = log_payload::decode(&entry.payload) else { return };
         let may_be_of = |machine: &usize| {

@@ -93,8 +93,9 @@ impl World {
         }
     }
 
-    /// Checker C32: after the faults, clients do not keep too much compacted data alive for long. `pinned` is the
-    /// oldest revision that the member's clients need, and `aborted` the number of responses that it has aborted.
+    /// Checker C32: once the faults have ended, clients do not keep too much compacted data in memory for long.
+    /// `pinned` is the oldest revision that the member's clients still need, and `aborted` the number of responses that
+    /// it has aborted.
     pub(super) fn check_pins(&mut self, member: usize, view: &View, pinned: Option<Revision>, aborted: u64) {
         let (machine, bytes) = (&mut self.machines[member], view.kv.orphans().bytes(false));
         self.counts.aborted = self.counts.aborted.max(aborted);

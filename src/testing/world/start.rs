@@ -61,7 +61,8 @@ pub(super) struct SimDataDirectory<'a> {
 }
 
 impl SimDataDirectory<'_> {
-    /// Runs a step of recovery. The step may fail, or the process may die before it.
+    /// Runs `body` as one disk operation, which takes 0.1 ms of simulated time. Fails without running it if the process
+    /// is dead, or its scheduled crash is due.
     pub(super) fn step<T>(
         &self,
         body: impl FnOnce(&mut SimMachine) -> Result<T, DiskError>,
@@ -87,7 +88,7 @@ impl SimDataDirectory<'_> {
         format!("{}{name}", self.directory)
     }
 
-    /// Reads a file as one step of recovery. Fails if this is the read that the run makes fail.
+    /// Reads a file as one step of recovery. Fails if the injected read error is due.
     fn read_file(&self, path: &str) -> Result<Vec<u8>, DiskError> {
         let is_unreadable = {
             let world = &mut *self.world.borrow_mut();
@@ -111,10 +112,12 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
 
     const PAGES: PageSource = PageSource::HEAP;
 
+    /// The names of the checkpoint files in this directory.
     fn names(&self) -> Result<Vec<FileName>, DiskError> {
         self.step(|machine| Ok(machine.disk.names_in(self.directory).filter_map(FileName::parse).collect()))
     }
 
+    /// The contents of each existing copy of the file that records a repair in progress.
     fn repair_markers(&self) -> Result<Vec<Vec<u8>>, DiskError> {
         let disk = &self.world.borrow().machines[self.member].disk;
         Ok(marker_names().iter().filter_map(|name| Some(disk.read(name).ok()?.to_vec())).collect())
@@ -124,6 +127,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         self.read_file(&self.path_of(name))
     }
 
+    /// Reads and validates the checkpoint's next record segments. Stops after the first corrupt one.
     fn read_segments(
         &self,
         restore: &CheckpointReader,
@@ -153,6 +157,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         Ok(segments)
     }
 
+    /// The memory limit and usage that recovery plans with. `None` if the run does not restrict memory.
     fn memory(&self) -> Option<MemoryUse> {
         let world = self.world.borrow();
         // In a run without limits, a small limit here only makes the start read few segments at a time.
@@ -161,6 +166,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
             .or_else(|| Some(MemoryUse::within(128 << 10, 0, Some(world.plan.memory_budget?))))
     }
 
+    /// The number and the length in bytes of each WAL segment.
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         self.step(|machine| {
             let mut segments = Vec::new();
@@ -175,6 +181,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         })
     }
 
+    /// Reads at most the first `bytes` bytes of a WAL segment.
     fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
         self.read_segment(number).map(|mut content| {
             content.truncate(bytes);
@@ -186,6 +193,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         self.read_file(&self.path_of_segment(number))
     }
 
+    /// Reads the file that records where the WAL ends. `None` if it is missing or invalid.
     fn end_mark(&self) -> Option<wal::EndMark> {
         let disk = &self.world.borrow().machines[self.member].disk;
         wal::EndMark::decode(disk.read(&self.path_of(wal::END_MARK_FILE)).ok()?)
@@ -205,12 +213,14 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         *error == DiskError::NoSpace
     }
 
+    /// Fsyncs the WAL segments, so that what is read from them from now on is durable.
     fn settle_segments(&self) -> Result<(), DiskError> {
         self.segments()?.iter().try_for_each(|(number, _)| {
             self.step(|machine| machine.disk.settle(&self.path_of_segment(*number)))
         })
     }
 
+    /// Writes `bytes` at `offset` in WAL segment `number`, and fsyncs them.
     fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let name = self.path_of_segment(number);
         let written = self.step(|machine| machine.disk.write(&name, offset, bytes))?;
@@ -243,7 +253,7 @@ pub(super) fn wal_config(world: &World) -> wal::WalConfig {
 /// The wall clock at the start of a run: far enough from 1970 to jump back.
 const EPOCH: SimTime = 1_700_000_000 * SECOND;
 
-/// The members of the new cluster, as each knows them from the outset.
+/// The `count` founding members of the cluster, as listed in each one's initial configuration.
 pub(super) fn first_members(count: usize) -> Vec<Member> {
     let member = |number| {
         let peer_urls = vec![peer_url(number)];
@@ -258,8 +268,9 @@ pub(super) fn first_members(count: usize) -> Vec<Member> {
     (0..count).map(member).collect()
 }
 
-/// Starts a member's process, and returns its cores. It draws the faults of this start, checks a rollback (C33),
-/// finishes a pending install, recovers the data, and configures the member from the plan.
+/// Starts the process of machine `number`, and returns its cores. Picks the faults of this start, checks that the disk
+/// could be rolled back to etcd (C33), finishes a pending snapshot install, recovers the data, and configures the
+/// member from the plan.
 pub(super) fn start(
     world: &Rc<RefCell<World>>,
     number: usize,
@@ -493,8 +504,8 @@ fn recover(
     }
 }
 
-/// The standard front configuration, with the plan's limits, watch limits small enough for a run to reach, and the
-/// injected bugs.
+/// The configuration of the client frontend: the standard one with the plan's limits, the injected bugs, and watch
+/// limits small enough for a run to reach.
 fn front_config(
     world: &World,
     identity: WalIdentity,

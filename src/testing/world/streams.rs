@@ -64,8 +64,8 @@ impl World {
         }
     }
 
-    /// Records for C35 that a compaction has cancelled watch `number`, whose start was not compacted at its
-    /// creation. Skips it if client `id` had a long pause in reading that lasted until the compaction or later.
+    /// Records for C35 that a compaction has cancelled watch `number`, although its start revision existed when it was
+    /// created. Not recorded if client `id` had stalled until the compaction or later, which would justify it.
     pub(super) fn record_watch_compacted(&mut self, id: usize, number: usize) {
         let watch = &self.history.watches[number];
         let last_event = watch.responses.iter().rev().find_map(|response| match &response.what {
@@ -97,6 +97,7 @@ impl World {
         }
     }
 
+    /// True if any member has had an alarm during the run.
     fn had_alarm(&self) -> bool {
         self.truth.states.iter().any(|state| !state.alarms.is_empty())
     }

@@ -10,7 +10,8 @@ use etchd_stdx::types::LeaseId;
 const PATH: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 
 impl World {
-    /// Has the clients revoke a lease as soon as there is a new leader, of which the old one may not know yet.
+    /// Makes the clients revoke one existing lease right after an election, while the old leader may not know that it
+    /// was deposed. Only in the fault phase of clusters with operator calls.
     pub(super) fn revoke_at_new_leader(&mut self) {
         if !self.plan.has_errands || self.phase != RunPhase::Faults || !self.plan.has_peers() {
             return;
@@ -47,7 +48,8 @@ impl World {
         self.flush(client);
     }
 
-    /// Records a response, if it belongs to such a query.
+    /// If `stream` carries one of the client's LeaseTimeToLive queries, records in the history whether the response
+    /// says that the lease exists.
     pub(super) fn record_ttl(&mut self, client: usize, stream: u32, message: &[u8]) {
         let client = &mut self.clients[client];
         if let Some((lease, sent)) = client.link.and_then(|link| client.ttl_queries.remove(&(link, stream))) {

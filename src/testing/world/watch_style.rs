@@ -36,7 +36,8 @@ impl WatchStyle {
         }
     }
 
-    /// Abandons a watch, and returns the request that resumes it.
+    /// Marks `watch` as resumed, and returns the request that continues it from the revision that this kind of client
+    /// would choose.
     pub(super) fn resume(self, watch: &mut RecordedWatch) -> WatchCreateRequest {
         let trusts_headers = !matches!(self, WatchStyle::Go | WatchStyle::Sleeper);
         let start = match (watch.request.start_revision, watch.created) {

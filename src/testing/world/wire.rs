@@ -57,12 +57,15 @@ struct WireStream {
 struct FieldCollector(Vec<(String, String)>);
 
 impl FieldSink for FieldCollector {
+    /// Gives every header field the same tag, because this sink keeps them all.
     fn classify(&self, _name: &[u8], _value: &[u8]) -> u32 {
         0
     }
 
+    /// Does nothing, because each header block gets a new collector.
     fn begin(&mut self) {}
 
+    /// Stores a decoded header field.
     fn field(&mut self, _tag: u32, name: &[u8], value: &[u8]) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         self.0.push((text(name), text(value)));
@@ -91,12 +94,12 @@ impl WireState {
         std::mem::take(&mut self.out)
     }
 
-    /// Begins a call and returns its stream. The messages follow.
+    /// Opens a stream for the RPC at `path` by queueing its HEADERS frame, and returns the stream ID.
     pub(super) fn open(&mut self, path: &str) -> u32 {
         self.open_with(path, &[])
     }
 
-    /// Begins a call with further header fields.
+    /// Like `open`, with extra header fields.
     pub(super) fn open_with(&mut self, path: &str, fields: &[(&str, &str)]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
@@ -137,7 +140,7 @@ impl WireState {
         }
     }
 
-    /// Forgets a stream that is over. False if it was already forgotten.
+    /// Drops a stream's state and unsent data, without notifying the server. Returns false if the stream was unknown.
     pub(super) fn forget(&mut self, stream: u32) -> bool {
         self.waiting.retain(|(of, ..)| *of != stream);
         self.streams.remove(&stream).is_some()
@@ -153,7 +156,7 @@ impl WireState {
         }
     }
 
-    /// Takes bytes that the server has sent, and appends what they contain to `got`.
+    /// Parses bytes from the server, and appends the events of all complete frames to `got`.
     pub(super) fn receive(&mut self, bytes: &[u8], got: &mut Vec<ServerEvent>) {
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
@@ -218,8 +221,8 @@ impl WireState {
         });
     }
 
-    /// Adds a DATA frame to its stream's message, and emits the message once it is complete. Returns the bytes to
-    /// the connection's window at once, and to the stream's window in batches unless it is held.
+    /// Adds a DATA frame to its stream's message, and emits the message once it is complete. Sends a WINDOW_UPDATE for
+    /// the connection at once, and for the stream in batches unless the client has stopped reading it.
     fn handle_data(&mut self, head: FrameHead, payload: &[u8], got: &mut Vec<ServerEvent>) {
         if head.length > 0 {
             frame::write_window_update(&mut self.out, 0, head.length);

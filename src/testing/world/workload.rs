@@ -28,7 +28,7 @@ fn some_key(prng: &mut Prng, plan: &RunPlan) -> Bytes {
     key(prng.below(plan.keys))
 }
 
-/// Draws an interval: one key, some keys, all keys, or all keys from one on.
+/// Picks a random `(key, range_end)`: one key, some keys, all keys, or all keys from one on.
 fn some_interval(prng: &mut Prng, plan: &RunPlan) -> (Bytes, Bytes) {
     match prng.below(6) {
         0..=2 => (some_key(prng, plan), Bytes::new()),
@@ -102,7 +102,7 @@ impl SimClient {
         Compare { result: self.prng.below(4) as i32, target, key, operand, range_end: Bytes::new() }
     }
 
-    /// Operations whose writes do not overlap.
+    /// Picks up to three random operations for a transaction branch. No two write the same key.
     fn draw_ops(&mut self, plan: &RunPlan) -> Vec<RequestOp> {
         let first = self.prng.below(plan.keys);
         let count = self.prng.below(4).min(plan.keys);
@@ -130,7 +130,8 @@ impl SimClient {
         TxnRequest { compare, success: self.draw_ops(plan), failure: self.draw_ops(plan) }
     }
 
-    /// A read whose branch depends on a value, so that it may have to wait for the disk halfway.
+    /// A read-only transaction that compares a value, so that the server may have to wait for the disk before it can
+    /// pick a branch.
     fn conditional_read(&mut self, plan: &RunPlan) -> TxnRequest {
         let compare =
             Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.draw_compare(plan) };
@@ -194,7 +195,8 @@ impl SimClient {
         }
     }
 
-    /// A request of the client with restricted permissions.
+    /// A random Range, Put, DeleteRange or Txn for the client with restricted permissions. Half of the transactions are
+    /// nested.
     fn guest_request(&mut self, plan: &RunPlan) -> RecordedRequest {
         let is_about_keys = |request: &RecordedRequest| {
             matches!(
@@ -245,8 +247,8 @@ impl SimClient {
 }
 
 impl World {
-    /// Reopens the client's watches that are to be resumed. Then, if clients still start new work, lets it do one
-    /// thing that depends on its role and on chance.
+    /// Reopens client `id`'s closed watches. Then, unless the traffic has ended or is paused, performs one random
+    /// action that fits the client's role in the plan.
     pub(super) fn do_client_work(&mut self, id: usize) {
         while let Some(request) = self.take_watch_to_resume(id) {
             self.open_watch(id, request);

@@ -135,8 +135,8 @@ pub(super) fn lease_ttls(
         .collect()
 }
 
-/// Watches all keys, and passes each message to `take` until that returns false or the watch fails. Splits long
-/// messages into fragments of about `FRAGMENT_BYTES`.
+/// Watches all keys, and passes each response to `take` until `take` returns false or the watch fails. Splits long
+/// responses into fragments of about `FRAGMENT_BYTES`.
 pub(super) fn watch(
     connection: &mut AuthenticatedConnection,
     WatchSpec { from, is_fragmented, .. }: WatchSpec,
@@ -176,9 +176,9 @@ pub(super) fn watch(
     }
 }
 
-/// Downloads a snapshot into a temporary file in the stored format, and verifies its checksum. Its revision lies
-/// between those of two probes, made just before and after it starts. etcd can't grow its database while it sends
-/// one, so the download must never wait for backup storage.
+/// Downloads a base snapshot into a temporary file in the stored format, and verifies its checksum. Its revision is
+/// bounded by reading the cluster's revision just before and after the download starts. etcd can't grow its database
+/// while it sends a snapshot, so the download must never wait for backup storage.
 pub(super) fn take_base(
     servers: &RemoteServers,
     endpoint: usize,

@@ -92,6 +92,7 @@ fn metrics(status: RunStatus) -> [(&'static str, &'static str, f64, &'static str
     ]
 }
 
+/// Formats all metrics in Prometheus's text format.
 fn text(status: RunStatus) -> String {
     let lines = |(name, kind, value, help)| {
         format!(

@@ -64,7 +64,8 @@ struct SharedRunState {
     watch: Mutex<(u64, Option<TcpStream>)>,
 }
 
-/// Runs the command until a signal stops it. The exit code is 1 if what was received can't be restored by then.
+/// Runs `etchd-backup run` until a signal stops it. The exit code is 1 if the received changes are not all restorable
+/// by then.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let (keep, recipients) = (span_of(line, "keep")?, AgeRecipients::of(line)?);
     let (interval, day) =
@@ -278,8 +279,8 @@ impl SharedRunState {
         stored.inspect_err(|_| *sealed = Some(bytes))
     }
 
-    /// Removes the expired objects of `own`'s cluster. Stores a note, and logs a warning, for each chain whose last
-    /// state must be retained.
+    /// Removes the expired objects of the cluster that `own`, this process's chain, backs up. For each chain whose last
+    /// state must be retained, stores a `kept` marker object and logs a warning.
     fn prune(&self, retention: &mut Retention, own: ChainId) -> Result<(), String> {
         let (storage, mut whole, mut empty) = (&self.reader.storage, Vec::new(), Vec::new());
         storage.for_each_object(Some(own.cluster), |object, bytes| {
@@ -317,8 +318,8 @@ impl SharedRunState {
         drop(socket.map(|socket| socket.shutdown(Shutdown::Both)));
     }
 
-    /// Connects and forwards a watch's messages to `outcomes`, and finally its error. Does not start a watch that
-    /// was replaced while connecting.
+    /// Connects, and forwards the watch's responses and its final error to `outcomes`. Does nothing if the watch was
+    /// replaced while connecting.
     fn watch(&self, endpoint: usize, watch: WatchSpec, outcomes: &SyncSender<EffectOutcome>) {
         let number = watch.number;
         let watched = self.servers.connect(&self.servers.endpoints[endpoint]).and_then(|mut connection| {

@@ -70,9 +70,9 @@ impl BucketStorage {
         Ok(())
     }
 
-    /// The size of each of these objects of one chain, or `None` if it is missing. Uses a HEAD, a listing, and
-    /// further HEADs for what the listing lacks. Those stop at the first missing object, and the rest are `None`
-    /// too.
+    /// The size of each object, or `None` if it is missing. All must belong to one chain. Sends a HEAD for the first,
+    /// lists the others, and sends a HEAD for each that the listing lacks. Those HEADs stop at the first missing
+    /// object, and the unchecked ones are `None` too.
     pub(crate) async fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>> {
         let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
         let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
@@ -149,8 +149,8 @@ impl BucketStorage {
         .await
     }
 
-    /// Runs `send` with the client that sends no checksums. If the storage demands them, retries with the fallback
-    /// client, which later uploads then use directly.
+    /// Runs `send` with the client that sends no checksums. If the storage demands checksums, retries with the fallback
+    /// client, and uses that client for all later uploads.
     async fn upload(&self, send: impl AsyncFn(&dyn ObjectStore) -> Result<()>) -> Result<()> {
         let requests = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
         if !self.needs_checksums.load(Relaxed) {
@@ -182,6 +182,7 @@ struct CheckedCredentials(AwsCredentialProvider);
 impl CredentialProvider for CheckedCredentials {
     type Credential = AwsCredential;
 
+    /// Fetches the credentials, and fails if the key ID or session token is invalid in an HTTP header.
     async fn get_credential(&self) -> Result<Arc<AwsCredential>> {
         let keys = self.0.get_credential().await?;
         if !is_header_value(&keys.key_id) || !keys.token.as_deref().is_none_or(is_header_value) {

@@ -50,8 +50,8 @@ impl DirectoryStorage {
         Ok(DirectoryStorage { store: LocalFileSystem::new_with_prefix(&root)?, root })
     }
 
-    /// Creates the directory if it is missing, and removes abandoned unfinished files. Each can be as large as a
-    /// base snapshot.
+    /// Opens the directory for writing: creates it if it is missing, and removes the unfinished files of killed backup
+    /// processes. Each can be as large as a base snapshot.
     pub(crate) fn open_for_run(path: &Path) -> io::Result<DirectoryStorage> {
         ensure_directory(path, DirBuilder::new().recursive(true).mode(0o700))?;
         let directory = DirectoryStorage::open(path)?;
@@ -91,6 +91,7 @@ impl DirectoryStorage {
         self.check_root_exists()
     }
 
+    /// The file size of each object, or `None` if it is missing. Fails if the root directory is missing.
     pub(crate) fn sizes(&self, objects: &[BackupObject]) -> Result<Vec<Option<u64>>, String> {
         self.check_root_exists()?;
         let sizes = objects.iter().map(|object| self.size(&object.to_string())).collect();
@@ -124,7 +125,8 @@ impl DirectoryStorage {
         self.check_root_exists()
     }
 
-    /// Fails if the root is missing, since a missing file then does not mean that its object is lost.
+    /// Fails if the root directory is missing, as when its disk is unmounted. A missing file then does not mean that
+    /// its object is lost.
     fn check_root_exists(&self) -> Result<(), String> {
         self.root.metadata().map(drop).map_err(error_at(&self.root))
     }

@@ -114,9 +114,9 @@ impl BackupStorage {
         }
     }
 
-    /// The stored size of each of these objects of one chain, or `None` if the storage reports it missing. Up to
-    /// 1,000 objects that are adjacent in name order cost one HEAD and one listing page, and a single object only
-    /// the HEAD. Only the first `None` is confirmed; later ones may be due to a lagging listing.
+    /// The stored size of each object, or `None` if it is missing. All must belong to one chain. Only the first `None`
+    /// is confirmed; later ones may be due to a lagging listing. In S3, up to 1,000 objects that are adjacent in name
+    /// order cost one HEAD and one listing page, and a single object only the HEAD.
     ///
     /// # Errors
     /// The storage is unavailable, or denies listing. For a single object, read permission is enough.
@@ -178,6 +178,7 @@ impl BackupStorage {
         }
     }
 
+    /// The underlying `object_store` client, for downloads.
     fn store(&self) -> &dyn ObjectStore {
         match &self.storage {
             AnyStorage::Directory(directory) => &directory.store,
@@ -191,7 +192,7 @@ impl BackupStorage {
 }
 
 impl fmt::Display for BackupStorage {
-    /// Describes the storage as it was understood, without any secret.
+    /// Names the directory, or the bucket with its path and endpoint, without any secret.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.storage {
             AnyStorage::Directory(directory) => write!(formatter, "the directory {:?}", directory.root),
@@ -213,8 +214,8 @@ pub(crate) struct ObjectDownload<'a> {
 }
 
 impl ObjectDownload<'_> {
-    /// The library resumes a download only a few times, and only in its first minutes. This keeps resuming as long
-    /// as each attempt makes progress.
+    /// Returns the next chunk, or `None` at the end. After an error, resumes the download, for as long as each attempt
+    /// makes progress. `object_store` itself resumes only a few times, and only in the first minutes.
     async fn next_part(&mut self) -> object_store::Result<Option<Bytes>> {
         if let Ok(part) = self.parts.try_next().await {
             return Ok(part);

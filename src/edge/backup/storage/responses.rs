@@ -7,8 +7,8 @@ use http::StatusCode;
 use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
 use object_store::path::Path;
 
-/// Strips foreign keys from a listing, and secrets from an error response. Other bodies pass through unread. A
-/// successful response to a range request always gets status 206.
+/// Strips keys that `object_store` can't parse from a listing, and secrets from an error response. Other bodies pass
+/// through unread. A successful response to a range request always gets status 206.
 ///
 /// # Errors
 /// The bucket is in another region, a listing can't be continued, or the body does not arrive.

@@ -43,7 +43,8 @@ pub(super) struct BucketSettings {
 }
 
 impl BucketSettings {
-    /// Reads the settings of `BUCKET/PATH`.
+    /// Reads the settings for `location`, which is `BUCKET/PATH`, from the flags, the environment and the credentials
+    /// file.
     ///
     /// # Errors
     /// Fails if a setting is invalid or missing. The error names it.
@@ -99,7 +100,7 @@ fn describe_amazon_endpoint(builder: &AmazonS3Builder, bucket: &str) -> Result<S
     Ok(format!("Amazon in {}", region(builder)?))
 }
 
-/// True for an HTTP URL that both of the library's parsers accept.
+/// True for an HTTP or HTTPS URL that both URL parsers used by `object_store` accept.
 fn is_url(text: &str) -> bool {
     text.len() <= URL_PART_BYTES_MAX
         && Url::parse(text).is_ok()

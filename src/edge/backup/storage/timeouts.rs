@@ -57,7 +57,8 @@ impl AdaptiveTimeout {
         AdaptiveTimeout { fixed, learnt: Mutex::default() }
     }
 
-    /// The fixed timeout if there is one, or else the learnt one. Completing a multipart upload gets the longest.
+    /// The idle timeout for a class of requests: the fixed one if set, or else the adapted one. Completing a multipart
+    /// upload does not adapt, and defaults to `LONGEST`.
     pub(crate) fn for_class(&self, sort: &RequestClass) -> Duration {
         let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
@@ -71,6 +72,7 @@ impl AdaptiveTimeout {
         *timeout = silence.saturating_mul(GROWTH).max(*timeout / 2).clamp(SHORTEST, LONGEST);
     }
 
+    /// Locks the map of each request class's adapted timeout.
     fn learnt(&self) -> MutexGuard<'_, HashMap<RequestClass, Duration>> {
         self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -51,6 +51,7 @@ impl StorageConnector {
 }
 
 impl HttpConnector for StorageConnector {
+    /// Builds an HTTP client for these options. It opens no connection yet.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let tls = self.tls.get_or_init(|| trust::config(!is_on(options, Key::NoSystemCertificates))).clone();
         let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
@@ -79,6 +80,8 @@ struct TransportService(Arc<HttpTransport>);
 
 #[async_trait::async_trait]
 impl HttpService for TransportService {
+    /// Sends one request under the idle timeout, which also covers reading the response body, and sanitizes the
+    /// response.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type="));
         let (link, sort) = (Arc::clone(&self.0), RequestClass::of(&request));
@@ -138,8 +141,8 @@ impl HttpExchange {
         }
     }
 
-    /// Awaits the next sign of progress within the idle timeout, and records how long that took. On a timeout,
-    /// fails over to the next address.
+    /// Awaits `sign`, the next progress of the request, within the idle timeout, and records how long that took. On a
+    /// timeout, fails over to the host's next address.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
         let began = Clock.now();
         let arrived = timeout(self.timeout, sign).await;
@@ -183,11 +186,13 @@ impl HttpExchange {
 }
 
 impl Drop for HttpExchange {
+    /// Reports the request's longest idle period, so that the timeout adapts.
     fn drop(&mut self) {
         self.link.timeout.record_idle_period(&self.sort, self.silence);
     }
 }
 
+/// Splits a part of a request body into chunks of at most `PIECE_BYTES`. It never yields an error.
 fn split_into_pieces(mut part: Bytes) -> impl Iterator<Item = Result<Bytes, HttpError>> {
     std::iter::from_fn(move || (!part.is_empty()).then(|| Ok(part.split_to(part.len().min(PIECE_BYTES)))))
 }
@@ -263,6 +268,7 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
         .map_err(store_error)
 }
 
+/// True if the boolean client option `key` is set to true, in any accepted spelling.
 fn is_on(options: &ClientOptions, key: Key) -> bool {
     let value = options.get_config_value(&key).unwrap_or_default().to_lowercase();
     matches!(value.as_str(), "1" | "true" | "on" | "yes" | "y")

@@ -13,8 +13,8 @@ use etchd_backup_core::changes::KeyValue;
 
 const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
 
-/// The plan's lines about cluster-scoped objects that may be related to the selected namespaces, and its notes.
-/// Empty if the selection has no namespaces. Fails if the cluster can't be read.
+/// Formats the lines of an undo plan that list cluster-scoped objects possibly related to the selected namespaces,
+/// followed by advice. Empty if no namespace is selected. Fails if the cluster can't be read.
 pub(super) fn lines(
     live: &mut LiveCluster<'_>,
     past: &BackedUpState,
@@ -62,7 +62,8 @@ pub(super) fn lines(
     Ok(text)
 }
 
-/// Why an object may be related to one of the namespaces, which contain objects of these `kinds`.
+/// A phrase that says why a cluster-scoped object may be related to one of the `namespaces`, or `None` if it seems
+/// unrelated. `kinds` are the kinds of the objects in those namespaces.
 fn relation_to_namespaces(
     object: &KubernetesResource<'_>,
     value: &[u8],

@@ -33,6 +33,7 @@ pub(super) enum KeyComparison {
 }
 
 impl KeyComparison {
+    /// Compares a backed-up key with its `later` version, which is `None` if the key no longer exists.
     pub(crate) fn of(former: &KeyValue, later: Option<&KeyValue>) -> KeyComparison {
         match later {
             None => KeyComparison::Missing,
@@ -93,8 +94,8 @@ impl<'a> LiveCluster<'a> {
         Ok(live)
     }
 
-    /// The reason to think that the backup is not from this cluster. `None` if the cluster ID and all keys read so
-    /// far fit the backup.
+    /// A message that says why the backup seems to come from another cluster. `None` if the cluster ID and all keys
+    /// read so far fit the backup.
     pub(crate) fn why_foreign(&self) -> Option<String> {
         match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
             Some(id) => {
@@ -107,8 +108,8 @@ impl<'a> LiveCluster<'a> {
         }
     }
 
-    /// How each of these sorted keys compares with the cluster at `revision`. With [`NOW`], pages may be read at
-    /// different revisions.
+    /// Compares each backed-up key in `former`, which must be sorted, with the cluster at `revision`. With [`NOW`],
+    /// pages may be read at different revisions.
     pub(crate) fn compare_keys(
         &mut self,
         former: &[&KeyValue],
@@ -173,6 +174,7 @@ pub(super) fn has_code(error: &CallError, code: Code) -> bool {
     matches!(error, CallError::Rejected(rejection) if rejection.code == code as u32)
 }
 
+/// The command's error for a failed read from the cluster.
 pub(super) fn unreadable(error: impl std::fmt::Display) -> CommandFailure {
     CommandFailure::Work(format!("the cluster can't be read: {error}"))
 }

@@ -123,7 +123,7 @@ fn carry_out(servers: &RemoteServers, plan: &UndoPlan<'_>) -> Result<i32, Comman
     }
 }
 
-/// Formats a note in a plan.
+/// Formats a remark for the printed plan, labeled `note` and word-wrapped.
 fn note(text: &str) -> String {
     wrapped(&format!("note       {text}\n"), 11)
 }
@@ -140,8 +140,8 @@ fn connect(servers: &RemoteServers) -> Result<AuthenticatedConnection, CommandFa
     Err(CommandFailure::Work(format!("no server in --endpoints responded:{failures}")))
 }
 
-/// Returns the connection, unless its server does not respond or is a learner. Learners accept connections, but
-/// reject the calls.
+/// Returns the connection, unless its server does not respond or is a learner. Learners accept connections, but reject
+/// the RPCs that `undo` needs.
 fn reject_learner(mut connection: AuthenticatedConnection) -> Result<AuthenticatedConnection, String> {
     match call::<()>(&mut connection, Rpc::MemberList, &[]) {
         Err(CallError::Failed(why)) => Err(visible(why)),

@@ -30,7 +30,7 @@ pub(super) struct RevisionKeys {
 }
 
 impl BackedUpState {
-    /// Reads the backup.
+    /// Restores all keys at the start of the range to undo, and at its end if one is given.
     ///
     /// # Errors
     /// A state is missing, the end precedes the start, or the start has no key for a selected prefix or namespace.
@@ -104,7 +104,8 @@ impl RevisionKeys {
             })
     }
 
-    /// Rejects a prefix or namespace without keys, which would otherwise look as if it had nothing to undo.
+    /// Fails if a selected prefix or namespace has no keys at this revision. A typo would otherwise look like nothing
+    /// to undo.
     fn check_selection(&self, selection: &KeySelection) -> Result<(), String> {
         const ADVICE: &str =
             "check the spelling, and use etchd-backup log to find a revision before the delete";

@@ -25,8 +25,8 @@ pub(super) struct UndoPlan<'a> {
 }
 
 impl<'a> UndoPlan<'a> {
-    /// Plans to write the keys that differ now. After a preview, only keys that differed in the same way at the
-    /// preview's revision are written.
+    /// Plans to restore the selected keys that differ from the backup. `previewed_at` is the cluster's revision when
+    /// the user saw a preview. If given, only keys that differed in the same way then are written.
     ///
     /// # Errors
     /// The cluster can't be read, or does not have the revision of the preview.
@@ -89,7 +89,7 @@ impl<'a> UndoPlan<'a> {
         Ok(plan)
     }
 
-    /// The last lines before the confirmation prompt.
+    /// The plan's last lines before the confirmation prompt, which say how many keys will be written.
     pub(crate) fn summary(&self) -> String {
         let text = match self.steps.len() {
             0 => "there is nothing to write".to_owned(),

@@ -70,7 +70,7 @@ fn revision_flags(past: &BackedUpState) -> String {
     format!("--revision={}{} --previewed-at=", past.start.revision, end.unwrap_or_default())
 }
 
-/// The error for a stale preview.
+/// The error for a preview that no longer matches the cluster or the backup. It advises a new preview.
 pub(super) fn outdated(why: &str) -> CommandFailure {
     CommandFailure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
 }
@@ -79,7 +79,8 @@ pub(super) fn outdated(why: &str) -> CommandFailure {
 pub(super) struct PreviewFile(Option<PathBuf>);
 
 impl PreviewFile {
-    /// Derives the file's name from the cluster, and from the flags that select the keys and the range, as typed.
+    /// Locates the preview file for this command. Its name hashes the cluster ID, the endpoints, and the flags that
+    /// select the keys and the range, as typed.
     pub(crate) fn of(line: &CommandLine, servers: &RemoteServers, cluster: u64) -> PreviewFile {
         let flags = ["from", "prefix", "namespace", "etcd-prefix"].iter().chain(&SPAN);
         let values: Vec<Vec<&[u8]>> =

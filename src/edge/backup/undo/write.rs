@@ -23,7 +23,7 @@ pub(super) struct UndoResult {
     pub failure: Option<String>,
 }
 
-/// Writes the keys, and prints those that it must skip.
+/// Writes the keys in batched transactions, and prints each key that it must skip.
 pub(super) fn write(connection: &mut AuthenticatedConnection, steps: &[KeyRestore<'_>]) -> UndoResult {
     let (mut written, mut rest, mut progress) =
         (UndoResult::default(), steps, ProgressDisplay::on_terminal(ProgressUnit::Keys));

@@ -70,29 +70,30 @@ impl BaseSnapshots {
         }
     }
 
-    /// The minimum time between two bases.
+    /// The minimum time between two base snapshots.
     pub(crate) fn min_interval(config: &RunConfig) -> Duration {
         GAP.min(config.base_interval)
     }
 
-    /// The last stored base and when it was stored, if it belongs to this chain.
+    /// The last stored base snapshot and when it was stored, if it belongs to `chain`.
     pub(crate) fn last_of_chain(&self, chain: ChainId) -> Option<(BaseSnapshot, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
-    /// Returns to `step` after a failed attempt.
+    /// Records a failed attempt to take or upload a base snapshot, and goes back to `step`.
     pub(crate) fn fail(&mut self, step: BaseStep, now: Monotonic) {
         self.step = step;
         self.failing_since.get_or_insert(now);
     }
 
-    /// True if bases have been failing long enough for the alert to fire. Meanwhile the backed-up users go stale,
-    /// and nothing expires.
+    /// True if base snapshots have been failing for longer than `min_interval`, which should fire the alert: meanwhile
+    /// the backed-up users go stale, and nothing expires.
     pub(crate) fn is_overdue(&self, config: &RunConfig, now: Monotonic) -> bool {
         self.failing_since.is_some_and(|since| now.since(since) > BaseSnapshots::min_interval(config))
     }
 
-    /// True if the chain has a base, but none with these users. Only a snapshot has the password hashes.
+    /// True if `users` is a newer version of the users and roles than the chain's last base snapshot has. False if the
+    /// chain has no base. Only a snapshot has the password hashes.
     pub(crate) fn lacks_users(&self, chain: ChainId, users: Option<AuthVersion>) -> bool {
         self.last_of_chain(chain).is_some_and(|(base, _)| users > base.users)
     }
@@ -103,9 +104,9 @@ impl BaseSnapshots {
         self.taking = RetryBackoff::default();
     }
 
-    /// Starts a base if one is due, and returns whether it did. `users` is the newest version seen. A base is due
-    /// if the chain has none, after the base interval, after enough growth, after a change to the users, and after
-    /// a failure.
+    /// Starts a base snapshot if one is due, and returns whether it did. One is due if the chain has none, after the
+    /// base interval, after enough growth, after a change to the users, and after a failure. `users` is the newest auth
+    /// version seen, and `watch` the current watch's number.
     pub(crate) fn begin_if_due(
         &mut self,
         config: &RunConfig,
@@ -148,7 +149,8 @@ mod tests {
     use super::*;
     use crate::catalogue::tests::catalogue;
 
-    /// The seconds at which bases start, given the users at each second.
+    /// Simulates `seconds` seconds, and returns those at which a base snapshot starts. `users_at` gives the auth
+    /// version at each second.
     fn begins(seconds: u64, users_at: impl Fn(u64) -> AuthVersion) -> Vec<u64> {
         let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], BaseSnapshots::new());
         let config = RunConfig { base_interval: 100 * GAP, ..RunConfig::default() };

@@ -60,7 +60,7 @@ enum ContinuityCheck {
 }
 
 impl ChainTail {
-    /// Starts a chain at a revision that a probe returned.
+    /// Starts a chain at `revision`, the cluster's current revision.
     pub(crate) fn new(id: ChainId, revision: Revision) -> ChainTail {
         ChainTail {
             id,
@@ -92,9 +92,9 @@ impl ChainTail {
         self.was_away = true;
     }
 
-    /// The start revision for a new watch, which repeats the chain's last revisions to prove that the history
-    /// continues. `present` is the cluster's revision. Fails if too few are known for that. Clears a recorded
-    /// outage.
+    /// Returns the start revision for a new watch, which must redeliver the chain's last revisions to prove that the
+    /// history continues. Fails if too few revisions are known for that proof. `present` is the cluster's current
+    /// revision. Clears a recorded outage.
     pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, ChainBreak> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
@@ -114,8 +114,8 @@ impl ChainTail {
         self.received - self.recent.digests.len().saturating_sub(1) as Revision
     }
 
-    /// Moves the start of the next watch past a compaction, if enough revisions remain to compare. Fails otherwise,
-    /// which ends the chain.
+    /// Moves the start of the next watch past the compaction at `revision`. Fails if that leaves too few revisions to
+    /// prove that the history continues, which ends the chain.
     pub(crate) fn handle_compaction(&mut self, revision: Revision) -> Result<(), ChainBreak> {
         let is_update = self.first_repeated_revision() < revision;
         // Older etcd releases lose the deletes of the compact revision, so skip that revision too if possible.
@@ -127,7 +127,7 @@ impl ChainTail {
         }
     }
 
-    /// True while the watch has not shown that it continues this chain.
+    /// True until the watch has redelivered the chain's last revisions unchanged, proving that the history continues.
     pub(crate) fn is_comparing(&self) -> bool {
         matches!(self.check, ContinuityCheck::Comparing(..))
     }
@@ -142,8 +142,8 @@ impl ChainTail {
         !self.probes.is_empty()
     }
 
-    /// True if a probe has seen a revision that the chain does not have yet. Unlike `is_behind`, this ignores the
-    /// revisions that a new watch only repeats.
+    /// True if the cluster is known to have a revision that the chain does not have yet. Unlike `is_behind`, this
+    /// ignores the revisions that a new watch only redelivers.
     pub(crate) fn lacks_revisions(&self) -> bool {
         self.probes.back().is_some_and(|(revision, ..)| *revision > self.received)
     }
@@ -153,7 +153,8 @@ impl ChainTail {
         self.recent.bytes
     }
 
-    /// Records that the cluster was at `revision` at some time between the probe's request and its response.
+    /// Records a probe, a read of the cluster's current revision: the cluster was at `revision` at some time between
+    /// `requested` and `responded`.
     pub(crate) fn record_probe(&mut self, revision: Revision, requested: BackupTime, responded: BackupTime) {
         // The cluster was restored to a revision that the chain has not received yet. The chain may continue, but
         // not with the times of the old history.
@@ -167,13 +168,13 @@ impl ChainTail {
         self.retire_delivered_probes();
     }
 
-    /// The newest version of the users that a probe returned.
+    /// The newest version of the users and roles that the cluster has reported.
     pub(crate) fn users(&self) -> Option<AuthVersion> {
         self.users_seen.map(|seen| seen.users)
     }
 
-    /// Records the users returned by a probe sent at `requested`. Call it before [`ChainTail::record_probe`]. Only a
-    /// change makes an object due, so that an idle cluster costs nothing extra.
+    /// Records the auth version returned by a probe sent at `requested`. Call it before [`ChainTail::record_probe`].
+    /// Only a changed version causes an upload, so that an idle cluster costs nothing extra.
     pub(crate) fn record_users(&mut self, users: AuthVersion, requested: BackupTime) {
         self.is_locked_out = false;
         let seen = UsersSeen { users, after_revision: self.probed_revision, after_time: requested };
@@ -182,8 +183,8 @@ impl ChainTail {
         }
     }
 
-    /// Records that the cluster has rejected credentials that it accepted before. That implies at least one change
-    /// to the users, which no base snapshot can capture any more.
+    /// Records that the cluster now rejects credentials that it accepted before. That implies a change to the users,
+    /// which no base snapshot can capture any more. `requested` is when the rejected request was sent.
     pub(crate) fn record_lockout(&mut self, requested: BackupTime) {
         if let Some(AuthVersion { revision, enabled }) = self.users().filter(|_| !self.is_locked_out) {
             self.record_users(
@@ -225,8 +226,9 @@ impl ChainTail {
         if response.fragment { Ok(()) } else { self.complete_open_revision(now, &mut on_event) }
     }
 
-    /// Completes the open revision. A repeated one is compared with its digest, and a new one is timestamped and
-    /// appended to the next object. Fails if the revision differs or is out of sequence.
+    /// Finishes the revision whose events were being collected. A redelivered revision is compared with its digest. A
+    /// new one is timestamped, passed to `on_event`, and appended to the next change object. Fails if the revision
+    /// differs or is out of sequence.
     fn complete_open_revision(
         &mut self,
         now: BackupTime,
@@ -274,6 +276,7 @@ impl ChainTail {
         self.append(&ChangeBatch { leases, ..ChangeBatch::default() });
     }
 
+    /// Encodes `changes` onto the end of the next change object.
     fn append(&mut self, changes: &ChangeBatch) {
         changes.encode(&mut self.contents).expect("a vector grows");
     }
@@ -283,13 +286,13 @@ impl ChainTail {
         self.contents.len()
     }
 
-    /// True if the chain is known to be complete up to a later time than its last timestamp. An object without
-    /// revisions then records something new, and has a unique name.
+    /// True if the chain is known to be complete up to a time after its last timestamp. Even a change object without
+    /// revisions is then worth storing, and gets a unique name.
     pub(crate) fn has_later_time(&self) -> bool {
         self.complete_until > self.time
     }
 
-    /// Finishes the next object, and returns it with its contents.
+    /// Finishes the change object being built, and returns its name and encoded contents.
     pub(crate) fn seal(&mut self, is_encrypted: bool) -> (BackupObject, Bytes) {
         let is_empty = self.sealed == self.received;
         // An object without revisions needs a later time than the previous one, so that its name is unique.

@@ -37,8 +37,8 @@ pub(super) struct ChainInventory {
 }
 
 impl ChainInventory {
-    /// Records a base or change object that was stored, and forgets the changes that the last base makes
-    /// unnecessary.
+    /// Records a stored base snapshot or change object, and forgets the changes that the last base makes unnecessary.
+    /// Other kinds are ignored. `bytes` is the stored size.
     pub(crate) fn add(&mut self, object: BackupObject, bytes: u64) {
         match object.kind {
             ObjectKind::Base => self.base = Some((object, bytes)),
@@ -74,8 +74,8 @@ impl ChainInventory {
         Some(RunEffect::Check(base.0, self.requested[1..].iter().map(|(object, _)| *object).collect()))
     }
 
-    /// Compares the lengths that backup storage has returned with the stored ones, and returns the first object
-    /// that is missing or differs. `lengths` is `None` if the check failed, and has `None` for a missing object.
+    /// Compares the sizes that backup storage reports with the sizes uploaded, and returns the first object that is
+    /// missing or differs. `lengths` is `None` if the check failed, and has `None` for a missing object.
     pub(crate) fn finish_check(
         &mut self,
         lengths: Option<&[Option<u64>]>,

@@ -44,8 +44,8 @@ struct LeaseLookup {
 }
 
 impl SeenLeases {
-    /// Tracks the lease of an event's key, and queues a TTL query for a lease that had no tracked key. Call it for
-    /// each new event, in order. A delete has no lease.
+    /// Queues a TTL query for the event's lease, unless a key is already tracked for that lease. Call it for each new
+    /// event, in order. A delete has no lease, so it only stops the tracking of its key.
     pub(crate) fn track_event(&mut self, KeyValue { key, lease, .. }: &KeyValue) {
         let hash = FixedState::default().hash_one(key);
         if self.by_key.get(&hash) == Some(lease) {
@@ -70,7 +70,8 @@ impl SeenLeases {
         self.by_key.clear();
     }
 
-    /// Starts over, because the next chain may skip events or belong to another history.
+    /// Forgets the tracked leases and invalidates the query in flight, because the next chain may skip events or belong
+    /// to another history.
     pub(crate) fn end_chain(&mut self) {
         self.clear_tracked();
         if let Some(request) = &mut self.in_flight {
@@ -105,7 +106,8 @@ impl SeenLeases {
         self.retry.delay(now, PAUSE_MAX);
     }
 
-    /// Handles a response, and returns the TTLs to add to the current chain.
+    /// Completes the TTL query in flight. Returns the TTLs to add to the current chain, or none if the chain has ended
+    /// since the query was sent.
     pub(crate) fn note_response(&mut self, leases: Vec<LeaseTtl>) -> Vec<LeaseTtl> {
         let LeaseLookup { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);

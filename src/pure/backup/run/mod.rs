@@ -204,7 +204,7 @@ impl BackupRun {
         self.is_stopping
     }
 
-    /// Handles the outcome of an effect. A turn must follow.
+    /// Handles the outcome of an effect. Call `turn` afterwards.
     pub fn handle(&mut self, outcome: EffectOutcome, now: ClockReading) {
         let now = self.read_steady_clock(now);
         match outcome {
@@ -288,7 +288,7 @@ impl BackupRun {
         }
     }
 
-    /// Starts any work that is due, and updates the status.
+    /// Starts any upload, cluster request, base snapshot or pruning that is due, and updates the status.
     pub fn turn(&mut self, now: ClockReading) {
         let now = self.read_steady_clock(now);
         self.poll_outbox(now.monotonic);
@@ -320,7 +320,8 @@ impl BackupRun {
         }
     }
 
-    /// Converts `now` to the steady clock. If the system clock was stepped, adds a `clock` note to the chain.
+    /// Converts `now` to the steady clock, which ignores system clock steps. A new step is reported, and recorded in
+    /// the chain.
     fn read_steady_clock(&mut self, now: ClockReading) -> ClockReading {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
@@ -334,7 +335,8 @@ impl BackupRun {
         ClockReading { unix, ..now }
     }
 
-    /// Queues a `clock` note for the current chain, if there is one, and counts the step.
+    /// Queues the upload of an empty `clock` object, whose name records the system clock's setting from `time` on, and
+    /// counts the step. Does nothing without a current chain.
     fn queue_clock_note(&mut self, time: BackupTime) {
         if let Some(chain) = &mut self.chain {
             chain.clock_steps += 1;
@@ -342,7 +344,8 @@ impl BackupRun {
         }
     }
 
-    /// Counts an error and reports it. `work` names the operation that failed.
+    /// Counts an error and reports it. `work` names the operation that failed, and `endpoint` is the server's index, or
+    /// `None` for backup storage.
     fn report_failure(&mut self, work: &'static str, endpoint: Option<usize>, why: String) {
         self.status.errors += 1;
         self.effects.push_back(RunEffect::Report(RunReport::Failed(work, endpoint, why)));
@@ -361,7 +364,7 @@ impl BackupRun {
         self.probing.retry.delay(now, PAUSE_MAX);
     }
 
-    /// Ends the watch. The next probe starts a new one.
+    /// Ends the watch, and makes a read of the cluster's revision due, whose response starts a new watch.
     fn unwatch(&mut self) {
         self.probing.next_at = Monotonic(0);
         if let Some(chain) = self.chain.as_mut()
@@ -372,8 +375,8 @@ impl BackupRun {
         }
     }
 
-    /// Ends the watch, seals the chain's last object, and reports the break. After a restore, the chain gets a
-    /// `kept` note. A later probe starts a new chain.
+    /// Ends the watch, queues the chain's last changes for upload, and reports why the chain ends. If the cluster was
+    /// restored, marks the chain as `kept`, so that its last state never expires. A later probe starts a new chain.
     fn end_chain(&mut self, why: ChainBreak, now: Monotonic) {
         self.unwatch();
         self.seal(now);
@@ -391,8 +394,9 @@ impl BackupRun {
         self.effects.push_back(RunEffect::Report(RunReport::Broke(chain.received, why)));
     }
 
-    /// Ends the chain if the probe shows a restored cluster. Otherwise it starts a chain and a watch as needed, and
-    /// records the probe. `requested` is when the probe was sent, and `received` the chain's revision at that time.
+    /// Handles the response to a probe, the periodic read of the cluster's ID and revision. Ends the chain if the
+    /// cluster was restored, and otherwise starts a chain and a watch as needed. `requested` is when the probe was
+    /// sent, and `received` the chain's revision at that time.
     fn handle_probe(
         &mut self,
         probe: ProbeResult,
@@ -447,7 +451,8 @@ impl BackupRun {
         }
     }
 
-    /// Ends a watch that is silent, unproven or no longer needs fragments, and sends the next probe if it is due.
+    /// Ends the watch if it is silent, has not proven that it continues the chain, or no longer needs fragments. Then
+    /// sends the next probe of the cluster's revision, if due.
     fn poll_watch_and_probe(&mut self, now: ClockReading) {
         let at = now.monotonic;
         // A watch that has lasted this long shows that the server works.
@@ -482,7 +487,8 @@ impl BackupRun {
         }
     }
 
-    /// Seals an object if one is due, starts the next upload, and pauses the watch when the queue becomes full.
+    /// Finishes the current change object if that is due, starts the next upload, and pauses the watch when the upload
+    /// queue becomes full.
     fn poll_outbox(&mut self, now: Monotonic) {
         let (bytes, is_idle) = (self.chain.as_ref().map_or(0, ChainTail::bytes), self.outbox.is_empty());
         // Another run must not mistake an idle chain for an expired one.
@@ -517,8 +523,8 @@ impl BackupRun {
         self.outbox.push(object, contents, chain.complete_until, now);
     }
 
-    /// Handles the object lengths that backup storage has returned. A lost object resets the restorable revision
-    /// and time in the status, and ends the chain if it belongs to the current one.
+    /// Handles the object sizes that backup storage has reported. If an object is lost, resets the restorable revision
+    /// and time in the status, and ends the current chain if the object belongs to it.
     fn handle_inventory_check(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
         let lost = self.inventory.finish_check(result.as_deref().ok(), now);
         if let Err(why) = result {
@@ -538,8 +544,8 @@ impl BackupRun {
         }
     }
 
-    /// Advances the base in progress by at most one [`BaseStep`], or starts one if it is due. A base is discarded
-    /// if its watch or chain ends before it has been checked.
+    /// Advances the base snapshot in progress by at most one [`BaseStep`], or starts one if due. The snapshot is
+    /// discarded if its watch or chain ends before it has been checked.
     fn poll_bases(&mut self, moment: ClockReading) {
         let (now, watch) = (moment.monotonic, self.watching.number());
         let is_trusted = |chain: &&ChainTail| {

@@ -32,11 +32,13 @@ impl UploadOutbox {
         self.objects.is_empty()
     }
 
+    /// True if a note, an empty object whose name carries its information, is waiting for upload.
     pub(crate) fn has_notes(&self) -> bool {
         self.objects.iter().any(|(object, ..)| object.kind != ObjectKind::Changes)
     }
 
-    /// Queues a change object that was just sealed, and restarts the timers for the next one.
+    /// Queues a finished change object, and restarts the timers for the next one. With it, the chain has every revision
+    /// committed before `complete_until`.
     pub(crate) fn push(
         &mut self,
         object: BackupObject,
@@ -50,6 +52,7 @@ impl UploadOutbox {
         self.sealed_at = now;
     }
 
+    /// Queues an empty object whose name carries its information.
     pub(crate) fn push_note(&mut self, note: BackupObject) {
         self.objects.push_back((note, Bytes::new(), 0));
     }

@@ -29,13 +29,14 @@ impl RecentRevisions {
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
     }
 
-    /// True if these revisions are enough evidence: a cluster that delivers them again can be assumed to have the
-    /// same history.
+    /// True if a cluster that redelivers these revisions can be assumed to have the same history: they include a put,
+    /// or are numerous.
     pub(crate) fn is_enough(&self) -> bool {
         self.puts > 0 || self.digests.len() >= ENOUGH.0
     }
 
-    /// Drops the oldest revision, unless the rest would be too weak as evidence. Returns whether it did.
+    /// Drops the oldest revision if a put remains among the others, or there are more than `REVISIONS_MAX`. Returns
+    /// whether it did.
     pub(crate) fn forget_oldest(&mut self) -> bool {
         let may_go = |oldest: &RevisionDigest| {
             self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX

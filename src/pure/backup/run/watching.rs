@@ -42,7 +42,7 @@ pub(super) struct RunWatches {
 }
 
 impl RunWatches {
-    /// The number of the active watch.
+    /// The sequence number of the active watch, or `None` if there is none.
     pub(crate) fn number(&self) -> Option<u64> {
         self.began.map(|_| self.count)
     }
@@ -52,6 +52,7 @@ impl RunWatches {
         self.began.map(|began| now.since(began))
     }
 
+    /// Marks a new watch as active, and returns the parameters to open it with, starting at revision `from`.
     pub(crate) fn begin(&mut self, from: Revision, now: Monotonic) -> WatchSpec {
         self.count += 1;
         self.began = Some(now);
@@ -68,8 +69,8 @@ impl RunWatches {
         self.heard = now;
     }
 
-    /// Returns why the watch must end now, if it must. The silence timeout restarts while there is nothing to
-    /// deliver, and doubles when it expires on a watch that may just be slow.
+    /// Returns why the watch must end now, or `None` if it may continue. The silence timeout restarts while there is
+    /// nothing to deliver. When it expires on a watch that may just be slow, it doubles for the next watch.
     pub(crate) fn poll_end_reason(
         &mut self,
         chain: &ChainTail,

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Call 2 begins before the second write ends and reads the value of the first write, which is legal.
+/// Edits the history so that call 2 begins before the second write ends and reads the first write's value, which is
+/// legal.
 fn old_read(history: &mut History, _: &mut GroundTruth) {
     history.calls[2].invoked = 31;
     respond(history, 2, 2, range_response_with_one(kv("a", 2, 2, 1, "1")));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::checkers::durable::check_recovery;
 
-/// One transaction puts `zx` and `zy` as revision 5.
+/// Adds a transaction that puts `zx` and `zy`, which no watch covers, as revision 5.
 fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
     append_call(
@@ -17,7 +17,7 @@ fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
     publish(history, truth, vec![put_change(kv("zx", 5, 5, 1, "4")), put_change(kv("zy", 5, 5, 1, "5"))]);
 }
 
-/// One request deletes `zx` and `zy` as revision 6.
+/// Adds the puts of `zx` and `zy` as revision 5, and a request that deletes both as revision 6.
 fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
     two_unwatched(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
@@ -378,13 +378,14 @@ const RESTARTS: &[(&str, &str, RestartEdit, RestartEdit)] = &[
 ];
 
 impl RestartState {
+    /// The `nth` recovered change of a revision, for a test to edit.
     fn change(&mut self, revision: Revision, nth: usize) -> &mut StoredChange {
         &mut self.found.get_mut(&revision).expect("it is there")[nth]
     }
 }
 
-/// Checks members' states after a restart. Before it there were two puts of `a`, one put of `b`, one revision with
-/// `c` and `d`, and a delete of `b`.
+/// Tests the restart checker (C8) with each row of `RESTARTS`. The history before the restart has two puts of `a`, a
+/// put of `b`, one revision with `c` and `d`, and a delete of `b`.
 pub(super) fn check_recovered() -> Vec<PairResult> {
     let (mut history, mut truth) = base();
     two_keys(&mut history, &mut truth);

@@ -4,19 +4,19 @@ use super::*;
 use crate::history::TtlQuery;
 use etchd_state::api::requests::LeaseRevokeRequest;
 
-/// The client revokes the lease after 1.2 s.
+/// Edits the history so that a client revokes lease 9 after 1.2 s.
 fn revoked(history: &mut History, truth: &mut GroundTruth) {
     let revoke = RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 });
     history.calls.push(call(SECOND / 5 * 6, 2 * SECOND, revoke, 4, ResponseBody::Revoke));
     truth.leases[0].gone = Some(SECOND / 10 * 13);
 }
 
-/// A keepalive of lease 9 that lasts 5 ns.
+/// A keepalive of lease 9 that takes 5 ns. `ttl` is the response's TTL in seconds, or `None` for no response.
 fn renewal(sent: u64, ttl: Option<i64>) -> RecordedRenewal {
     RecordedRenewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
 }
 
-/// A query about lease 9 that lasts 5 ns.
+/// A LeaseTimeToLive call for lease 9 that takes 5 ns, and reports whether the lease `exists`.
 fn ttl_query(sent: u64, exists: bool) -> TtlQuery {
     TtlQuery { lease: 9, sent, returned: sent + 5, exists }
 }

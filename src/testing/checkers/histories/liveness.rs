@@ -11,7 +11,7 @@ use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 type LivenessEdit = fn(&mut Vec<RecordedCall>, &mut GroundTruth);
 type TruthEdit = fn(&mut GroundTruth);
 
-/// Any successful result of a call.
+/// An arbitrary successful outcome, for tests in which only the presence of a response matters.
 fn completed() -> CallOutcome {
     CallOutcome::Responded { revision: 1, response: ResponseBody::Compact }
 }
@@ -131,6 +131,7 @@ const SHARES: &[(&str, LivenessEdit, LivenessEdit)] = &[
     ),
 ];
 
+/// Tests the liveness checker (C12) with every legal and illegal history in this file's tables.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let has_greedy = |calls: &mut Vec<RecordedCall>, truth: &mut GroundTruth| {
         calls[0].outcome = completed();
@@ -148,7 +149,7 @@ pub(super) fn check_histories() -> Vec<PairResult> {
     calls.chain(waits).chain(shares).chain(OTHERS.iter().map(check_other)).collect()
 }
 
-/// Checks a row of `OTHERS`, with an empty history.
+/// Tests the liveness checker with one row of `OTHERS`, which edits only the ground truth and has no calls.
 fn check_other(
     (name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit),
 ) -> PairResult {
@@ -156,8 +157,8 @@ fn check_other(
     check_pair(["C12", name, says], GroundTruth::default(), legal, illegal, check)
 }
 
-/// Checks a pair on twelve calls without a response, one each second, after `base` has edited them. C12 has to
-/// report the text `says`.
+/// Tests the liveness checker with one table row. It starts from twelve calls without a response, one each second,
+/// edited by `base`. For the illegal variant, the checker has to report the text `says`.
 fn check_calls(
     (name, legal, illegal): &(&'static str, LivenessEdit, LivenessEdit),
     says: &'static str,

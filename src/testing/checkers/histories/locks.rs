@@ -7,6 +7,7 @@ use etchd_state::api::requests::LeaseRevokeRequest;
 const FIRST: &str = "contest-l/1";
 const SECOND_KEY: &str = "contest-l/2";
 
+/// A recorded Lock or Election call. `reported` is the revision in its response, or `None` for no response.
 fn lock_call(
     rpc: LockRpc,
     key: &'static str,
@@ -16,7 +17,8 @@ fn lock_call(
     LockCall { rpc, key: key.into(), invoked, returned, reported }
 }
 
-/// Publishes the next revision, which changes one key of lease 9. Also removes the watches, which would miss it.
+/// Publishes the next revision at time `at`, which puts or deletes `key` with lease 9. Also removes the watches, which
+/// would miss it.
 fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
     let revision = truth.revision() + 1;
     let put = put_change(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
@@ -28,8 +30,8 @@ fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static
     history.watches.clear();
 }
 
-/// Call 0 gets the lock at revision 5. Call 1 adds its key at 6 and waits. Call 2 unlocks at 7, so that call 1
-/// acquires the lock. Call 3 unlocks at 8.
+/// Adds two successive lock holders to the history. Call 0 gets the lock at revision 5. Call 1 adds its key at 6 and
+/// waits. Call 2 unlocks at 7, so that call 1 acquires the lock. Call 3 unlocks at 8.
 fn two_holders(history: &mut History, truth: &mut GroundTruth) {
     history.lock_calls = vec![
         lock_call(LockRpc::Lock, FIRST, [200, 220], Some(5)),
@@ -44,15 +46,15 @@ fn two_holders(history: &mut History, truth: &mut GroundTruth) {
     }
 }
 
-/// As `two_holders`, in an election.
+/// Adds two successive leaders of an election to the history, with the same steps as `two_holders`.
 fn two_leaders(history: &mut History, truth: &mut GroundTruth) {
     two_holders(history, truth);
     history.lock_calls[..2].iter_mut().for_each(|call| call.rpc = LockRpc::Campaign);
     history.lock_calls[1].reported = Some(6);
 }
 
-/// The only call gets no response. Its key is added at 210 ns, put again at the times `between`, and deleted at
-/// 410 ns.
+/// Adds a single Lock call that gets no response. Its key is put at 210 ns, put again at the times `between`, and
+/// deleted at 410 ns.
 fn abandoned_call(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
     history.lock_calls = vec![lock_call(LockRpc::Lock, FIRST, [200, 205], None)];
     for at in [210].iter().chain(between) {

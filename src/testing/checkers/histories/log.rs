@@ -6,17 +6,19 @@ use crate::history::{CommittedEntry, RaftStatus, SentRaftState, WrittenCheckpoin
 
 type LogEdit = fn(&mut Vec<RaftStatus>);
 
+/// A committed entry with a fixed checksum.
 fn entry(index: u64, term: u64) -> CommittedEntry {
     CommittedEntry { index, term, crc: 7 }
 }
 
-/// `committed` has the index and the term of each entry.
+/// An observed Raft status of a member. `committed` has the index and the term of each newly committed entry.
 fn status(member: u64, term: u64, leads: bool, committed: &[(u64, u64)]) -> RaftStatus {
     let committed = committed.iter().map(|(index, term)| entry(*index, *term)).collect();
     RaftStatus { member, term, leads, committed }
 }
 
-/// Member 1 leads in term 2 and member 2 follows. Then member 2 leads in term 3, and members 1 and 3 follow.
+/// The legal sequence of Raft statuses that each test edits. Member 1 leads in term 2 and member 2 follows. Then member
+/// 2 leads in term 3, and members 1 and 3 follow.
 fn base() -> Vec<RaftStatus> {
     vec![
         status(1, 2, true, &[]),
@@ -130,6 +132,7 @@ const SENT_STATES: &[(&str, &str, SentStateEdit, SentStateEdit)] = &[
     ),
 ];
 
+/// Tests the Raft safety checker (C9) with legal and illegal statuses, messages and checkpoints.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let verify = |(name, says, legal, illegal): &(&'static str, &'static str, LogEdit, LogEdit)| {
         check_pair(["C9", name, says], base(), legal, illegal, |statuses| check(statuses))

@@ -71,8 +71,8 @@ const PAIRS: &[(&str, &str, HistoryEdit, HistoryEdit)] = &[
     ("a stream has overflowed", "dropped 1 messages", |_, _| {}, |_, t| t.dropped_messages = 1),
 ];
 
-/// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 succeeds. A keepalive at
-/// second 12 gets no response, and its lease of 5 s ends at second 17.
+/// The legal history that each test edits. A majority is healthy from second 10 on, while process 9 is unreachable. A
+/// put at second 30 succeeds. A keepalive at second 12 gets no response, and its lease of 5 s ends at second 17.
 fn base() -> (History, GroundTruth) {
     let (invoked, outcome) =
         (30 * SECOND, CallOutcome::Responded { revision: 2, response: ResponseBody::Put(None) });
@@ -94,6 +94,7 @@ fn base() -> (History, GroundTruth) {
     (History { calls: vec![call], renewals: vec![renewal], ..History::default() }, truth)
 }
 
+/// Tests checker C16 with the legal and the illegal history of each row of `PAIRS`.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let verify = |(name, says, legal, illegal): &(_, _, HistoryEdit, HistoryEdit)| {
         let (legal, illegal) = (|(h, t): &mut _| legal(h, t), |(h, t): &mut _| illegal(h, t));

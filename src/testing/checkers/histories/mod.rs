@@ -54,6 +54,8 @@ struct HistoryPair {
     illegal: HistoryEdit,
 }
 
+/// Builds a test case: `legal` edits the base history into one that all checkers accept, and `illegal` edits that into
+/// one for which `checker` has to report the text `says`.
 const fn pair(
     checker: &'static str,
     name: &'static str,
@@ -81,8 +83,9 @@ pub struct PairResult {
     pub problem: Option<String>,
 }
 
-/// Describes how the checkers' reports on a pair are wrong, if they are. `legal` has to be empty. In `illegal`,
-/// `checker` has to report the text `says`, and only the checkers in `also` may complain besides.
+/// Describes how the checkers failed a test case, or returns `None` if they passed. `legal` and `illegal` are the
+/// violations reported for its two histories. `legal` must be empty. In `illegal`, `checker` must report the text
+/// `says`, and only the checkers in `also` may report anything else.
 fn problem(
     checker: &str,
     says: &str,
@@ -100,8 +103,8 @@ fn problem(
     Some(format!("another checker complains: {other:?}"))
 }
 
-/// Checks one pair: `legal` turns `checked` into the legal data, and `illegal` turns that into the illegal data,
-/// for which `check` has to report the text `says`.
+/// Runs one test case of a checker. `legal` edits `checked` into data that `check` must accept. `illegal` edits that
+/// further, and `check` must then report the text `says`.
 fn check_pair<T>(
     [checker, name, says]: [&'static str; 3],
     mut checked: T,
@@ -115,7 +118,7 @@ fn check_pair<T>(
     PairResult { checker, name, problem: problem(checker, says, &[], &blamed, &check(&checked)) }
 }
 
-/// Checks all pairs.
+/// Tests every checker with its legal and illegal histories, and returns one result per test case.
 pub fn check_all() -> Vec<PairResult> {
     let pairs = [calls::PAIRS, reads::PAIRS, watches::PAIRS, leases::PAIRS, durable::PAIRS, locks::PAIRS];
     let mut checked: Vec<PairResult> = pairs
@@ -154,7 +157,7 @@ fn kv(key: &'static str, create: Revision, main: Revision, version: i64, value: 
     }
 }
 
-/// A successful call of client 0 to life 0.
+/// A successful call of client 0 to member process 0, with `revision` in its response header.
 fn call(
     invoked: u64,
     returned: u64,
@@ -217,18 +220,22 @@ fn range_response(kvs: Vec<KeyValue>) -> ResponseBody {
     ResponseBody::Range(RecordedRange { kvs, more: false, count })
 }
 
+/// A watch response that arrives at time `at`, with `revision` in its header.
 fn response(at: u64, revision: Revision, what: ResponseKind) -> WatchResponse {
     WatchResponse { at, revision, what }
 }
 
+/// The content of an unfragmented watch response with these events.
 fn events(events: Vec<RecordedEvent>) -> ResponseKind {
     ResponseKind::Events { events, fragment: false }
 }
 
+/// A put event without a previous value.
 fn event(kv: KeyValue) -> RecordedEvent {
     RecordedEvent { is_delete: false, kv, previous: None }
 }
 
+/// The key-value pair of a delete at revision `main`.
 fn tombstone(key: &'static str, main: Revision) -> KeyValue {
     KeyValue { key: key.into(), mod_revision: main, ..KeyValue::default() }
 }
@@ -241,7 +248,7 @@ fn delete_change(key: &'static str, main: Revision) -> StoredChange {
     StoredChange { is_delete: true, kv: tombstone(key, main) }
 }
 
-/// A watch of the keys from `a` to `z`.
+/// A recorded watch of the keys from `a` to `z`, created at revision 1, that received these responses.
 fn watch(start_revision: Revision, responses: Vec<WatchResponse>) -> RecordedWatch {
     let request = WatchCreateRequest {
         key: "a".into(),
@@ -340,7 +347,8 @@ fn last(history: &mut History) -> &mut RecordedCall {
     history.calls.last_mut().expect("there are calls")
 }
 
-/// Adds a call after all others. It lasts 10 ns, and the first added one begins at 110 ns.
+/// Appends a successful call with `revision` in its response header. It begins 20 ns after the previous call, which is
+/// at 110 ns for the first one added, and takes 10 ns.
 fn append_call(history: &mut History, request: RecordedRequest, revision: Revision, response: ResponseBody) {
     let invoked = last(history).invoked + 20;
     history.calls.push(call(invoked, invoked + 10, request, revision, response));
@@ -352,8 +360,8 @@ fn append_rejected_call(history: &mut History, request: RecordedRequest, rejecti
     last(history).outcome = CallOutcome::Rejected(rejection);
 }
 
-/// Publishes a revision in the middle of the last call. The watch gets its changes if their keys are below
-/// `z`.
+/// Publishes the next revision with these changes, halfway through the last call. The first watch gets the changes
+/// whose keys are below `z`.
 fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<StoredChange>) {
     let at = last(history).invoked + 5;
     let compact_revision = truth.seen.last().expect("something was seen").compact_revision;
@@ -373,14 +381,14 @@ fn publish(history: &mut History, truth: &mut GroundTruth, changes: Vec<StoredCh
     truth.seen.push(SeenRevisions { at, revision, compact_revision });
 }
 
-/// One transaction puts `c` and `d` as revision 5. They are in response 4 of the watch.
+/// Adds a transaction that puts `c` and `d` as revision 5. The watch gets both in its response 4.
 fn two_keys(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
     append_call(history, txn(&[("c", "4"), ("d", "5")]), 5, ResponseBody::Txn { succeeded: true, responses });
     publish(history, truth, vec![put_change(kv("c", 5, 5, 1, "4")), put_change(kv("d", 5, 5, 1, "5"))]);
 }
 
-/// Puts `zz`, which no watch covers, as revision 5.
+/// Adds a put of `zz`, which no watch covers, as revision 5.
 fn unwatched(history: &mut History, truth: &mut GroundTruth) {
     append_call(history, put("zz", "4"), 5, ResponseBody::Put(None));
     publish(history, truth, vec![put_change(kv("zz", 5, 5, 1, "4"))]);

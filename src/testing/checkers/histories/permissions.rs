@@ -29,9 +29,8 @@ fn txn(key: &'static str, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> T
     TxnRequest { compare: vec![Compare { result: 0, target: 0, key, operand, range_end }], success, failure }
 }
 
-/// Each row has the name of the fault, a similar request that is allowed, and the request that is not. The
-/// role may read the keys from `b` to `f`, write those from `c` to `e`, and read and write the key `g` and
-/// all keys from `x` on.
+/// The test cases, each with a name, an allowed request, and a similar forbidden one. The role may read the keys
+/// `b..f`, write `c..f1`, and read and write the key `g` and all keys from `x` on.
 fn pairs() -> Vec<(&'static str, RecordedRequest, RecordedRequest)> {
     let nested = |key| {
         RecordedRequest::Txn(txn(
@@ -95,6 +94,8 @@ const TEXTS: &[(&str, &str, &str)] = &[
     ("a key as numbers", "members=[107, 49, 48]", "key=[107, 48, 49, 50]"),
 ];
 
+/// Tests the permission checker (C11) with allowed and forbidden requests, and with log lines that do or do not leak
+/// data.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let truth = |since| GroundTruth {
         guest: Some(RestrictedClient {

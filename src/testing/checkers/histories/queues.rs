@@ -66,7 +66,7 @@ const PAIRS: &[(&str, &str, QueueEdit, QueueEdit)] = &[
     ),
 ];
 
-/// Checks the high-water marks of three queues.
+/// Tests the checker of queue bounds (C13) with each row of `PAIRS`, applied to the high-water marks of three queues.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let verify = |(name, says, legal, illegal): &(&'static str, &'static str, QueueEdit, QueueEdit)| {
         let mark = |(queue, bound)| HighWater { queue, highest: 0, bound };

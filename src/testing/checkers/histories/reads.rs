@@ -2,12 +2,12 @@
 
 use super::*;
 
-/// Adds a serializable range at the end of the history.
+/// Appends a serializable Range call to the history, with this response at revision 4.
 fn serializable(history: &mut History, request: RangeRequest, response: ResponseBody) {
     append_call(history, RecordedRequest::Range(RangeRequest { serializable: true, ..request }), 4, response);
 }
 
-/// The keys `a` and `b` at the end of the base history.
+/// The key-value pairs `a` and `b` as they are at the end of the base history.
 fn both() -> Vec<KeyValue> {
     vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]
 }

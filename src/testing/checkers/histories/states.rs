@@ -44,6 +44,7 @@ const PAIRS: &[(&str, &str, StateEdit, StateEdit)] = &[
     ("the state of another entry", "after entry 12", |_| {}, |states| states[2].applied = 12),
 ];
 
+/// Tests checker C6 with members' states and hashes that agree, and with ones that differ.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let verify = |(name, says, legal, illegal): &(&'static str, &'static str, StateEdit, StateEdit)| {
         let first = AppliedState {
@@ -64,7 +65,7 @@ pub(super) fn check_histories() -> Vec<PairResult> {
     PAIRS.iter().map(verify).chain([hash_histories()]).collect()
 }
 
-/// Hashes may differ only if they cover different histories.
+/// Tests that C6 accepts different hashes for different revisions, and reports two hashes for the same one.
 fn hash_histories() -> PairResult {
     let hash = |revision, hash| HistoryHash { revision, compact_revision: 3, hash };
     let hashes = BTreeSet::from([hash(6, 1), hash(7, 2)]);

@@ -78,8 +78,8 @@ fn trace(events: &[TraceEvent], keep: bool) -> TraceHash {
     trace
 }
 
-/// Checks each pair twice: with all events kept, where the checker has to name the first difference, and with
-/// hashes alone.
+/// Tests the determinism checker (C14) with each row of `PAIRS`, twice: with all events kept, where it has to name the
+/// first difference, and with hashes alone.
 pub(super) fn check_histories() -> Vec<PairResult> {
     let check = |(name, says, both, other): &(&'static str, &str, TraceEdit, TraceEdit)| {
         let mut events =

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Response 0 of the watch has the first two revisions of the base history.
+/// Merges the watch's first two responses, so that response 0 has revisions 2 and 3.
 fn two_revisions_in_one_response(history: &mut History, _: &mut GroundTruth) {
     let [a2, a3, _] = values();
     history.watches[0].responses.remove(1);
@@ -17,7 +17,7 @@ fn second_watch(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(3, updates.to_vec()));
 }
 
-/// Revision 5 comes in two fragments, responses 4 and 5, because the client allows fragments.
+/// Adds revision 5 with two keys, which the watch allows and gets in two fragments, responses 4 and 5.
 fn fragments(history: &mut History, truth: &mut GroundTruth) {
     two_keys(history, truth);
     let watch = &mut history.watches[0];
@@ -27,20 +27,20 @@ fn fragments(history: &mut History, truth: &mut GroundTruth) {
     watch.responses.insert(5, response(130, 5, events(vec![d])));
 }
 
-/// `b` is deleted as revision 5, which is response 4 of the watch.
+/// Adds a delete of `b` as revision 5, which the watch gets in its response 4.
 fn deletion(history: &mut History, truth: &mut GroundTruth) {
     append_call(history, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
     publish(history, truth, vec![delete_change("b", 5)]);
 }
 
-/// The client ends the watch after its first event. The confirmation is response 1.
+/// Edits the history so that the client cancels the watch after its first event. The confirmation is response 1.
 fn ended(history: &mut History, _: &mut GroundTruth) {
     history.watches[0].cancel_requested = true;
     history.watches[0].responses.truncate(1);
     history.watches[0].responses.push(response(50, 3, ResponseKind::Canceled { compact_revision: 0 }));
 }
 
-/// Adds a watch that starts at revision 1, which is already compacted.
+/// Adds a watch from revision 1, which the server cancels because that revision is compacted.
 fn compacted(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(1, vec![response(110, 4, ResponseKind::Canceled { compact_revision: 2 })]));
 }
@@ -59,7 +59,7 @@ fn add_progress_only_watch(history: &mut History, start: Revision, revision: Rev
     history.watches[1].closed = Some(SECOND);
 }
 
-/// The client of the last watch consumes `responses` responses, and resumes at `revision`.
+/// Records that the client replaced the last watch after reading `responses` responses, with a new one from `revision`.
 fn resume(history: &mut History, responses: usize, revision: Revision) {
     history.watches.last_mut().expect("there is a watch").resumed =
         Some(WatchResumption { responses, revision });
