@@ -12,7 +12,7 @@ use etchd_state::api::requests::PutView;
 use etchd_stdx::types::{LogIndex, Term};
 
 /// Measures appending put entries to the WAL writer in batches of several sizes, and encoding a put's payload.
-fn framing(criterion: &mut Criterion) {
+fn bench_wal_framing(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log");
     for entries in [1_u64, 16, 256] {
         group.throughput(Throughput::Elements(entries));
@@ -58,6 +58,6 @@ fn framing(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(30).measurement_time(Duration::from_secs(2));
-    targets = framing
+    targets = bench_wal_framing
 }
 criterion_main!(benches);

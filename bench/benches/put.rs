@@ -16,7 +16,7 @@ use etchd_stdx::time::Monotonic;
 
 /// Measures decoding a put request (HTTP/2 frames, HPACK, gRPC, protobuf and validation: 0.6 us) and encoding its
 /// response (0.2 us). Each receive contains 16 requests.
-fn codec(criterion: &mut Criterion) {
+fn bench_codec(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("codec");
     group.throughput(Throughput::Elements(TOGETHER as u64));
     let message = put_request(&key(7), &[b'v'; 256]);
@@ -26,7 +26,7 @@ fn codec(criterion: &mut Criterion) {
                 let mut session = Session::new(session::SessionConfig::new(resolve_rpc_path), Monotonic(0));
                 let mut transmit = Transmit::new(1 << 20, 64);
                 let mut client = RepeatingClient::new("/etcdserverpb.KV/Put");
-                session.handle_bytes(Monotonic(0), &client.hello());
+                session.handle_bytes(Monotonic(0), &client.connection_preface());
                 let (mut request, mut response) = (Duration::ZERO, Duration::ZERO);
                 for _ in 0..rounds {
                     let bytes = client.requests((0..TOGETHER).map(|_| &message[..]));
@@ -64,7 +64,7 @@ fn codec(criterion: &mut Criterion) {
 /// Measures puts and gets from request to response, with 16 requests from each of 64 connections per loop iteration.
 /// Excluding the kernel, the budget for a put is 1.7 us (0.6 for the codec, 0.2 for mailboxes, 0.3 for the WAL, 0.4 to
 /// apply it, and 0.2 for the response). A get has no budget of its own.
-fn end_to_end(criterion: &mut Criterion) {
+fn bench_end_to_end(criterion: &mut Criterion) {
     const CONNECTIONS: usize = 64;
     let mut group = criterion.benchmark_group("whole");
     group.throughput(Throughput::Elements((CONNECTIONS * TOGETHER) as u64));
@@ -78,7 +78,7 @@ fn end_to_end(criterion: &mut Criterion) {
         let put = "/etcdserverpb.KV/Put";
         let mut filler = RepeatingClient::new(put);
         let connection = server.connect();
-        server.receive(connection, &filler.hello());
+        server.receive(connection, &filler.connection_preface());
         let keys_max = u64::max(keys, 1);
         let mut filled = 0;
         while filled < keys_max {
@@ -97,7 +97,7 @@ fn end_to_end(criterion: &mut Criterion) {
         let mut clients: Vec<_> =
             (0..CONNECTIONS).map(|_| (server.connect(), RepeatingClient::new(path))).collect();
         for (connection, client) in &clients {
-            server.receive(*connection, &client.hello());
+            server.receive(*connection, &client.connection_preface());
         }
         server.turn();
         let mut next = 12_345;
@@ -140,6 +140,6 @@ fn end_to_end(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20).measurement_time(Duration::from_secs(4));
-    targets = codec, end_to_end
+    targets = bench_codec, bench_end_to_end
 }
 criterion_main!(benches);

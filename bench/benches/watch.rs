@@ -26,16 +26,16 @@ impl WatchFixture {
     }
 
     /// Creates a watcher on stream `at` (modulo the number of streams), and discards the response.
-    fn watch(&mut self, at: usize, key: String, range_end: String) {
+    fn create_watcher(&mut self, at: usize, key: String, range_end: String) {
         let view = self.store.view();
         let request = WatchCreate { key: key.into(), range_end: range_end.into(), ..WatchCreate::default() };
         let stream = self.streams[at % self.streams.len()];
         assert!(self.hub.create(stream, &request, Ok(()), &view).is_some());
-        self.take();
+        self.drain_messages();
     }
 
     /// Takes and encodes all messages, and returns the number of events in them.
-    fn take(&mut self) -> u64 {
+    fn drain_messages(&mut self) -> u64 {
         let (mut encoder, mut taken) = (WatchEncoder::new(HeaderIds::default()), 0);
         while let Some(key) = self.hub.poll_ready().map(|ready| ready.stream) {
             while let Some(message) = self.hub.poll_message(key, 1) {
@@ -51,30 +51,30 @@ impl WatchFixture {
         let view = self.store.view();
         let (start, mut taken) = (Instant::now(), 0);
         while self.hub.pump(&view, &mut WorkBudget::new(1_000)) != SliceStep::Done(()) {
-            taken += self.take();
+            taken += self.drain_messages();
         }
-        taken += self.take();
+        taken += self.drain_messages();
         (start.elapsed(), taken)
     }
 }
 
 /// The start and end of the key range of a namespace.
-fn prefix(number: u64) -> (String, String) {
+fn namespace_range(number: u64) -> (String, String) {
     (format!("/registry/pods/namespace-{number:06}/"), format!("/registry/pods/namespace-{number:06}0"))
 }
 
 /// Measures events that each have one watcher among 100 k, with puts in batches of 64.
-fn matching(criterion: &mut Criterion) {
+fn bench_event_matching(criterion: &mut Criterion) {
     const WATCHERS: u64 = 100_000;
     let mut group = criterion.benchmark_group("watch");
     group.throughput(Throughput::Elements(64));
     for kind in ["prefixes", "keys"] {
         let mut scene = WatchFixture::new(100);
         for number in 0..WATCHERS {
-            let (start, end) = prefix(number);
+            let (start, end) = namespace_range(number);
             match kind {
-                "prefixes" => scene.watch(number as usize, start, end),
-                _ => scene.watch(number as usize, start + "pod", String::new()),
+                "prefixes" => scene.create_watcher(number as usize, start, end),
+                _ => scene.create_watcher(number as usize, start + "pod", String::new()),
             }
         }
         let mut next = 0;
@@ -84,7 +84,7 @@ fn matching(criterion: &mut Criterion) {
                 for _ in 0..rounds {
                     for _ in 0..64 {
                         next += 1;
-                        let key = prefix(scattered(next % WATCHERS, WATCHERS)).0 + "pod";
+                        let key = namespace_range(scattered(next % WATCHERS, WATCHERS)).0 + "pod";
                         scene.store.put(key.as_bytes(), &[b'v'; 256], 0);
                         scene.store.end_txn();
                     }
@@ -100,12 +100,12 @@ fn matching(criterion: &mut Criterion) {
 }
 
 /// Measures a put to a key that has 1,000 watchers on one stream.
-fn fan_out(criterion: &mut Criterion) {
+fn bench_fan_out(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("watch");
     group.throughput(Throughput::Elements(1_000));
     let mut scene = WatchFixture::new(1);
     for number in 0..1_000 {
-        scene.watch(number, "/hot".into(), String::new());
+        scene.create_watcher(number, "/hot".into(), String::new());
     }
     group.bench_function("1,000 watchers of one key", |bencher| {
         bencher.iter_custom(|rounds| {
@@ -126,6 +126,6 @@ fn fan_out(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20).measurement_time(Duration::from_secs(2));
-    targets = matching, fan_out
+    targets = bench_event_matching, bench_fan_out
 }
 criterion_main!(benches);

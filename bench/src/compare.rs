@@ -282,7 +282,7 @@ impl MeasuredRatio {
 
     /// Returns the ratio to display and its suffix. A ratio below 1 is inverted and gets a suffix such as ` times
     /// slower`, so that a loss can't be mistaken for a small gain. Otherwise the suffix is empty.
-    pub fn worded(self, measure: QuantityKind) -> (MeasuredRatio, String) {
+    pub fn for_display(self, measure: QuantityKind) -> (MeasuredRatio, String) {
         if self.mean >= 1.0 {
             return (self, String::new());
         }
@@ -292,7 +292,7 @@ impl MeasuredRatio {
 
     /// Formats a gain with its confidence interval.
     pub fn text(self, measure: QuantityKind) -> String {
-        let (shown, words) = self.worded(measure);
+        let (shown, words) = self.for_display(measure);
         let factor = |ratio: f64| if ratio < 10.0 { format!("{ratio:.2}") } else { number(ratio) };
         let noise = if self.is_different() { "" } else { ", noise" };
         let bounds =

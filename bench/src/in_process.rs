@@ -68,7 +68,7 @@ impl RepeatingClient {
     }
 
     /// The bytes that open an HTTP/2 connection: the preface, SETTINGS, a SETTINGS ACK and a WINDOW_UPDATE.
-    pub fn hello(&self) -> Vec<u8> {
+    pub fn connection_preface(&self) -> Vec<u8> {
         let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
         bytes.extend_from_slice(&frame(4, 0, 0, &[]));
         // Acknowledge the server's SETTINGS.
@@ -84,7 +84,7 @@ impl RepeatingClient {
         self.stream += 2;
         // HEADERS (type 1) with END_HEADERS. After the first request, every field is an HPACK index.
         match stream {
-            1 => put_frame(out, 1, 4, stream, &[&self.first_block()]),
+            1 => put_frame(out, 1, 4, stream, &[&self.first_header_block()]),
             _ => put_frame(out, 1, 4, stream, &[&[0x83, 0x86, 0xc2, 0xc1, 0xc0, 0xbf, 0xbe]]),
         }
         // DATA (type 0) with END_STREAM.
@@ -99,7 +99,7 @@ impl RepeatingClient {
     }
 
     /// The first header block. Its literals enter the HPACK dynamic table, the newest at index 62.
-    fn first_block(&self) -> Vec<u8> {
+    fn first_header_block(&self) -> Vec<u8> {
         let literal = |head: &[u8], value: &str| [head, &[value.len() as u8], value.as_bytes()].concat();
         [
             vec![0x83, 0x86],

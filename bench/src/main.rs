@@ -5,6 +5,6 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     // Only this crate knows whether the program is linked statically.
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    etchd_bench::system::look_names_up_without_modules();
+    etchd_bench::system::disable_nss_modules();
     etchd_bench::cli::main()
 }

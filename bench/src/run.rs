@@ -160,7 +160,7 @@ fn run_until(
     done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
     let (mut after, mut verdict) = (BaselinesByPrefix::new(), ConsistencyVerdict::default());
     // The latencies are worth reporting even if no server is left to check.
-    let checked = run.check(logs, &before, &mut after, &mut verdict);
+    let checked = run.verify_reads_and_writes(logs, &before, &mut after, &mut verdict);
     let are_ends_checked = scenario.watch.is_empty() || all_requests_completed(&done);
     let (loads, watches) = merge_thread_records(done, &after);
     let records: Vec<(&str, &LoadStats)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
@@ -283,7 +283,7 @@ impl RunContext<'_> {
     fn fill(&self, keys: &KeySet) -> Result<(), String> {
         let workers = self.shares.iter().map(|share| {
             let roles = vec![ConnectionUse::Shared; share.of(self.scenario.connections) as usize];
-            plan::filler(
+            plan::preload_worker(
                 keys,
                 *share,
                 self.connection_specs(*share, roles, |endpoint| self.headers(endpoint)),
@@ -416,7 +416,7 @@ impl RunContext<'_> {
     ///
     /// # Errors
     /// Fails if keys can't be read. The verdict then covers those read so far.
-    fn check(
+    fn verify_reads_and_writes(
         &self,
         mut logs: BTreeMap<String, ObservationLog>,
         before: &BaselinesByPrefix,
@@ -639,7 +639,7 @@ mod tests {
 
     #[test]
     fn a_wait_for_the_server_is_not_the_tools() {
-        let server = listen(StubServer::new(100_000_000, &[], None).with_streams(1));
+        let server = listen(StubServer::new(100_000_000, &[], None).with_stream_limit(1));
         let endpoints = vec![server.endpoint.parse().expect("an address")];
         let text = "duration = '200ms'\nconnections = 1\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n";
         let report =

@@ -111,7 +111,7 @@ pub fn readable(fds: impl Iterator<Item = RawFd>, time: Duration) -> Vec<bool> {
 /// Restricts glibc's host lookups to `/etc/hosts` and DNS, because a statically linked program can crash in the
 /// NSS modules that `nsswitch.conf` names. Must be called before the first lookup.
 #[cfg(target_env = "gnu")]
-pub fn look_names_up_without_modules() {
+pub fn disable_nss_modules() {
     unsafe extern "C" {
         fn __nss_configure_lookup(
             database: *const libc::c_char,
@@ -137,7 +137,7 @@ pub fn raise_open_file_limit() {
 /// Installs handlers so that the first SIGINT or SIGTERM only sets [`is_interrupted`], which lets the tool report
 /// partial results and remove its files. A second signal terminates the process.
 pub fn install_interrupt_handlers() {
-    extern "C" fn note(signal: libc::c_int) {
+    extern "C" fn handle_interrupt_signal(signal: libc::c_int) {
         let now = (clock_seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;
         let first = INTERRUPTED_AT.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
         if first.is_err_and(|first| now > first + SAME_INTERRUPT_MS) {
@@ -150,7 +150,7 @@ pub fn install_interrupt_handlers() {
     }
     // SAFETY: all fields may be zero.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
-    action.sa_sigaction = note as extern "C" fn(libc::c_int) as usize;
+    action.sa_sigaction = handle_interrupt_signal as extern "C" fn(libc::c_int) as usize;
     action.sa_flags = libc::SA_RESTART;
     for signal in [libc::SIGINT, libc::SIGTERM] {
         // SAFETY: the action is valid for the call, and its handler neither allocates nor locks.

@@ -45,7 +45,7 @@ impl PageSource {
     /// Heap memory, for short-lived buffers and for tests.
     // SAFETY: the functions allocate zeroed, page-aligned memory, and free it with the same layout.
     pub const HEAP: PageSource =
-        PageSource { is_heap: true, ..unsafe { PageSource::new(heap_pages, free_heap_pages) } };
+        PageSource { is_heap: true, ..unsafe { PageSource::new(alloc_heap_pages, free_heap_pages) } };
 
     /// A source with custom `map` and `unmap` functions.
     ///
@@ -60,7 +60,7 @@ impl PageSource {
             map,
             unmap,
             unmap_file: unmap,
-            shorten: keep_all,
+            shorten: shorten_nothing,
             map_short_lived: map,
             prepare: |_, _| {},
             populate: |_, _| {},
@@ -130,7 +130,7 @@ impl PageSource {
 }
 
 /// The default `shorten` hook, which releases nothing.
-fn keep_all(_start: NonNull<u8>, bytes: usize, _used: usize) -> usize {
+fn shorten_nothing(_start: NonNull<u8>, bytes: usize, _used: usize) -> usize {
     bytes
 }
 
@@ -142,7 +142,7 @@ fn page_layout(bytes: usize) -> Layout {
 }
 
 /// Allocates zeroed, page-aligned heap memory. `None` if out of memory.
-fn heap_pages(bytes: usize) -> Option<NonNull<u8>> {
+fn alloc_heap_pages(bytes: usize) -> Option<NonNull<u8>> {
     // SAFETY: the layout has at least one byte.
     NonNull::new(unsafe { alloc_zeroed(page_layout(bytes)) })
 }
@@ -150,7 +150,7 @@ fn heap_pages(bytes: usize) -> Option<NonNull<u8>> {
 /// Frees page-aligned heap memory.
 ///
 /// # Safety
-/// The memory came from [`heap_pages`] with this size, and is never used again.
+/// The memory came from [`alloc_heap_pages`] with this size, and is never used again.
 unsafe fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
     // SAFETY: the caller guarantees this.
     unsafe { dealloc(start.as_ptr(), page_layout(bytes)) };
@@ -249,7 +249,7 @@ impl AppendBuf {
     }
 
     /// Records the range of record positions in a complete buffer, unless it is already set.
-    pub fn note_span(&self, span: PositionSpan) {
+    pub fn set_span_once(&self, span: PositionSpan) {
         self.span.get_or_init(|| span);
     }
 

@@ -434,7 +434,7 @@ fn remove<K: Ord + Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>, ke
             let removed = remove(&mut children[at].node, key);
             refresh(&mut children[at]);
             if node_len(&children[at].node) < FILL_MIN && children.len() > 1 {
-                refill(children, at);
+                merge_or_rebalance(children, at);
             }
             removed
         }
@@ -452,7 +452,7 @@ fn refresh<K: Clone, V: Weighted>(child: &mut CowChild<K, V>) {
 
 /// Merges a child that has few entries with a neighbour. If there are too many entries for one node, they are
 /// distributed evenly to both.
-fn refill<K: Clone, V: Clone + Weighted>(children: &mut Vec<CowChild<K, V>>, at: usize) {
+fn merge_or_rebalance<K: Clone, V: Clone + Weighted>(children: &mut Vec<CowChild<K, V>>, at: usize) {
     let left = if at + 1 < children.len() { at } else { at - 1 };
     let mut right = children.remove(left + 1);
     let target = &mut children[left];
@@ -494,7 +494,7 @@ impl<'a, K, V> Iter<'a, K, V> {
     }
 
     /// Goes to the next leaf. False at the end of the map.
-    fn descend(&mut self) -> bool {
+    fn advance_to_next_leaf(&mut self) -> bool {
         loop {
             let Some(rest) = self.path.last_mut() else { return false };
             let Some((child, others)) = rest.split_first() else {
@@ -522,7 +522,7 @@ impl<'a, K, V: Weighted> Iterator for Iter<'a, K, V> {
     fn next(&mut self) -> Option<(&'a K, &'a V)> {
         loop {
             let Some(((key, value), rest)) = self.leaf.split_first() else {
-                if self.descend() {
+                if self.advance_to_next_leaf() {
                     continue;
                 }
                 return None;

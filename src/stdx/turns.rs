@@ -65,7 +65,7 @@ impl<K: Ord + Clone, Q: Dequeue> RoundRobinQueue<K, Q> {
 
 impl<K: Ord + Copy, T> RoundRobinQueue<K, VecDeque<T>> {
     /// Takes the next value of the first owner that `may_go` accepts. Skipped owners keep their place in the order.
-    pub fn pop_of(&mut self, may_go: impl Fn(K) -> bool) -> Option<T> {
+    pub fn pop_from_eligible_owner(&mut self, may_go: impl Fn(K) -> bool) -> Option<T> {
         let owner = self.order.remove(self.order.iter().position(|owner| may_go(*owner))?)?;
         self.order.push_front(owner);
         self.pop()

@@ -567,7 +567,7 @@ impl GroundTruth {
 
     /// Raises the high-water mark of each queue. A mark has the queue's name, its current length and its limit.
     /// Every call has to list the same queues in the same order.
-    pub fn note_queues(&mut self, marks: &[(&'static str, usize, u64)]) {
+    pub fn record_queue_high_water(&mut self, marks: &[(&'static str, usize, u64)]) {
         if self.queues.is_empty() {
             self.queues.extend(marks.iter().map(|(queue, _, bound)| HighWater {
                 queue,

@@ -201,18 +201,18 @@ impl InjectedBug {
     }
 
     /// True if the bug shows only in a cluster of several members.
-    pub fn is_of_clusters(self) -> bool {
+    pub fn needs_several_members(self) -> bool {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
             M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71, M76, M77, M78,
             M79,
         ];
-        OF_CLUSTERS.contains(&self) || self.is_of_repairs()
+        OF_CLUSTERS.contains(&self) || self.needs_corruption()
     }
 
     /// True if the bug shows only in a run with corruption.
-    pub fn is_of_repairs(self) -> bool {
+    pub fn needs_corruption(self) -> bool {
         use InjectedBug::*;
         [M80, M81, M82, M83, M84, M85, M86, M87].contains(&self)
     }

@@ -187,7 +187,7 @@ impl JsonMessage for Verbatim {
         self.unwritten.capacity()
     }
 
-    fn pieces(&mut self) -> &mut [ResponsePiece] {
+    fn unconverted_pieces_mut(&mut self) -> &mut [ResponsePiece] {
         &mut []
     }
 
@@ -328,7 +328,7 @@ pub(crate) fn hpack(input: &[u8]) {
             Some(outlined) => {
                 assert!(outline.words() != last.0 || sum.1 == last.1, "equal outlines have equal fields");
                 last = (outline.words().to_vec(), sum.1);
-                passing.pass_over(outlined, &Sum::default());
+                passing.skip_decoding(outlined, &Sum::default());
             }
             None => assert_eq!(passing.decode(block, &mut Sum::default()), decoded),
         }
@@ -550,7 +550,7 @@ pub(crate) fn etcd_files(input: &[u8]) {
         snapshots: vec![Bytes::copy_from_slice(snapshot)],
         log: vec![EtcdWalSegment { name, bytes: Bytes::copy_from_slice(log) }],
     };
-    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::of_database(database)) else {
+    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::from_database(database)) else {
         return;
     };
     while let Ok(Some((key, value))) = source.records.next() {

@@ -302,7 +302,7 @@ impl Writer<'_> {
     /// Cleans as `SequencerDriver::turn` does. True if nothing is left to clean.
     fn clean(&mut self) -> bool {
         let mut is_done = false;
-        if self.publisher.has_passed(self.compacted.1) {
+        if self.publisher.have_readers_reached(self.compacted.1) {
             let oldest_pinned = self.slots.iter().filter_map(ShardSlot::oldest_pinned).min();
             let target = oldest_pinned.unwrap_or(Revision::MAX).min(self.store.compact_revision());
             self.held_back += u64::from(target < self.store.compact_revision());

@@ -26,7 +26,7 @@ use etchd_platform::io::{Completion, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
 
-use super::{CONNECTIONS, SEGMENT_BYTES, VariantCost, compare, epoll, ring_all};
+use super::{CONNECTIONS, SEGMENT_BYTES, VariantCost, compare, epoll, full_ring_reactor};
 
 /// Small enough that one message from every connection fits in a block.
 const MESSAGE_BYTES: usize = 64;
@@ -97,7 +97,7 @@ fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> Variant
 }
 
 /// Runs the echo server on one of etchd's I/O backends, until all clients have disconnected.
-fn on_etchd_backend<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
+fn serve_on_etchd_backend<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
     let data = job.directory.map(|directory| {
         let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: SyncPolicy::On };
         let data = DataDirectory::open(&options).expect("opens");
@@ -190,7 +190,7 @@ impl WriteQueue {
 
     /// Writes the queued messages one block at a time, forever, and wakes their tasks. `write` receives a block's
     /// messages and its file offset.
-    async fn write_all(&self, mut write: impl AsyncFnMut(&[u8], u64)) {
+    async fn run_writer(&self, mut write: impl AsyncFnMut(&[u8], u64)) {
         loop {
             poll_fn(|context| {
                 self.writer.replace(Some(context.waker().clone()));
@@ -207,7 +207,7 @@ impl WriteQueue {
 }
 
 /// Runs the echo server on monoio, until all clients have disconnected.
-fn on_monoio(job: EchoParameters<'_>) {
+fn serve_on_monoio(job: EchoParameters<'_>) {
     use monoio::buf::IoBuf;
     use monoio::io::{AsyncReadRent, AsyncWriteRentExt};
 
@@ -226,7 +226,7 @@ fn on_monoio(job: EchoParameters<'_>) {
                 assert_eq!(result.expect("writes"), BLOCK);
                 space = block.into_inner();
             };
-            monoio::spawn(async move { log.write_all(write).await });
+            monoio::spawn(async move { log.run_writer(write).await });
         }
         job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
@@ -250,7 +250,7 @@ fn on_monoio(job: EchoParameters<'_>) {
 }
 
 /// Runs the echo server on glommio, until all clients have disconnected.
-fn on_glommio(job: EchoParameters<'_>) {
+fn serve_on_glommio(job: EchoParameters<'_>) {
     use futures_lite::{AsyncReadExt, AsyncWriteExt};
 
     glommio::LocalExecutor::default().run(async {
@@ -264,7 +264,7 @@ fn on_glommio(job: EchoParameters<'_>) {
                 block.as_bytes_mut()[..bytes.len()].copy_from_slice(bytes);
                 assert_eq!(file.write_at(block, at).await.expect("writes"), BLOCK);
             };
-            glommio::spawn_local(async move { log.write_all(write).await }).detach();
+            glommio::spawn_local(async move { log.run_writer(write).await }).detach();
         }
         job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
@@ -286,7 +286,7 @@ fn on_glommio(job: EchoParameters<'_>) {
 }
 
 /// Runs the echo server on tokio, until all clients have disconnected.
-fn on_tokio(job: EchoParameters<'_>) {
+fn serve_on_tokio(job: EchoParameters<'_>) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     let runtime =
@@ -303,7 +303,7 @@ fn on_tokio(job: EchoParameters<'_>) {
                 let write = move || file.write_all_at(&lent[first..first + BLOCK], at).map(|()| lent);
                 space = tokio::task::spawn_blocking(write).await.expect("does not panic").expect("writes");
             };
-            tokio::task::spawn_local(async move { log.write_all(write).await });
+            tokio::task::spawn_local(async move { log.run_writer(write).await });
         }
         job.report.send(listener.local_addr().expect("has one")).expect("somebody waits");
         let mut tasks = Vec::new();
@@ -332,11 +332,11 @@ pub fn foundations() {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),
             &[
-                ("our reactor", &|| echo_cost(|job| on_etchd_backend(ring_all, &job), directory)),
-                ("our epoll edge", &|| echo_cost(|job| on_etchd_backend(epoll, &job), directory)),
-                ("monoio", &|| echo_cost(on_monoio, directory)),
-                ("glommio", &|| echo_cost(on_glommio, directory)),
-                ("tokio", &|| echo_cost(on_tokio, directory)),
+                ("our reactor", &|| echo_cost(|job| serve_on_etchd_backend(full_ring_reactor, &job), directory)),
+                ("our epoll edge", &|| echo_cost(|job| serve_on_etchd_backend(epoll, &job), directory)),
+                ("monoio", &|| echo_cost(serve_on_monoio, directory)),
+                ("glommio", &|| echo_cost(serve_on_glommio, directory)),
+                ("tokio", &|| echo_cost(serve_on_tokio, directory)),
             ],
         );
     }

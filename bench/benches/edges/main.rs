@@ -87,7 +87,7 @@ fn compare(title: &str, variants: &[(&str, &dyn Fn() -> VariantCost)]) {
 }
 
 /// Returns a constructor of io_uring reactors that use only `features`.
-fn ring(features: RingFeatures) -> impl Fn(HostOptions) -> RingReactor {
+fn ring_reactor_factory(features: RingFeatures) -> impl Fn(HostOptions) -> RingReactor {
     move |options| RingReactor::with_features(options, features).expect("io_uring works here")
 }
 
@@ -169,9 +169,9 @@ fn compare_echoes() {
         compare(
             &format!("echo, {CONNECTIONS} connections, {bytes} B, {depth} at a time"),
             &[
-                ("ring: multishot receive, buffer ring", &|| echo_cost(ring_all, bytes, depth)),
+                ("ring: multishot receive, buffer ring", &|| echo_cost(full_ring_reactor, bytes, depth)),
                 ("ring without deferred task work", &|| {
-                    echo_cost(move |options| ring(not_deferred)(options), bytes, depth)
+                    echo_cost(move |options| ring_reactor_factory(not_deferred)(options), bytes, depth)
                 }),
                 ("epoll", &|| echo_cost(epoll, bytes, depth)),
             ],
@@ -180,8 +180,8 @@ fn compare_echoes() {
 }
 
 /// An io_uring reactor with all features enabled.
-fn ring_all(options: HostOptions) -> RingReactor {
-    ring(RingFeatures::ALL)(options)
+fn full_ring_reactor(options: HostOptions) -> RingReactor {
+    ring_reactor_factory(RingFeatures::ALL)(options)
 }
 
 // The cost of a wake.
@@ -224,8 +224,8 @@ fn compare_wakes() {
     compare(
         "two loops wake each other, for each wake, both threads",
         &[
-            ("ring: MSG_RING", &|| wake_cost(ring_all)),
-            ("ring: eventfd", &|| wake_cost(move |options| ring(no_messages)(options))),
+            ("ring: MSG_RING", &|| wake_cost(full_ring_reactor)),
+            ("ring: eventfd", &|| wake_cost(move |options| ring_reactor_factory(no_messages)(options))),
             ("epoll: eventfd", &|| wake_cost(epoll)),
         ],
     );
@@ -297,9 +297,9 @@ fn compare_log_writes() {
     compare(
         "log: durable writes of 4 KiB, one at a time, all threads",
         &[
-            ("ring: O_DIRECT + RWF_DSYNC", &|| wal_write_cost(ring_all, disk)),
-            ("ring: page cache + RWF_DSYNC", &|| wal_write_cost(ring_all, cached)),
-            ("ring: O_DIRECT, then fdatasync", &|| wal_write_cost(ring_all, synced)),
+            ("ring: O_DIRECT + RWF_DSYNC", &|| wal_write_cost(full_ring_reactor, disk)),
+            ("ring: page cache + RWF_DSYNC", &|| wal_write_cost(full_ring_reactor, cached)),
+            ("ring: O_DIRECT, then fdatasync", &|| wal_write_cost(full_ring_reactor, synced)),
             ("epoll: O_DIRECT + RWF_DSYNC in a thread", &|| wal_write_cost(epoll, disk)),
             ("epoll: page cache + RWF_DSYNC", &|| wal_write_cost(epoll, cached)),
             ("epoll: page cache, then fdatasync", &|| {

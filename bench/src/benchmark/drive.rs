@@ -95,7 +95,7 @@ impl LoadDriver {
                 + u64::from(u64::from(thread) < load.total % u64::from(threads));
             let mut pace = RequestSchedule::closed(share.of(load.clients)).at_most(total);
             if load.rate > 0 {
-                pace = pace.limited(1e9 * f64::from(threads) / f64::from(load.rate), 1);
+                pace = pace.rate_limited(1e9 * f64::from(threads) / f64::from(load.rate), 1);
             }
             let endpoints = self.target.endpoints.iter().cycle().skip(thread as usize);
             let links = endpoints.take(share.of(connections) as usize).map(|endpoint| {

@@ -1,7 +1,7 @@
 //! Go's number formats, where etcd's `benchmark` uses them.
 
 /// Formats a number with the fewest digits that round-trip, like Go's `%g`.
-pub fn shortest(value: f64) -> String {
+pub fn format_shortest(value: f64) -> String {
     let scientific = format!("{value:e}");
     let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");
     let exponent: i32 = exponent.parse().expect("it is a number");
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn as_go_writes_them() {
-        let numbers = [0.0, 0.5, 0.000_012_5, 1_234.5, 1_234_567.5].map(shortest);
+        let numbers = [0.0, 0.5, 0.000_012_5, 1_234.5, 1_234_567.5].map(format_shortest);
         assert_eq!(numbers, ["0", "0.5", "1.25e-05", "1234.5", "1.2345675e+06"]);
         assert_eq!([9, 20_480, 1_234_567, 82_854_982].map(bytes), ["9 B", "20 kB", "1.2 MB", "83 MB"]);
         let mut key = [0; 4];

@@ -64,30 +64,30 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> RequestKind for Sin
     /// Writes the next request with the `write` callback, and remembers which report it belongs to.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let (path, report) = (self.write)(message);
-        PendingCall { path, note: self.calls.add((report, None)) }
+        PendingCall { path, call_tag: self.calls.add((report, None)) }
     }
 
     /// Stores the call's times, which are recorded when the call ends.
-    fn on_response(&mut self, times: CallTimes, note: u64, _message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, _message: &[u8]) {
         // A stream's latency ends at its last message.
-        self.calls.get(note).1 = Some(times);
+        self.calls.get(call_tag).1 = Some(times);
     }
 
     /// Counts the error in the call's report.
-    fn rejected(&mut self, note: u64, rejection: &GrpcError) {
-        let report = self.calls.get(note).0;
+    fn on_rejection(&mut self, call_tag: u64, rejection: &GrpcError) {
+        let report = self.calls.get(call_tag).0;
         self.reports[report].fail(error_text(rejection));
     }
 
     /// Records the latency if the call succeeded. Always returns `None`, because each operation is a single call.
-    fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
-        let (report, times) = *self.calls.get(note);
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
+        let (report, times) = *self.calls.get(call_tag);
         if let Some(times) = times
             && is_ok
         {
             self.reports[report].add(times.due, times.ended);
         }
-        self.calls.remove(note);
+        self.calls.remove(call_tag);
         None
     }
 }
@@ -221,12 +221,12 @@ impl RequestKind for PagedRangeLoad {
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         self.read.write(0, message);
         let list = PagedListState { revision: 0, next_key: Vec::new(), times: None };
-        PendingCall { path: path::RANGE, note: self.lists.add(list) }
+        PendingCall { path: path::RANGE, call_tag: self.lists.add(list) }
     }
 
     /// Stores the list's revision and the start key of its next page, if there is one.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        let list = self.lists.get(note);
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        let list = self.lists.get(call_tag);
         list.times = Some(times);
         if list.revision == 0 {
             list.revision = revision(message);
@@ -246,26 +246,26 @@ impl RequestKind for PagedRangeLoad {
     }
 
     /// Counts the error in the report.
-    fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
+    fn on_rejection(&mut self, _call_tag: u64, rejection: &GrpcError) {
         self.report.fail(error_text(rejection));
     }
 
-    /// Requests the next page of the list in slot `note`. After the last page, records the latency and returns `None`.
+    /// Requests the next page of the list in slot `call_tag`. After the last page, records the latency and returns `None`.
     /// A failed call also ends the list.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
-        let list = self.lists.get(note);
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let list = self.lists.get(call_tag);
         if is_ok && !list.next_key.is_empty() {
             let key = std::mem::take(&mut list.next_key);
             let revision = list.revision;
             RangeSpec { key, ..self.read.clone() }.write(revision, message);
-            return Some(PendingCall { path: path::RANGE, note });
+            return Some(PendingCall { path: path::RANGE, call_tag });
         }
         if let Some(times) = list.times
             && is_ok
         {
             self.report.add(times.due, times.ended);
         }
-        self.lists.remove(note);
+        self.lists.remove(call_tag);
         None
     }
 }

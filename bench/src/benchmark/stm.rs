@@ -120,9 +120,9 @@ impl StmLoad {
         StmLoad { settings, report, random: Prng::new(seed), leases, running: OperationSlots::default() }
     }
 
-    /// Appends the request for the current step of the transaction in slot `note`, and returns the call to send.
-    fn call(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
-        let running = self.running.get(note);
+    /// Appends the request for the current step of the transaction in slot `call_tag`, and returns the call to send.
+    fn write_step_request(&mut self, call_tag: u64, message: &mut Vec<u8>) -> PendingCall {
+        let running = self.running.get(call_tag);
         let path = match running.step {
             StmStep::Lock => {
                 put_bytes_field(message, 1, LOCK);
@@ -180,7 +180,7 @@ impl StmLoad {
                 DELETE
             }
         };
-        PendingCall { path, note }
+        PendingCall { path, call_tag }
     }
 }
 
@@ -191,7 +191,7 @@ impl StmTransaction {
     }
 
     /// Records the mod revision of `key` and the store's revision, both from the `RangeResponse` in `response`.
-    fn note_read(&mut self, key: Vec<u8>, response: &[u8]) {
+    fn record_read(&mut self, key: Vec<u8>, response: &[u8]) {
         self.reads.insert(key, (int_field(bytes_field(response, 2), 3), revision(response)));
     }
 }
@@ -294,13 +294,13 @@ impl RequestKind for StmLoad {
             StmLock::Client => StmStep::Enter,
             StmLock::Service => StmStep::Lock,
         };
-        let note = self.running.add(running);
-        self.call(note, message)
+        let call_tag = self.running.add(running);
+        self.write_step_request(call_tag, message)
     }
 
     /// Updates the transaction's state from the response to its current step.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        let running = self.running.get(note);
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        let running = self.running.get(call_tag);
         running.times = Some(times);
         match running.step {
             StmStep::Lock => running.owner = bytes_field(message, 2).to_vec(),
@@ -332,7 +332,7 @@ impl RequestKind for StmLoad {
                 let responses = operation_responses(message);
                 let next = running.keys.iter().find(|key| !running.reads.contains_key(*key)).cloned();
                 if let (Some(key), Some(response)) = (next, responses.first()) {
-                    running.note_read(key, response);
+                    running.record_read(key, response);
                     if self.settings.isolation.is_serializable() && running.base == 0 {
                         running.base = revision(response);
                     }
@@ -345,7 +345,7 @@ impl RequestKind for StmLoad {
                 // The failure branch has read the keys again, in the same order.
                 if !running.has_succeeded && self.settings.isolation.is_serializable() {
                     for (key, response) in known.into_iter().zip(operation_responses(message)) {
-                        running.note_read(key, response);
+                        running.record_read(key, response);
                     }
                 }
             }
@@ -354,8 +354,8 @@ impl RequestKind for StmLoad {
     }
 
     /// Cancels the watch on the lock's previous waiter once that waiter's key is deleted. Otherwise keeps waiting.
-    fn follow(&mut self, note: u64) -> CallFollowUp {
-        let running = self.running.get(note);
+    fn next_stream_action(&mut self, call_tag: u64) -> CallFollowUp {
+        let running = self.running.get(call_tag);
         if running.step == StmStep::Wait && running.before.is_none() {
             CallFollowUp::Cancel
         } else {
@@ -364,16 +364,16 @@ impl RequestKind for StmLoad {
     }
 
     /// Marks the transaction as failed, and counts the error in the report.
-    fn rejected(&mut self, note: u64, rejection: &GrpcError) {
-        self.running.get(note).has_failed = true;
+    fn on_rejection(&mut self, call_tag: u64, rejection: &GrpcError) {
+        self.running.get(call_tag).has_failed = true;
         self.report.fail(error_text(rejection));
     }
 
     /// Advances the transaction to its next step (lock, read, commit or unlock) and returns that step's call. After the
     /// last step, records the latency unless a call was rejected, and returns `None`.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let locker = self.settings.locker;
-        let running = self.running.get(note);
+        let running = self.running.get(call_tag);
         let has_lock = !matches!(running.step, StmStep::Lock | StmStep::Unlock) && locker != StmLock::Stm;
         let next = match running.step {
             // An error ends the transaction, but the lock must still be released.
@@ -391,7 +391,7 @@ impl RequestKind for StmLoad {
         };
         if let Some(next) = next {
             running.step = next;
-            return Some(self.call(note, message));
+            return Some(self.write_step_request(call_tag, message));
         }
         if let Some(times) = running.times
             && !running.has_failed
@@ -401,7 +401,7 @@ impl RequestKind for StmLoad {
         if running.lease != 0 {
             self.leases.push(running.lease);
         }
-        self.running.remove(note);
+        self.running.remove(call_tag);
         None
     }
 }

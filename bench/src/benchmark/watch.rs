@@ -53,7 +53,7 @@ impl WatchProgress {
     }
 
     /// Removes and returns the events received by streams that have ended.
-    pub fn take_seen(&self) -> Vec<ReceivedEvent> {
+    pub fn take_received_events(&self) -> Vec<ReceivedEvent> {
         std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -120,19 +120,19 @@ impl RequestKind for WatchLoad {
         message.extend(stream.next_create_request().expect("a stream has a watcher"));
         let number = self.number;
         self.number += 1;
-        let note = self.running.add(OpenWatchStream {
+        let call_tag = self.running.add(OpenWatchStream {
             number,
             stream,
             requested: None,
             is_next: false,
             seen: Vec::new(),
         });
-        PendingCall { path: path::WATCH, note }
+        PendingCall { path: path::WATCH, call_tag }
     }
 
     /// Records what a `WatchResponse` reports: a created watcher, events, or a cancellation, which is a failure.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        let running = self.running.get(note);
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        let running = self.running.get(call_tag);
         let watcher = (running.number, int_field(message, 2));
         let (mut is_canceled, mut reason) = (false, String::new());
         // The fields are `created` (3), `canceled` (4), `cancel_reason` (6) and `events` (11).
@@ -154,8 +154,8 @@ impl RequestKind for WatchLoad {
     }
 
     /// Requests the next watcher once the previous one exists, and cancels the stream after its last event.
-    fn follow(&mut self, note: u64) -> CallFollowUp {
-        let running = self.running.get(note);
+    fn next_stream_action(&mut self, call_tag: u64) -> CallFollowUp {
+        let running = self.running.get(call_tag);
         if std::mem::take(&mut running.is_next)
             && let Some(create) = running.stream.next_create_request()
         {
@@ -170,15 +170,15 @@ impl RequestKind for WatchLoad {
     }
 
     /// Records the error as the run's failure, unless there is an earlier one.
-    fn rejected(&mut self, _note: u64, rejection: &GrpcError) {
+    fn on_rejection(&mut self, _call_tag: u64, rejection: &GrpcError) {
         self.fail(error_text(rejection));
     }
 
     /// Publishes the events of a stream that has ended. Always returns `None`, because a stream is a single call.
-    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
-        let mut seen = std::mem::take(&mut self.running.get(note).seen);
+    fn follow_up_call(&mut self, call_tag: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
+        let mut seen = std::mem::take(&mut self.running.get(call_tag).seen);
         self.progress.seen.lock().unwrap_or_else(PoisonError::into_inner).append(&mut seen);
-        self.running.remove(note);
+        self.running.remove(call_tag);
         None
     }
 }

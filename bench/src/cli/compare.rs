@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::files;
 use super::progress::{Verbosity, with_progress};
-use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
+use super::run::{protect_foreign_keys, read_scenario, scenario_options, target_of, target_options};
 use crate::compare::{ComparedServer, ComparisonLine, ROUNDS_MIN, ServerReports, compare, lines};
 use crate::report::table::number;
 use crate::report::{ScenarioReport, html, names};
@@ -69,7 +69,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         return Err("a comparison needs at least two `--server` options".to_owned());
     }
     files::check(arguments, &["json", "html"])?;
-    admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
+    protect_foreign_keys(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::install_interrupt_handlers();
     let measured = with_progress(Verbosity::Waits, |events| {

@@ -68,7 +68,7 @@ fn print_table(programs: &[ServerProgram; 2], rows: &[CostRow]) {
         "row", "setup", "gain"
     );
     rows.iter().for_each(|row| println!("{}", format_row(row)));
-    let margins: Vec<f64> = rows.iter().filter_map(CostRow::margin).collect();
+    let margins: Vec<f64> = rows.iter().filter_map(CostRow::gain_relative_to_target).collect();
     let missed = margins.iter().filter(|margin| **margin < 1.0).count();
     println!(
         "{missed} of {} compared rows have a CPU gain below {CPU_GAIN_TARGET} or take longer",

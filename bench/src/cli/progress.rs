@@ -54,7 +54,7 @@ fn show(heard: &Receiver<RunEvent>, shown: Verbosity) {
                 let line = progress.handle_event(events, began.elapsed());
                 if shown == Verbosity::All { line } else { None }
             }
-            Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
+            Err(RecvTimeoutError::Timeout) => progress.due_reminder(began.elapsed()),
             Err(RecvTimeoutError::Disconnected) => return,
         };
         if let Some(line) = line {
@@ -114,7 +114,7 @@ impl ProgressFormatter {
 
     /// Returns a "still ..." line each time the current step has run for another `WAIT_MAX`, so that a frozen server
     /// does not look like a frozen tool.
-    fn remind(&mut self, now: Duration) -> Option<String> {
+    fn due_reminder(&mut self, now: Duration) -> Option<String> {
         let waited = now.saturating_sub(self.since);
         (waited >= WAIT_MAX * (self.reminders + 1)).then(|| {
             self.reminders += 1;
@@ -152,9 +152,9 @@ mod tests {
     #[test]
     fn a_long_wait_is_not_silent() {
         let (mut progress, at) = (begun(), Duration::from_secs);
-        let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.remind(at(second))).collect();
+        let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.due_reminder(at(second))).collect();
         progress.handle_event(RunEvent::Checking, at(20));
-        lines.extend((20..=26).filter_map(|second| progress.remind(at(second))));
+        lines.extend((20..=26).filter_map(|second| progress.due_reminder(at(second))));
         let expected = [
             "still waiting for outstanding responses and commands after 3 s",
             "still reading back what was written after 3 s",

@@ -64,7 +64,7 @@ pub fn scenario_options() -> [Arg; 3] {
 ///
 /// # Errors
 /// As [`footprint::check`].
-pub fn admit<'a>(
+pub fn protect_foreign_keys<'a>(
     scenario: &mut Scenario,
     targets: impl IntoIterator<Item = &'a RunTarget>,
     arguments: &ArgMatches,
@@ -182,7 +182,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;
     files::check(arguments, &["html", "json", "hdr"])?;
-    admit(&mut scenario, [&target], arguments)?;
+    protect_foreign_keys(&mut scenario, [&target], arguments)?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
     let mut measure_disk = || match file("disk") {

@@ -3,7 +3,7 @@
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::progress::{Verbosity, with_progress};
-use super::run::{admit, read_scenario, scenario_options, target, target_options};
+use super::run::{protect_foreign_keys, read_scenario, scenario_options, target, target_options};
 use crate::report::table::{number, time};
 use crate::search::{LatencyTarget, search};
 use crate::system;
@@ -33,7 +33,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (mut scenario, text) = read_scenario(arguments)?;
     let promise = arguments.get_one::<LatencyTarget>("promise").expect("it is required");
     let target = target(arguments)?;
-    admit(&mut scenario, [&target], arguments)?;
+    protect_foreign_keys(&mut scenario, [&target], arguments)?;
     system::install_interrupt_handlers();
     let mut kept: Option<f64> = None;
     let found = with_progress(Verbosity::Waits, |events| {

@@ -113,7 +113,7 @@ pub fn describe(
 ) -> Result<(Vec<MeasuredServer>, Machine), String> {
     let mut servers = Vec::new();
     for one in programs {
-        let command = without_dir(&one.command).to_owned();
+        let command = without_program_directory(&one.command).to_owned();
         servers.push(MeasuredServer { name: one.name.clone(), command, version: one.version()? });
     }
     let machine = Machine::inspect(directory)?;
@@ -124,7 +124,7 @@ pub fn describe(
 }
 
 /// Strips the program's directory from a command, since it means nothing to readers of the results.
-fn without_dir(command: &str) -> &str {
+fn without_program_directory(command: &str) -> &str {
     let end = command.find(' ').unwrap_or(command.len());
     command[..end].rfind('/').map_or(command, |at| &command[at + 1..])
 }
@@ -159,12 +159,12 @@ fn print_line(name: &str, values: impl Iterator<Item = String>, gains: impl Iter
 
 /// Prints one result row: each server's value and the gains between servers. A second line shows the floor (the result
 /// of a server that does no work), if it was measured.
-fn print_figure(figure: &RowResult) {
+fn print_row_result(figure: &RowResult) {
     let (name, count) = (figure.row.name, figure.values.len());
     match &figure.error {
         Some(why) => println!("{name:<26} failed: {why}"),
         None => {
-            let gains = pairs(count).map(|(server, other)| figure.verdict(server, other));
+            let gains = pairs(count).map(|(server, other)| figure.gain_text(server, other));
             print_line(name, (0..count).map(|server| figure.value(server)), gains);
             if !figure.floor.is_empty() {
                 print_line("  floor", [figure.floor_value()].into_iter(), std::iter::empty());
@@ -210,7 +210,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     print_line("", programs.iter().map(|one| one.name.clone()), gains);
     let mut figures = Vec::new();
     let ran = suite::run(&programs, &selection, &settings, |figure| {
-        print_figure(&figure);
+        print_row_result(&figure);
         figures.push(figure);
     });
     let interrupted = ran.is_err() && system::is_interrupted() && !figures.is_empty();
@@ -267,7 +267,7 @@ mod tests {
     fn servers_and_their_commands() {
         let two = parse_program("two= /opt/etchd --shards=2 --wal-dir /a/b").expect("it is one");
         assert_eq!(
-            (two.name.as_str(), without_dir(&two.command)),
+            (two.name.as_str(), without_program_directory(&two.command)),
             ("two", "etchd --shards=2 --wal-dir /a/b")
         );
         for text in ["etchd", "=etchd", "a=", "etchd --shards=2"] {

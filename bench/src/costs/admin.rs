@@ -60,7 +60,7 @@ fn prepare_compaction(session: &mut CostSession, is_physical: bool) -> Result<Ve
 
 /// An operation that times one compaction, after overwriting half of the keys. With `is_physical`, the server responds
 /// only once it has removed the old versions.
-fn compact(name: &'static str, is_physical: bool) -> TimedOperation {
+fn compaction_operation(name: &'static str, is_physical: bool) -> TimedOperation {
     TimedOperation::new(name, "Compact", move |session| {
         let request = prepare_compaction(session, is_physical)?;
         session.time(1, |session, _| session.call("Compact", &request))
@@ -81,8 +81,8 @@ fn after_compaction(name: &'static str, rpc: &'static str, count: u64) -> TimedO
 /// The operations that compact, defragment or change alarms, and the hash and snapshot after a compaction.
 pub fn maintenance_operations() -> Vec<TimedOperation> {
     vec![
-        compact("compact", false),
-        compact("compact-physical", true),
+        compaction_operation("compact", false),
+        compaction_operation("compact-physical", true),
         after_compaction("hash-kv-compacted", "HashKV", 5),
         after_compaction("snapshot-compacted", "Snapshot", 1),
         after_compaction("defragment", "Defragment", 1),
@@ -200,7 +200,7 @@ fn with_new_member(
     let measure = move |session: &mut CostSession| {
         let new = session.cluster.start_another(session.cluster.directory.path())?;
         let own = std::mem::replace(&mut session.cluster, new);
-        session.note_untimed_work();
+        session.record_untimed_work();
         let cost = measure(session);
         session.cluster = own;
         cost
@@ -236,7 +236,7 @@ pub fn member_operations() -> Vec<TimedOperation> {
             let learner = session.cluster.add_learner(|control| control.is_leader().map(drop))?;
             let (mut control, request) = (session.cluster.control(0)?, message! { 1: learner.id });
             control.call(path("Put"), &put(PODS, 0, SMALL_BYTES))?;
-            session.time(1, |session, _| control.call(session.note_timed_rpc("MemberPromote"), &request))
+            session.time(1, |session, _| control.call(session.record_timed_rpc("MemberPromote"), &request))
         }),
         TimedOperation::new("move-leader", "MoveLeader", |session| {
             let other = session.cluster.control((session.member + 1) % 3)?;
@@ -244,7 +244,7 @@ pub fn member_operations() -> Vec<TimedOperation> {
             let ids = [controls[1].member_id()?, controls[0].member_id()?].map(u64::cast_signed);
             session.time(4, |session, number| {
                 let at = number as usize % 2;
-                controls[at].call(session.note_timed_rpc("MoveLeader"), &message! { 1: ids[at] })
+                controls[at].call(session.record_timed_rpc("MoveLeader"), &message! { 1: ids[at] })
             })
         })
         .only_in(&[CostSetup::Leader]),

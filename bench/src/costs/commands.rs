@@ -64,7 +64,7 @@ fn time_offline_command(name: &'static str, arguments: &'static str) -> TimedOpe
 /// Downloads a snapshot into `directory`, untimed, and returns the file's path.
 fn save_snapshot(session: &mut CostSession, directory: &Path) -> Result<PathBuf, String> {
     let (file, mut content) = (directory.join("snapshot.db"), Vec::new());
-    session.note_untimed_work();
+    session.record_untimed_work();
     session.client.download(path("Snapshot"), &[], |part| content.extend_from_slice(bytes_field(part, 3)))?;
     std::fs::write(&file, content).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(file)

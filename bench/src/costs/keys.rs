@@ -17,17 +17,17 @@ const PUT: u32 = 2;
 const DELETE: u32 = 3;
 
 /// The range request for one key under `PODS`. Each round starts at a different key.
-fn get(session: &CostSession, number: u64) -> Vec<u8> {
+fn get_request(session: &CostSession, number: u64) -> Vec<u8> {
     message! { 1: key(PODS, (session.turn * 1_009 + number) % session.keys) }
 }
 
 /// An operation that times `count` range reads of all keys under `PODS`. `options` holds extra encoded fields.
-fn list(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
+fn list_operation(name: &'static str, count: u64, options: Vec<u8>) -> TimedOperation {
     TimedOperation::unary(name, "Range", count, move |_, _| [prefix(PODS), options.clone()].concat())
 }
 
 /// An operation that times `count` RangeStream calls, and checks that each returns `expected_keys` keys.
-fn stream(
+fn range_stream_operation(
     name: &'static str,
     count: u64,
     request: Vec<u8>,
@@ -53,35 +53,35 @@ pub fn reads() -> Vec<TimedOperation> {
         TimedOperation::unary(name, "Txn", count, request)
     };
     /// The field that makes a range request read at the session's old revision.
-    fn old(session: &CostSession) -> Vec<u8> {
+    fn at_old_revision(session: &CostSession) -> Vec<u8> {
         message! { 4: session.old_revision }
     }
     vec![
-        range("get", 500, get),
-        range("get-serializable", 500, |s, n| [get(s, n), message! { 7: 1 }].concat()),
+        range("get", 500, get_request),
+        range("get-serializable", 500, |s, n| [get_request(s, n), message! { 7: 1 }].concat()),
         range("get-missing", 500, |_, n| message! { 1: key("/missing/", n) }),
-        range("get-old", 500, |s, n| [get(s, n), old(s)].concat()),
+        range("get-old", 500, |s, n| [get_request(s, n), at_old_revision(s)].concat()),
         range("get-5k", 500, |s, n| message! { 1: key(LARGE, n % s.large_keys()) }),
         range("list-100", 200, |_, _| prefix(SETTINGS)),
         range("list-5k", 3, |_, _| prefix(LARGE)),
-        range("list-old", 2, |s, _| [prefix(PODS), old(s)].concat()),
-        range("list-page-old", 20, |s, _| [prefix(PODS), old(s), message! { 3: 500 }].concat()),
+        range("list-old", 2, |s, _| [prefix(PODS), at_old_revision(s)].concat()),
+        range("list-page-old", 20, |s, _| [prefix(PODS), at_old_revision(s), message! { 3: 500 }].concat()),
         range("list-filtered", 2, |s, _| [prefix(PODS), message! { 11: s.old_revision + 1 }].concat()),
-        list("list-all", 2, Vec::new()),
-        list("list-page", 20, message! { 3: 500 }),
-        list("list-count", 20, message! { 9: 1 }),
-        list("list-keys-only", 3, message! { 8: 1 }),
-        list("list-descending", 2, message! { 5: 2 }),
-        list("list-last", 2, message! { 3: 1, 5: 2 }),
-        list("list-by-version", 2, message! { 5: 1, 6: 1 }),
-        list("list-by-create", 2, message! { 5: 1, 6: 2 }),
-        list("list-by-mod", 2, message! { 5: 2, 6: 3 }),
-        list("list-by-value", 2, message! { 5: 1, 6: 4 }),
-        list("list-by-value-10", 2, message! { 3: 10, 5: 1, 6: 4 }),
-        stream("range-stream-100", 200, prefix(SETTINGS), |_| super::session::SETTING_KEYS),
-        stream("range-stream-all", 2, prefix(PODS), |session| session.keys),
-        txn("txn-get", 500, |s, n| transaction(RANGE, [get(s, n)].into_iter())),
-        txn("txn-get-100", 50, |s, n| transaction(RANGE, (0..100).map(|at| get(s, 100 * n + at)))),
+        list_operation("list-all", 2, Vec::new()),
+        list_operation("list-page", 20, message! { 3: 500 }),
+        list_operation("list-count", 20, message! { 9: 1 }),
+        list_operation("list-keys-only", 3, message! { 8: 1 }),
+        list_operation("list-descending", 2, message! { 5: 2 }),
+        list_operation("list-last", 2, message! { 3: 1, 5: 2 }),
+        list_operation("list-by-version", 2, message! { 5: 1, 6: 1 }),
+        list_operation("list-by-create", 2, message! { 5: 1, 6: 2 }),
+        list_operation("list-by-mod", 2, message! { 5: 2, 6: 3 }),
+        list_operation("list-by-value", 2, message! { 5: 1, 6: 4 }),
+        list_operation("list-by-value-10", 2, message! { 3: 10, 5: 1, 6: 4 }),
+        range_stream_operation("range-stream-100", 200, prefix(SETTINGS), |_| super::session::SETTING_KEYS),
+        range_stream_operation("range-stream-all", 2, prefix(PODS), |session| session.keys),
+        txn("txn-get", 500, |s, n| transaction(RANGE, [get_request(s, n)].into_iter())),
+        txn("txn-get-100", 50, |s, n| transaction(RANGE, (0..100).map(|at| get_request(s, 100 * n + at)))),
         txn("txn-list", 2, |_, _| transaction(RANGE, [prefix(PODS)].into_iter())),
         txn("txn-compare-all", 2, |_, _| message! { 1: message! { 1: 1, 3: PODS, 64: "/pods0" } }),
     ]
@@ -89,7 +89,7 @@ pub fn reads() -> Vec<TimedOperation> {
 
 /// An operation that creates `keys` keys and times their deletion: as one range if `is_range`, otherwise one at a time.
 /// `options` holds extra encoded request fields.
-fn delete(
+fn delete_operation(
     name: &'static str,
     keys: fn(&CostSession) -> u64,
     is_range: bool,
@@ -120,7 +120,7 @@ pub fn writes() -> Vec<TimedOperation> {
         put_of("put-new", 100, |s, n| put(WRITTEN, 100 * s.turn + n, SMALL_BYTES)),
         put_of("put-existing", 100, |_, n| put(PODS, n, SMALL_BYTES)),
         put_of("put-prev-kv", 100, |_, n| [put(PODS, n, SMALL_BYTES), message! { 4: 1 }].concat()),
-        put_of("put-ignore-value", 100, |s, n| [get(s, n), message! { 5: 1, 6: 1 }].concat()),
+        put_of("put-ignore-value", 100, |s, n| [get_request(s, n), message! { 5: 1, 6: 1 }].concat()),
         put_of("put-5k", 100, |_, n| put(WRITTEN, n, LARGE_BYTES)),
         put_of("put-1m", 8, |_, _| put(WRITTEN, 0, HUGE_BYTES)),
         txn("txn-put-100", 20, |_, n| {
@@ -150,9 +150,9 @@ pub fn writes() -> Vec<TimedOperation> {
                 session.call("Txn", &transaction(DELETE, keys))
             })
         }),
-        delete("delete", |_| 100, false, Vec::new()),
-        delete("delete-prev-kv", |_| 100, false, message! { 3: 1 }),
-        delete("delete-range", |session| session.keys / 5, true, Vec::new()),
-        delete("delete-range-prev-kv", |session| session.keys / 5, true, message! { 3: 1 }),
+        delete_operation("delete", |_| 100, false, Vec::new()),
+        delete_operation("delete-prev-kv", |_| 100, false, message! { 3: 1 }),
+        delete_operation("delete-range", |session| session.keys / 5, true, Vec::new()),
+        delete_operation("delete-range-prev-kv", |session| session.keys / 5, true, message! { 3: 1 }),
     ]
 }

@@ -10,7 +10,7 @@ const LEASED: &str = "/leased/";
 const TTL: i64 = 36_000;
 
 /// Grants a lease that outlasts the run, untimed, and returns its ID.
-fn grant(session: &mut CostSession) -> Result<i64, String> {
+fn grant_lease(session: &mut CostSession) -> Result<i64, String> {
     Ok(int_field(&session.call_untimed("LeaseGrant", &message! { 1: TTL })?, 2))
 }
 
@@ -23,7 +23,7 @@ fn with_lease(
     operation: fn(&mut CostSession, i64) -> Result<Vec<u8>, String>,
 ) -> TimedOperation {
     TimedOperation::new(name, rpcs, move |session| {
-        let lease = grant(session)?;
+        let lease = grant_lease(session)?;
         session.fill(LEASED, keys, SMALL_BYTES, lease)?;
         let cost = session.time(count, |session, _| operation(session, lease))?;
         session.call_untimed("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
@@ -31,10 +31,10 @@ fn with_lease(
 }
 
 /// An operation that times `count` batches of `in_flight` keepalives on one stream.
-fn keepalives(name: &'static str, count: u64, in_flight: usize) -> TimedOperation {
+fn keepalive_operation(name: &'static str, count: u64, in_flight: usize) -> TimedOperation {
     let turn = move |session: &mut CostSession| {
-        let (mut control, request) = (session.connect()?, message! { 1: grant(session)? });
-        control.begin(session.note_timed_rpc("LeaseKeepAlive"), &request);
+        let (mut control, request) = (session.connect()?, message! { 1: grant_lease(session)? });
+        control.begin(session.record_timed_rpc("LeaseKeepAlive"), &request);
         control.receive_message()?;
         let requests = vec![request; in_flight];
         session.time(count, |_, _| {
@@ -62,7 +62,7 @@ fn as_leader(
     operation: fn(&mut CostSession, &[u8]) -> Result<Vec<u8>, String>,
 ) -> TimedOperation {
     TimedOperation::new(name, rpcs, move |session| {
-        let lease = grant(session)?;
+        let lease = grant_lease(session)?;
         let elected = session.call_untimed("Campaign", &campaign_request(lease))?;
         let cost = session.time(count, |session, _| operation(session, bytes_field(&elected, 2)))?;
         session.call_untimed("LeaseRevoke", &message! { 1: lease }).map(|_| cost)
@@ -74,11 +74,11 @@ pub fn operations() -> Vec<TimedOperation> {
     vec![
         TimedOperation::unary("lease-grant", "LeaseGrant", 100, |_, _| message! { 1: TTL }),
         TimedOperation::new("lease-revoke", "LeaseRevoke", |session| {
-            let leases = (0..100).map(|_| grant(session)).collect::<Result<Vec<_>, _>>()?;
+            let leases = (0..100).map(|_| grant_lease(session)).collect::<Result<Vec<_>, _>>()?;
             session.time(100, |session, at| session.call("LeaseRevoke", &message! { 1: leases[at as usize] }))
         }),
         TimedOperation::new("lease-revoke-keys", "LeaseRevoke", |session| {
-            let lease = grant(session)?;
+            let lease = grant_lease(session)?;
             session.fill(LEASED, session.keys / 5, SMALL_BYTES, lease)?;
             session.time(1, |session, _| session.call("LeaseRevoke", &message! { 1: lease }))
         }),
@@ -94,8 +94,8 @@ pub fn operations() -> Vec<TimedOperation> {
         with_lease("lease-keepalive-once", "LeaseKeepAlive", [300, 0], |session, lease| {
             session.call("LeaseKeepAlive", &message! { 1: lease })
         }),
-        keepalives("lease-keepalive-stream", 300, 1),
-        keepalives("lease-keepalive-200", 5, 200),
+        keepalive_operation("lease-keepalive-stream", 300, 1),
+        keepalive_operation("lease-keepalive-200", 5, 200),
         TimedOperation::unary("lease-list", "LeaseLeases", 300, |_, _| Vec::new()),
         with_lease("lock-unlock", "Lock Unlock", [50, 0], |session, lease| {
             let locked = session.call("Lock", &message! { 1: "/lock", 2: lease })?;
@@ -113,7 +113,7 @@ pub fn operations() -> Vec<TimedOperation> {
         }),
         as_leader("election-observe", "Observe", 100, |session, _| {
             let mut control = session.connect()?;
-            control.begin(session.note_timed_rpc("Observe"), &message! { 1: "/election" });
+            control.begin(session.record_timed_rpc("Observe"), &message! { 1: "/election" });
             control.receive_message()
         }),
     ]

@@ -171,7 +171,7 @@ impl CostRow {
 
     /// The lower of the CPU gain divided by `CPU_GAIN_TARGET` and the wall time gain. Below 1, the row misses a
     /// target. `None` if the servers were not compared.
-    pub fn margin(&self) -> Option<f64> {
+    pub fn gain_relative_to_target(&self) -> Option<f64> {
         self.gains().map(|[cpu, wall]| (cpu.mean / CPU_GAIN_TARGET).min(wall.mean))
     }
 
@@ -183,7 +183,7 @@ impl CostRow {
 
 /// Sorts failures first, then the worst gains, and last the operations that only one server has.
 pub fn sort(rows: &mut [CostRow]) {
-    let rank = |row: &CostRow| if row.error.is_some() { 0.0 } else { row.margin().unwrap_or(f64::INFINITY) };
+    let rank = |row: &CostRow| if row.error.is_some() { 0.0 } else { row.gain_relative_to_target().unwrap_or(f64::INFINITY) };
     rows.sort_by(|one, other| rank(one).total_cmp(&rank(other)));
 }
 

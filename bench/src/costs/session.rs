@@ -153,19 +153,19 @@ impl CostSession {
     }
 
     /// Records that the members got untimed work, which must finish before the next measurement.
-    pub fn note_untimed_work(&mut self) {
+    pub fn record_untimed_work(&mut self) {
         self.is_quiet = false;
     }
 
     /// Adds `rpc` to the RPCs timed in this round, which `measure_round` verifies, and returns its gRPC path.
-    pub fn note_timed_rpc(&mut self, rpc: &'static str) -> &'static str {
+    pub fn record_timed_rpc(&mut self, rpc: &'static str) -> &'static str {
         self.timed_rpcs.insert(rpc);
         path(rpc)
     }
 
     /// Makes a unary call inside a timed section, and records its RPC and its response size.
     pub fn call(&mut self, rpc: &'static str, request: &[u8]) -> Result<Vec<u8>, String> {
-        let path = self.note_timed_rpc(rpc);
+        let path = self.record_timed_rpc(rpc);
         let response = self.client.call(path, request)?;
         self.response_bytes += response.len() as u64;
         Ok(response)
@@ -178,7 +178,7 @@ impl CostSession {
         request: &[u8],
         on_message: impl FnMut(&[u8]),
     ) -> Result<(), String> {
-        let path = self.note_timed_rpc(rpc);
+        let path = self.record_timed_rpc(rpc);
         self.client.download(path, request, on_message)
     }
 

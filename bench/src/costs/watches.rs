@@ -28,8 +28,8 @@ fn open_watchers(
     watchers: usize,
 ) -> Result<ControlConnection, String> {
     let mut control = session.connect()?;
-    session.note_timed_rpc("Watch");
-    session.note_untimed_work();
+    session.record_timed_rpc("Watch");
+    session.record_untimed_work();
     control.watch(&vec![message! { 1: create }; watchers], true)?;
     Ok(control)
 }
@@ -63,7 +63,7 @@ fn time_history_replay(
         session.time(2, |session, _| {
             let mut control = session.connect()?;
             control.begin(
-                session.note_timed_rpc("Watch"),
+                session.record_timed_rpc("Watch"),
                 &message! { 1: [create.clone(), message! { 3: 1 }].concat() },
             );
             receive_events(&mut control, events(session))

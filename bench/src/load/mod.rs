@@ -93,7 +93,7 @@ struct WorkerLink {
 /// What a call is for.
 #[derive(Clone, Copy)]
 enum RequestPurpose {
-    Request { load: usize, due: Nanos, began: Nanos, note: u64, is_first: bool },
+    Request { load: usize, due: Nanos, began: Nanos, call_tag: u64, is_first: bool },
     Watch(usize),
 }
 
@@ -174,7 +174,7 @@ impl LoadWorker {
             is_over: false,
         };
         let mut worker = LoadWorker { links, shared, free, ready: Vec::new(), state, message: Vec::new() };
-        (0..worker.links.len()).for_each(|link| worker.note_output(link));
+        (0..worker.links.len()).for_each(|link| worker.queue_if_has_output(link));
         worker
     }
 
@@ -214,9 +214,9 @@ impl LoadWorker {
         }
         let retry = self.state.watchers.retries.iter().map(|(due, _)| *due).min();
         for _ in 0..TURN_REQUESTS_MAX {
-            let dues = (0..self.state.loads.len()).filter_map(|load| Some((self.due(load)?, load)));
+            let dues = (0..self.state.loads.len()).filter_map(|load| Some((self.next_due_time(load)?, load)));
             let Some((due, load)) = dues.min() else {
-                let allowed = self.state.loads.iter().filter_map(|load| load.source.pace.allowed());
+                let allowed = self.state.loads.iter().filter_map(|load| load.source.pace.next_allowed_start());
                 return retry.into_iter().chain(allowed.filter(|at| *at > now)).min();
             };
             if due > now {
@@ -226,13 +226,13 @@ impl LoadWorker {
                 self.state.held_at = now;
                 return Some(now + FULL_PAUSE);
             }
-            self.begin(load, due, None);
+            self.start_request(load, due, None);
         }
         Some(now)
     }
 
     /// When a load's next request is due; `None` if that depends on a response or a free connection.
-    fn due(&self, load: usize) -> Option<Nanos> {
+    fn next_due_time(&self, load: usize) -> Option<Nanos> {
         let source = &self.state.loads[load].source;
         let due = source.pace.due()?;
         if source.is_fresh && self.free.is_empty() { None } else { Some(due) }
@@ -241,10 +241,10 @@ impl LoadWorker {
     /// Starts the next request of load number `load`, scheduled for `due`, on connection `link`. With `None`, picks a
     /// shared connection round-robin, preferring one that is not busy. A load that opens a connection per request
     /// ignores `link`.
-    fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
+    fn start_request(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
-        running.record.note_built(&self.state.window, due.max(self.state.held_at), self.state.now);
+        running.record.record_build_delay(&self.state.window, due.max(self.state.held_at), self.state.now);
         let link = if running.source.is_fresh {
             self.free.pop().expect("nothing is due without one")
         } else if let Some(link) = link {
@@ -259,24 +259,24 @@ impl LoadWorker {
         self.message.clear();
         let call = running.source.kind.begin(due, &mut self.message);
         let purpose =
-            RequestPurpose::Request { load, due, began: self.state.now, note: call.note, is_first: true };
+            RequestPurpose::Request { load, due, began: self.state.now, call_tag: call.call_tag, is_first: true };
         self.links[link].connection.call(call.path, &self.message, call.has_single_message(), purpose);
-        self.note_output(link);
+        self.queue_if_has_output(link);
     }
 
     /// Queues the call that creates watcher number `watcher`, or recreates it after a lost stream.
     fn create_watcher(&mut self, watcher: usize) {
         let link = self.state.watchers.link(watcher);
-        let message = self.state.watchers.request(watcher);
+        let message = self.state.watchers.create_request(watcher);
         self.links[link].connection.call(path::WATCH, &message, false, RequestPurpose::Watch(watcher));
-        self.note_output(link);
+        self.queue_if_has_output(link);
     }
 
     /// Queues connection number `link` for `poll_ready` if it has output.
-    fn note_output(&mut self, link: usize) {
+    fn queue_if_has_output(&mut self, link: usize) {
         let one = &mut self.links[link];
         // Don't open a connection just to send the preface.
-        let is_wanted = one.role != ConnectionUse::Fresh || one.connection.calls() > 0;
+        let is_wanted = one.role != ConnectionUse::Fresh || one.connection.call_count() > 0;
         if !one.is_ready && is_wanted && one.connection.has_output() {
             one.is_ready = true;
             self.ready.push(link);
@@ -301,7 +301,7 @@ impl LoadWorker {
         for call in self.links[link].departing.drain(..) {
             // Only the first call is timed, because later ones wait for responses.
             if let RequestPurpose::Request { load, due, is_first: true, .. } = call {
-                self.state.loads[load].record.note_sent(&self.state.window, due, now);
+                self.state.loads[load].record.record_send_delay(&self.state.window, due, now);
             }
         }
     }
@@ -324,7 +324,7 @@ impl LoadWorker {
         let result = self.links[link].connection.receive(bytes, &mut self.state);
         self.start_unblocked_calls(link);
         let one = &self.links[link];
-        if one.role == ConnectionUse::Fresh && one.connection.calls() == 0 {
+        if one.role == ConnectionUse::Fresh && one.connection.call_count() == 0 {
             return result.and(Err(REQUEST_OVER));
         }
         result
@@ -361,12 +361,12 @@ impl LoadWorker {
             // they rotate, so that every endpoint gets requests.
             let stay = source.pace.concurrency() >= self.shared;
             let mut ended = std::mem::take(&mut self.state.loads[load].ended);
-            while depends && let Some(due) = self.due(load).filter(|due| *due <= self.state.now) {
-                self.begin(load, due, (stay && ended > 0).then_some(link));
+            while depends && let Some(due) = self.next_due_time(load).filter(|due| *due <= self.state.now) {
+                self.start_request(load, due, (stay && ended > 0).then_some(link));
                 ended = ended.saturating_sub(1);
             }
         }
-        self.note_output(link);
+        self.queue_if_has_output(link);
     }
 
     /// True if no request is in flight or due, and no event has arrived for `quiet`.
@@ -387,7 +387,7 @@ impl LoadWorker {
 
     /// Takes the loads' records of writes and reads.
     pub fn take_logs(&mut self) -> Vec<ObservationLog> {
-        self.state.loads.iter_mut().filter_map(|load| load.source.kind.log()).collect()
+        self.state.loads.iter_mut().filter_map(|load| load.source.kind.take_log()).collect()
     }
 
     /// Counts the events that slow watchers have not read at the end. `logs` are those of all threads, by
@@ -412,7 +412,7 @@ impl LoadWorker {
                 && let Some(due) = load.source.pace.due().filter(|due| *due <= now)
             {
                 load.source.pace.begin();
-                load.record.note_no_response(&window, due, now, 1);
+                load.record.record_no_response(&window, due, now, 1);
             }
         }
         WorkerOutcome {
@@ -426,19 +426,19 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
     /// Passes a response message to the load or the watcher that made the call.
     fn message(&mut self, call: &mut RequestPurpose, message: &[u8]) {
         match *call {
-            RequestPurpose::Request { load, due, began, note, .. } => {
+            RequestPurpose::Request { load, due, began, call_tag, .. } => {
                 let times = CallTimes { due, began, ended: self.now };
-                self.loads[load].source.kind.on_response(times, note, message);
+                self.loads[load].source.kind.on_response(times, call_tag, message);
             }
-            RequestPurpose::Watch(watcher) => self.watchers.handle(watcher, message, &self.window, self.now),
+            RequestPurpose::Watch(watcher) => self.watchers.handle_response(watcher, message, &self.window, self.now),
         }
     }
 
     /// Lets the call's load decide whether its stream waits, sends more or is canceled. A watcher's stream always
     /// waits.
-    fn follow(&mut self, call: &mut RequestPurpose) -> CallFollowUp {
+    fn next_stream_action(&mut self, call: &mut RequestPurpose) -> CallFollowUp {
         match *call {
-            RequestPurpose::Request { load, note, .. } => self.loads[load].source.kind.follow(note),
+            RequestPurpose::Request { load, call_tag, .. } => self.loads[load].source.kind.next_stream_action(call_tag),
             RequestPurpose::Watch(_) => CallFollowUp::Wait,
         }
     }
@@ -446,12 +446,12 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
     /// Handles the end of a call. Queues the operation's next call or, if there is none, records the outcome and
     /// notifies the load's schedule. The end of a watch goes to its watcher.
     fn end(&mut self, call: RequestPurpose, result: Result<(), GrpcError>) {
-        let (load, due, note) = match call {
+        let (load, due, call_tag) = match call {
             RequestPurpose::Watch(_) if self.is_over => return,
             RequestPurpose::Watch(watcher) => {
-                return self.watchers.ended(watcher, result, &self.window, self.now);
+                return self.watchers.handle_stream_end(watcher, result, &self.window, self.now);
             }
-            RequestPurpose::Request { load, due, note, .. } => (load, due, note),
+            RequestPurpose::Request { load, due, call_tag, .. } => (load, due, call_tag),
         };
         let running = &mut self.loads[load];
         // A warm-up request that hangs stops a closed loop from sending measured requests, so it is counted
@@ -459,27 +459,27 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
         let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
         if self.is_over {
-            return running.record.note_no_response(&self.window, due, self.now, 1);
+            return running.record.record_no_response(&self.window, due, self.now, 1);
         }
         if let Err(rejection) = &result {
-            running.source.kind.rejected(note, rejection);
+            running.source.kind.on_rejection(call_tag, rejection);
         }
         let mut message = Vec::new();
-        if let Some(next) = running.source.kind.next(note, result.is_ok(), &mut message) {
+        if let Some(next) = running.source.kind.follow_up_call(call_tag, result.is_ok(), &mut message) {
             let purpose =
-                RequestPurpose::Request { load, due, began: self.now, note: next.note, is_first: false };
+                RequestPurpose::Request { load, due, began: self.now, call_tag: next.call_tag, is_first: false };
             return self.again.push((purpose, next, message));
         }
         match result {
             Ok(()) => {
-                running.record.note_response(&self.window, due, self.now);
+                running.record.record_response(&self.window, due, self.now);
                 if let Some(unread) = self.unread
                     && due >= self.window.begin
                 {
                     running.record.unread.saturating_record(unread);
                 }
             }
-            Err(rejection) => running.record.note_failure(&self.window, due, rejection.text),
+            Err(rejection) => running.record.record_failure(&self.window, due, rejection.text),
         }
         self.in_flight -= 1;
         running.ended += 1;

@@ -82,14 +82,14 @@ impl RequestSchedule {
     }
 
     /// Limits a closed loop to one request per `interval` nanoseconds, with bursts of up to `burst` after a pause.
-    pub fn limited(self, interval: f64, burst: u32) -> RequestSchedule {
+    pub fn rate_limited(self, interval: f64, burst: u32) -> RequestSchedule {
         let burst = (interval * f64::from(burst.max(1) - 1)) as Nanos;
         RequestSchedule { limit: Some(RateLimit { interval: interval as Nanos, burst, next: 0 }), ..self }
     }
 
     /// The earliest time at which the rate limit allows another request; `None` without a limit or remaining
     /// requests.
-    pub fn allowed(&self) -> Option<Nanos> {
+    pub fn next_allowed_start(&self) -> Option<Nanos> {
         if self.left > 0 { self.limit.as_ref().map(RateLimit::earliest_start) } else { None }
     }
 
@@ -179,7 +179,7 @@ mod tests {
     /// Two requests may start at once, and then one every 10 ns unless both clients are busy.
     #[test]
     fn a_closed_loop_with_a_highest_rate() {
-        let mut pace = RequestSchedule::closed(2).limited(10.0, 2).at_most(5);
+        let mut pace = RequestSchedule::closed(2).rate_limited(10.0, 2).at_most(5);
         pace.start(100, Nanos::MAX);
         let mut begun = Vec::new();
         for responded in [101, 102, 150] {
@@ -191,6 +191,6 @@ mod tests {
         }
         begun.extend(pace.due());
         assert_eq!(begun, [100, 100, 110, 120, 150]);
-        assert_eq!(pace.allowed(), Some(130));
+        assert_eq!(pace.next_allowed_start(), Some(130));
     }
 }

@@ -65,8 +65,8 @@ impl Default for LoadStats {
 
 impl LoadStats {
     /// Records a response. Its latency counts only if the request was due within the window.
-    pub fn note_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
-        self.add_times(window, due, now, 1);
+    pub fn record_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
+        self.record_latencies(window, due, now, 1);
         if let Some(since) = now.checked_sub(window.begin) {
             add_at(&mut self.arrivals, (since / window.interval) as usize, 1);
         }
@@ -75,7 +75,7 @@ impl LoadStats {
     /// Records `count` latencies from `due` to `now`, overall and in `due`'s interval, unless `due` precedes the
     /// window.
     #[inline]
-    fn add_times(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
+    fn record_latencies(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         let latency = now.saturating_sub(due);
         self.latency.saturating_record_n(latency, count.into());
@@ -91,14 +91,14 @@ impl LoadStats {
 
     /// Records how late the tool built a request: the time from `earliest`, when it could first have done so, to
     /// `now`. Does nothing if `earliest` precedes the window.
-    pub fn note_built(&mut self, window: &MeasuredWindow, earliest: Nanos, now: Nanos) {
+    pub fn record_build_delay(&mut self, window: &MeasuredWindow, earliest: Nanos, now: Nanos) {
         if earliest >= window.begin {
             self.own_delay.saturating_record(now.saturating_sub(earliest));
         }
     }
 
     /// Records the delay from a request's due time until it was sent, unless it was due before the window.
-    pub fn note_sent(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
+    pub fn record_send_delay(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos) {
         if due >= window.begin {
             self.departure.saturating_record(now.saturating_sub(due));
         }
@@ -106,7 +106,7 @@ impl LoadStats {
 
     /// Records a failed request, if it was due within the window. New texts beyond `ERROR_TEXTS_MAX` count as
     /// "other errors".
-    pub fn note_failure(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
+    pub fn record_failure(&mut self, window: &MeasuredWindow, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         add_at(&mut self.failures, (since / window.interval) as usize, 1);
         let is_known = self.errors.len() < ERROR_TEXTS_MAX || self.errors.contains_key(&text);
@@ -115,10 +115,10 @@ impl LoadStats {
 
     /// Records `count` requests without a response, or unread events, with a latency from `due` until `now`. Does
     /// nothing if they were due before the window.
-    pub fn note_no_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
+    pub fn record_no_response(&mut self, window: &MeasuredWindow, due: Nanos, now: Nanos, count: u32) {
         if due >= window.begin && count > 0 {
             self.unanswered += u64::from(count);
-            self.add_times(window, due, now, count);
+            self.record_latencies(window, due, now, count);
         }
     }
 
@@ -161,7 +161,7 @@ mod tests {
         let (window, mut record) =
             (MeasuredWindow { begin: 10, end: 50, interval: 10 }, LoadStats::default());
         for due in [10, 20, 30, 40] {
-            record.note_response(&window, due, if due == 10 { 11 } else { 45 });
+            record.record_response(&window, due, if due == 10 { 11 } else { 45 });
         }
         assert_eq!((record.arrivals, record.series.len()), (vec![1, 0, 0, 3], 4));
     }

@@ -68,7 +68,7 @@ fn simulate_in_steps(
                 if matches!(role, ConnectionUse::Slow(_)) && now >= SLOW_READ {
                     continue;
                 }
-                let output = stub.output(link);
+                let output = stub.take_output(link);
                 are_moved |= !output.is_empty();
                 worker.handle_bytes(link, &output, None, now).expect("the stub keeps the rules");
             }
@@ -230,7 +230,7 @@ fn a_server_that_sends_watchers_wrong_events() {
 #[test]
 fn waiting_for_a_stream_counts_as_leaving_late() {
     let text = "[[get]]\nkeys = 'a'\nrate = 1000\n";
-    let stub = StubServer::new(5 * MS, &[], None).with_streams(1);
+    let stub = StubServer::new(5 * MS, &[], None).with_stream_limit(1);
     let outcome = simulate(text, 100 * MS, stub);
     // Three connections take 600 requests a second, so the last of 100 waits for about 65 ms.
     let departure = outcome.loads[0].departure.max();

@@ -83,7 +83,7 @@ impl ThreadWatchers {
     }
 
     /// Builds a watcher's create request, starting at the next revision that it needs.
-    pub fn request(&self, watcher: usize) -> Vec<u8> {
+    pub fn create_request(&self, watcher: usize) -> Vec<u8> {
         let LoadWatcher { prefix, key, order, .. } = &self.watchers[watcher];
         let (mut first, mut create) = (Vec::new(), Vec::new());
         match key {
@@ -102,7 +102,7 @@ impl ThreadWatchers {
 
     /// Handles a response on a watcher's stream: marks the watcher as created, checks the order of its events and
     /// records their delays. A cancellation counts as a failure.
-    pub fn handle(&mut self, watcher: usize, message: &[u8], window: &MeasuredWindow, now: Nanos) {
+    pub fn handle_response(&mut self, watcher: usize, message: &[u8], window: &MeasuredWindow, now: Nanos) {
         let LoadWatcher { group, prefix, order, is_ready, is_slow, .. } = &mut self.watchers[watcher];
         let record = &mut self.records[*group];
         let (mut is_canceled, mut reason) = (false, String::new());
@@ -119,18 +119,18 @@ impl ThreadWatchers {
                     order.check_event(key, event.version, event.revision);
                 }
                 if let Some(due) = stamped_due_time(self.run, event.value) {
-                    record.note_response(window, due, now);
+                    record.record_response(window, due, now);
                 }
             }
             _ => {}
         });
         if is_canceled {
-            record.note_failure(window, now, format!("the watch was canceled: {reason}"));
+            record.record_failure(window, now, format!("the watch was canceled: {reason}"));
         }
     }
 
     /// Records the end of a watcher's stream as a failure. Schedules a retry after a clean end or `UNAVAILABLE`.
-    pub fn ended(
+    pub fn handle_stream_end(
         &mut self,
         watcher: usize,
         result: Result<(), GrpcError>,
@@ -143,7 +143,7 @@ impl ThreadWatchers {
         if rejection.code == UNAVAILABLE {
             self.retries.push((now + RETRY, watcher));
         }
-        self.records[self.watchers[watcher].group].note_failure(window, now, rejection.text);
+        self.records[self.watchers[watcher].group].record_failure(window, now, rejection.text);
     }
 
     /// Counts the events that slow watchers have not read, with their delay until `now`. Otherwise the result
@@ -165,7 +165,7 @@ impl ThreadWatchers {
             for event in log.events() {
                 if let Some(revisions) = next.get(&Some(event.key)).or_else(|| next.get(&None)) {
                     let behind = revisions.partition_point(|next| *next <= event.revision);
-                    record.note_no_response(window, event.due, now, behind as u32);
+                    record.record_no_response(window, event.due, now, behind as u32);
                 }
             }
         }

@@ -75,7 +75,7 @@ impl ChartAxis {
     }
 
     /// The relative position of a value on the axis, from 0 to 1.
-    fn place(&self, value: f64) -> f64 {
+    fn relative_position(&self, value: f64) -> f64 {
         let place = if self.is_log {
             (value.max(self.from) / self.from).ln() / (self.to / self.from).ln()
         } else {
@@ -115,8 +115,8 @@ pub fn draw(
     hints: &[ChartTooltip],
     marks: &[f64],
 ) -> String {
-    let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
-    let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);
+    let across = |value| LEFT + x.relative_position(value) * (WIDTH - LEFT - RIGHT);
+    let down = |value| HEIGHT - BOTTOM - y.relative_position(value) * (HEIGHT - TOP - BOTTOM);
     let mut svg =
         format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">", escape(label));
     let mut add = |text: std::fmt::Arguments<'_>| svg.write_fmt(text).expect("a string takes all");

@@ -111,8 +111,8 @@ mod tests {
         let window = MeasuredWindow { begin: 5 * SECOND, end: 15 * SECOND, interval: SECOND };
         let mut record = LoadStats::default();
         for second in 5..15 {
-            record.note_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
-            record.note_failure(&window, second * SECOND, "no".into());
+            record.record_response(&window, second * SECOND, second * SECOND + 1_000 * (second + 1));
+            record.record_failure(&window, second * SECOND, "no".into());
         }
         let fault = |lasts| TimelineCommand {
             at: TimeSpan::default(),

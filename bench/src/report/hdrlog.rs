@@ -25,7 +25,7 @@ pub fn log(report: &ScenarioReport) -> String {
     let requests = report.requests.iter().map(|load| (&load.name, &load.series));
     let parts: Vec<(String, &Vec<LatencyDistribution>)> = requests
         .chain(report.watches.iter().map(|watch| (&watch.name, &watch.series)))
-        .map(|(name, series)| (tag(name), series))
+        .map(|(name, series)| (sanitized_tag(name), series))
         .collect();
     let intervals = parts.iter().map(|(_, series)| series.len()).max().unwrap_or(0);
     let length = report.interval_seconds;
@@ -43,7 +43,7 @@ pub fn log(report: &ScenarioReport) -> String {
 }
 
 /// Replaces the characters that would terminate a tag.
-fn tag(name: &str) -> String {
+fn sanitized_tag(name: &str) -> String {
     name.chars()
         .map(|one| if one == ',' || one.is_whitespace() || one.is_control() { '_' } else { one })
         .collect()

@@ -63,7 +63,7 @@ pub fn html(report: &ScenarioReport) -> String {
     let title = if report.name.is_empty() { "Benchmark result" } else { &report.name };
     let parts = report_sections(report);
     let sections = [
-        warnings(&report.warnings),
+        warnings_section(&report.warnings),
         latency_table(&parts),
         format!(
             "<section class=\"large\"><h2>Latency by percentile</h2>{}<p class=\"note\">Each line ends with its \
@@ -71,10 +71,10 @@ pub fn html(report: &ScenarioReport) -> String {
             percentile_chart(parts.iter().map(|part| (part.name, part.times)))
         ),
         format!("<h2>Over time</h2>{}", time_series_charts(report, &parts)),
-        disturbances(report),
+        disturbances_section(report),
         errors_section(report),
         checks_section(report),
-        generator_overhead(report),
+        generator_overhead_section(report),
         setup_section("Setup", report),
     ];
     let servers = report.servers.iter().map(|server| format!("{} ({})", server.endpoint, server.title()));
@@ -91,7 +91,7 @@ pub fn comparison(title: &str, measured: &[ServerReports], lines: &[compare::Com
             notes.extend(report.warnings.iter().map(|text| format!("{}, round {round}: {text}", runs.name)));
         }
     }
-    let mut sections = vec![warnings(&notes)];
+    let mut sections = vec![warnings_section(&notes)];
     let first = escape(&measured[0].name);
     for ServerReports { name, .. } in &measured[1..] {
         let rows = lines.iter().filter(|line| line.server == *name).map(|line| {
@@ -153,7 +153,7 @@ pub fn date(seconds: u64) -> String {
 }
 
 /// The section that lists the warnings; empty if there are none.
-fn warnings(warnings: &[String]) -> String {
+fn warnings_section(warnings: &[String]) -> String {
     if warnings.is_empty() {
         return String::new();
     }
@@ -284,7 +284,7 @@ fn time_series_charts(report: &ScenarioReport, parts: &[ReportSection<'_>]) -> S
 }
 
 /// The section on client latencies before, during and after each fault command; empty if there was none.
-fn disturbances(report: &ScenarioReport) -> String {
+fn disturbances_section(report: &ScenarioReport) -> String {
     let mut html = String::new();
     for one in &report.disturbances {
         let rows = one.felt.iter().flat_map(|felt| {
@@ -367,7 +367,7 @@ fn errors_section(report: &ScenarioReport) -> String {
 }
 
 /// The section on the delays that the tool itself added, and on how busy its threads were.
-fn generator_overhead(report: &ScenarioReport) -> String {
+fn generator_overhead_section(report: &ScenarioReport) -> String {
     let rows = report.requests.iter().flat_map(|load| {
         let row = |what: &str, of: &LatencyDistribution| {
             [format!("{} <small>{what}</small>", escape(&load.name))]

@@ -145,7 +145,7 @@ impl StubServer {
     }
 
     /// Limits the concurrent streams per connection.
-    pub fn with_streams(self, streams_max: u32) -> StubServer {
+    pub fn with_stream_limit(self, streams_max: u32) -> StubServer {
         StubServer { streams_max, ..self }
     }
 
@@ -193,7 +193,7 @@ impl StubServer {
     }
 
     /// Takes the pending output of connection `link`.
-    pub fn output(&mut self, link: usize) -> Vec<u8> {
+    pub fn take_output(&mut self, link: usize) -> Vec<u8> {
         let mut transmit = Transmit::new(1 << 20, 1 << 10);
         self.sessions[link].poll_transmit(&mut transmit);
         transmit.slices().collect::<Vec<_>>().concat()

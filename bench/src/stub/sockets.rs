@@ -113,7 +113,7 @@ impl StubClient {
 
     /// Writes as much of the stub's output for this client as the socket accepts without blocking.
     fn send(&mut self, stub: &mut StubServer) {
-        self.unsent.extend(stub.output(self.link));
+        self.unsent.extend(stub.take_output(self.link));
         // Never block on a slow client, and ignore errors from a disconnected one.
         while !self.unsent.is_empty()
             && let Ok(count @ 1..) = self.stream.write(&self.unsent)

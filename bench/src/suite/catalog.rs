@@ -217,7 +217,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "One key",
         measurements: measurements! {
-            loads::idle, Once { "idle-cpu", Microseconds, "idle CPU time per second"; }
+            loads::idle_cpu, Once { "idle-cpu", Microseconds, "idle CPU time per second"; }
             clients::lone_get, Requested { "lone-get-p50", Microseconds, "get latency p50, single client"; }
             loads::get, EachRound {
                 "get-hot-cpu", Microseconds, "CPU per get, one key";
@@ -227,10 +227,10 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "lone-put-p50", Microseconds, "put latency p50, single client";
                 "lone-put-p99", Microseconds, "put latency p99, single client";
             }
-            clients::above_disk, Requested {
+            clients::put_overhead, Requested {
                 "above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, single client";
             }
-            clients::second_above_disk, Requested {
+            clients::second_client_put_overhead, Requested {
                 "second-above-disk", Microseconds, "put latency minus a durable 4 KiB write, p50, the server's second client";
             }
             loads::put_hot, EachRound {
@@ -248,11 +248,11 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "A large store",
         keys: |keys| keys,
         measurements: measurements! {
-            store::size, Once {
+            store::space_per_key, Once {
                 "memory-filled", Bytes, "memory per key after writing {keys} keys";
                 "files", Bytes, "disk space per key";
             }
-            store::start, EachRound {
+            store::startup_time_and_memory, EachRound {
                 "start-time", Microseconds, "startup time after kill -9, {keys} keys";
                 "memory-started", Bytes, "memory per key after restart";
             }
@@ -264,12 +264,12 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "put-random-cpu", Microseconds, "CPU per random put, {keys} keys, 1,024 in flight";
                 "put-random-rate", PerSecond, "random put throughput";
             }
-            loads::written, Once { "written", Bytes, "bytes written per 1,000 random puts, over half as many puts as keys"; }
+            loads::bytes_written, Once { "written", Bytes, "bytes written per 1,000 random puts, over half as many puts as keys"; }
             loads::put_new, EachRound {
                 "put-new-cpu", Microseconds, "CPU per put, new keys";
                 "put-new-rate", PerSecond, "put throughput, new keys";
             }
-            store::defragmented, Requested {
+            store::defragmented_space_per_key, Requested {
                 "defragmented-memory", Bytes, "memory per key after compaction and defragmentation";
                 "defragmented-files", Bytes, "disk space per key after compaction and defragmentation";
             }
@@ -289,10 +289,10 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "Lists and background load",
         keys: |keys| keys * 3 / 5,
         measurements: measurements! {
-            loads::list, EachRound { "list-cpu", Microseconds, "CPU per key when listing {keys} keys"; }
-            loads::count, EachRound { "count-cpu", Microseconds, "CPU to count {keys} keys"; }
-            loads::page, EachRound { "page-newest-cpu", Microseconds, "CPU per 500-key page with count"; }
-            loads::old_page, EachRound {
+            loads::list_cpu, EachRound { "list-cpu", Microseconds, "CPU per key when listing {keys} keys"; }
+            loads::count_cpu, EachRound { "count-cpu", Microseconds, "CPU to count {keys} keys"; }
+            loads::page_cpu, EachRound { "page-newest-cpu", Microseconds, "CPU per 500-key page with count"; }
+            loads::old_page_cpu, EachRound {
                 "page-older-cpu", Microseconds, "CPU per 500-key page at an older revision, 1,000 keys created since";
             }
             beside::get_beside_lists, Requested {
@@ -301,18 +301,18 @@ pub const GROUPS: &[MeasurementGroup] = &[
             beside::put_beside_lists, EachRound {
                 "beside-lists-put", Multiple, "put p99 while 16 clients list a tenth of the keys";
             }
-            beside::nice_lists, Requested {
+            beside::beside_low_priority_lists, Requested {
                 "beside-nice-lists-get", Multiple, "get p99 with the listing clients at nice 19, to isolate the server's share";
                 "beside-nice-lists-put", Multiple, "put p99 with the listing clients at nice 19";
             }
-            beside::snapshot, EachRound { "beside-snapshot", Multiple, "put p99 during a snapshot transfer"; }
-            beside::other_snapshot, Requested {
+            beside::put_beside_snapshot, EachRound { "beside-snapshot", Multiple, "put p99 during a snapshot transfer"; }
+            beside::put_beside_other_snapshot, Requested {
                 "beside-other-snapshot", Multiple, "put p99 while another server on the machine sends an equally large snapshot";
             }
-            beside::compaction, Requested {
+            beside::put_beside_compaction, Requested {
                 "beside-compaction", Multiple, "put p99 during a compaction of {keys} versions";
             }
-            beside::checkpoint, Requested { "beside-checkpoint", Multiple, "put p99 during an etchd checkpoint"; }
+            beside::put_beside_checkpoint, Requested { "beside-checkpoint", Multiple, "put p99 during an etchd checkpoint"; }
         },
         ..ONE_KEY
     },
@@ -324,13 +324,13 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "watch-p99", Microseconds, "event delay p99, same load";
             }
             loads::slow_watch, Requested { "slow-watch-cpu", Microseconds, "CPU per event, watchers reading at 1 MiB/s"; }
-            beside::stalled_watchers, EachRound {
+            beside::put_beside_stalled_watchers, EachRound {
                 "beside-stalled-watchers", Multiple, "put p50 with 1,000 stalled watchers on the key";
             }
-            beside::stalled_connections, Requested {
+            beside::put_beside_stalled_connections, Requested {
                 "beside-stalled-connections", Multiple, "put p50 with 1,000 stalled watchers on separate connections";
             }
-            beside::other_watchers, Requested {
+            beside::put_beside_other_watchers, Requested {
                 "beside-other-watchers", Multiple, "CPU per put with watchers on other keys, twice as many as --keys";
             }
         },
@@ -339,7 +339,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "Watchers",
         measurements: measurements! {
-            fan_out::event, Requested {
+            fan_out::measure_fan_out, Requested {
                 "fan-out-get", Microseconds, "maximum get latency during event fan-out to 5,000 connections";
                 "fan-out-last", Microseconds, "time from put to delivery on the last connection";
                 "fan-out-cpu", Microseconds, "fan-out CPU per connection";
@@ -350,10 +350,10 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "Greedy clients",
         measurements: measurements! {
-            greedy::writers, Requested {
+            greedy::writer_throughput_ratio, Requested {
                 "greedy-writers", Multiple, "throughput of each of two writers (nice 19, 1,024 in flight) relative to one with 256";
             }
-            greedy::neighbours, Requested {
+            greedy::impact_on_other_clients, Requested {
                 "greedy-get", Multiple, "get p99 with greedy clients at nice 19: a lister (2,000 B times --keys), a writer and watch churn";
                 "greedy-keepalive", Multiple, "keepalive p99 with the greedy clients";
                 "greedy-put", Multiple, "put p99 with the greedy clients";
@@ -387,7 +387,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
     MeasurementGroup {
         title: "A new member",
         measurements: measurements! {
-            store::join, Requested {
+            store::learner_join_cpu, Requested {
                 "join-cpu", Microseconds, "CPU of both members until a second member has received 200 MB and serves reads";
                 "join-whole-cpu", Microseconds, "CPU of both members until they are idle again";
             }
@@ -398,7 +398,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "Corruption",
         layout: THREE,
         measurements: measurements! {
-            repair::follower, Requested {
+            repair::repair_follower, Requested {
                 "repair-time", Microseconds, "time until a corrupt follower with 1 GB serves again; etcd's is replaced";
                 "repair-cpu", Microseconds, "CPU of all three members until then";
             }
@@ -440,7 +440,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "TLS",
         layout: single_member_with(TransportSecurity::Mutual(KeyAlgorithm::P256)),
         measurements: measurements! {
-            clients::crowd, EachRound {
+            clients::connection_storm, EachRound {
                 "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with P-256";
                 "crowd-p256-time", Microseconds, "time to serve all 1,000 clients";
                 "crowd-p256-p99", Microseconds, "put p99 at 200/s while the clients connect";
@@ -452,7 +452,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
         title: "TLS",
         layout: single_member_with(TransportSecurity::Mutual(KeyAlgorithm::Rsa)),
         measurements: measurements! {
-            clients::crowd, Requested {
+            clients::connection_storm, Requested {
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients connecting simultaneously, mTLS with RSA 2048";
                 "crowd-rsa-time", Microseconds, "time to serve all 1,000 clients";
                 "crowd-rsa-p99", Microseconds, "put p99 at 200/s while the clients connect";
@@ -485,7 +485,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "cold-get-rate", PerSecond, "random get throughput, 64 in flight";
                 "cold-get-cpu", Microseconds, "CPU per random get";
             }
-            cold::list, Requested {
+            cold::list_interference, Requested {
                 "cold-list-time", Microseconds, "time to list 4.8 % of the keys, widely scattered, in 48 requests";
                 "cold-list-loud-time", Microseconds, "list time while a single client writes";
                 "cold-list-quiet-put", Microseconds, "put p99, single client";
@@ -493,11 +493,11 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "cold-list-quiet-get", Microseconds, "get p99, single client, one key";
                 "cold-list-get", Microseconds, "get p99 during the list";
             }
-            cold::faults, RequestedOnce {
+            cold::major_fault_rate, RequestedOnce {
                 "cold-faults", Count, "major page faults in etchd's serving threads per million keys read above";
             }
-            cold::start, Requested { "cold-start", Microseconds, "startup time after kill -9"; }
-            cold::join, RequestedOnce {
+            cold::startup_time, Requested { "cold-start", Microseconds, "startup time after kill -9"; }
+            cold::learner_join_time, RequestedOnce {
                 "cold-join", Microseconds, "time until a new member with the same memory limit serves all keys";
             }
             cold::put, Requested {
@@ -505,7 +505,7 @@ pub const GROUPS: &[MeasurementGroup] = &[
                 "steady-put-written", Bytes, "bytes written per random put";
                 "steady-compaction", Microseconds, "compaction time after 50,000 random puts";
             }
-            cold::limit, RequestedOnce {
+            cold::final_memory_limit, RequestedOnce {
                 "cold-limit", Bytes, "memory limit: an eighth of the data, doubled after each OOM kill";
             }
         },

@@ -101,15 +101,15 @@ impl RequestKind for NumberedRequests {
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let SharedLoadState { requests, pids, before, .. } = &*self.common;
         before.get_or_init(|| UsageSample::of(pids));
-        let note = self.next;
+        let call_tag = self.next;
         self.next += self.step;
-        (requests.write)(note, message);
-        PendingCall { path: requests.path, note }
+        (requests.write)(call_tag, message);
+        PendingCall { path: requests.path, call_tag }
     }
 
     /// Checks the response to request number `call_tag`, and counts it if it is incorrect.
-    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
-        if !(self.common.requests.is_right)(note, message) {
+    fn on_response(&mut self, _times: CallTimes, call_tag: u64, message: &[u8]) {
+        if !(self.common.requests.is_right)(call_tag, message) {
             self.common.wrong.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -145,7 +145,7 @@ pub fn send(
     let revision =
         || ControlConnection::open(&target.endpoints[0], &target.access)?.with_long_timeout()?.revision();
     let first = revision()?;
-    let (responded, seconds, before) = exchange(target, pids, requests, shape, until)?;
+    let (responded, seconds, before) = send_closed_loop(target, pids, requests, shape, until)?;
     let used = sample_when_idle(pids).since(&before).ok_or("the server is no longer running")?;
     let made = revision()? - first;
     if requests.are_writes && made != responded.cast_signed() {
@@ -159,7 +159,7 @@ pub fn send(
 ///
 /// # Errors
 /// As [`send`].
-pub fn exchange(
+pub fn send_closed_loop(
     target: &RunTarget,
     pids: &[u32],
     requests: &RequestSeries,
@@ -199,7 +199,7 @@ pub fn at_rate(
 ///
 /// # Errors
 /// As [`send`].
-pub fn at_random(
+pub fn at_random_arrivals(
     target: &RunTarget,
     requests: &RequestSeries,
     rate: f64,
@@ -324,7 +324,7 @@ mod tests {
             LoadConcurrency { connections: 1, streams: 1 },
         );
         let why =
-            exchange(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
+            send_closed_loop(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
         assert!(why.contains("requests failed with"), "{why}");
     }
 

@@ -84,7 +84,7 @@ impl Gain {
         // One digit would turn 1.9 into 1, and hide a real difference.
         let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
         let (shown, words) =
-            MeasuredRatio { mean: self.quotient, between: self.between }.worded(self.measure);
+            MeasuredRatio { mean: self.quotient, between: self.between }.for_display(self.measure);
         let gain = match shown.mean {
             factor if is_exact => two_digits(factor),
             // Rounding down would understate a loss.

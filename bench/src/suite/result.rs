@@ -96,7 +96,7 @@ impl RowResult {
 
     /// Formats the gain of `server` over `other` with its confidence interval, or a dash if there is no gain to
     /// compute.
-    pub fn verdict(&self, server: usize, other: usize) -> String {
+    pub fn gain_text(&self, server: usize, other: usize) -> String {
         self.gain(server, other).map_or("-".to_owned(), |gain| gain.text(self.row.unit.measure()))
     }
 }
@@ -126,13 +126,13 @@ pub(super) mod tests {
         let (low, high): (&[f64], &[f64]) = (&[10.0, 20.0, 30.0], &[40.0, 80.0, 120.0]);
         let cpu = figure("put-hot-cpu", &[high, low]);
         assert_eq!(
-            [cpu.value(0), cpu.value(1), cpu.verdict(1, 0)],
+            [cpu.value(0), cpu.value(1), cpu.gain_text(1, 0)],
             ["80.0 us", "20.0 us", "4.00 (4.00 to 4.00)"]
         );
-        assert_eq!(figure("put-hot-rate", &[high, low]).verdict(1, 0), "4.00 times slower (4.00 to 4.00)");
-        assert!(figure("put-hot-cpu", &[low, &[12.0, 17.0, 31.0]]).verdict(1, 0).ends_with(", noise)"));
-        assert_eq!(figure("files", &[&[600.0], &[300.0]]).verdict(1, 0), "2.00");
+        assert_eq!(figure("put-hot-rate", &[high, low]).gain_text(1, 0), "4.00 times slower (4.00 to 4.00)");
+        assert!(figure("put-hot-cpu", &[low, &[12.0, 17.0, 31.0]]).gain_text(1, 0).ends_with(", noise)"));
+        assert_eq!(figure("files", &[&[600.0], &[300.0]]).gain_text(1, 0), "2.00");
         let missing = figure("beside-checkpoint", &[&[f64::NAN], &[1.1]]);
-        assert_eq!([missing.value(0), missing.value(1), missing.verdict(1, 0)], ["-", "1.10 x", "-"]);
+        assert_eq!([missing.value(0), missing.value(1), missing.gain_text(1, 0)], ["-", "1.10 x", "-"]);
     }
 }

@@ -157,7 +157,7 @@ impl StartBarrier {
 
     /// Waits for the other threads and returns the start time; `None` if one of them has failed. The last thread to
     /// arrive also sends that time to `begun`.
-    fn pass(&self, clock: RunClock, begun: &Sender<Nanos>) -> Option<Nanos> {
+    fn wait_for_start(&self, clock: RunClock, begun: &Sender<Nanos>) -> Option<Nanos> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.arrived += 1;
         if state.arrived == self.threads {
@@ -187,7 +187,7 @@ struct ThreadState {
     clock: RunClock,
     is_uring: bool,
     has_lost: Cell<bool>,
-    /// When the next request is due; `None` once `catch_up` has started it.
+    /// When the next request is due; `None` once `start_overdue_requests` has started it.
     due: Cell<Option<Nanos>>,
     endpoints: Vec<ServerEndpoint>,
     access: ClientCredentials,
@@ -200,7 +200,7 @@ struct ThreadState {
 
 impl ThreadState {
     /// Runs `act` on the worker. Panics once the run is over.
-    fn worker<R>(&self, act: impl FnOnce(&mut LoadWorker) -> R) -> R {
+    fn with_worker<R>(&self, act: impl FnOnce(&mut LoadWorker) -> R) -> R {
         act(self.worker.borrow_mut().as_mut().expect("tasks ask whether the run is over"))
     }
 
@@ -224,14 +224,14 @@ impl ThreadState {
         }
     }
 
-    /// Starts the requests that have become due since the main loop, [`pace`], last ran.
+    /// Starts the requests that have become due since the main loop, [`run_main_loop`], last ran.
     ///
-    /// The runtime runs the send tasks before `pace`. Without this, a send task that is always busy would see only the
-    /// requests of the previous loop iteration, and each new one would wait for one more send.
-    fn catch_up(&self, now: Nanos) {
+    /// The runtime runs the send tasks before `run_main_loop`. Without this, a send task that is always busy would
+    /// see only the requests of the previous loop iteration, and each new one would wait for one more send.
+    fn start_overdue_requests(&self, now: Nanos) {
         if self.due.get().is_some_and(|due| due <= now) {
             self.due.set(None);
-            self.worker(|worker| worker.turn(now));
+            self.with_worker(|worker| worker.turn(now));
             self.wake_senders();
         }
     }
@@ -239,7 +239,7 @@ impl ThreadState {
     /// Wakes the send task of each connection that has new output.
     fn wake_senders(&self) {
         let signals = self.signals.borrow();
-        self.worker(|worker| {
+        self.with_worker(|worker| {
             while let Some(link) = worker.poll_ready() {
                 signals[link].set();
             }
@@ -328,7 +328,7 @@ fn run_thread(
             // Spread both a thread's connections and all threads' first connections across the servers.
             let endpoint = number + link;
             if shared.roles[link] == ConnectionUse::Fresh {
-                monoio::spawn(serve_fresh(shared.clone(), link, endpoint));
+                monoio::spawn(serve_single_request_connections(shared.clone(), link, endpoint));
                 continue;
             }
             let socket = connect(&shared, link, endpoint).await.map_err(|error| {
@@ -337,18 +337,18 @@ fn run_thread(
             monoio::spawn(serve(shared.clone(), link, endpoint, socket));
         }
         let alarm = AsyncTimer::new().map_err(|error| format!("timer error: {error}"))?;
-        shared.worker(LoadWorker::create_watchers);
+        shared.with_worker(LoadWorker::create_watchers);
         shared.wake_senders();
         let late = clock.now() + settings.grace.as_nanos() as Nanos;
-        while !shared.worker(|worker| worker.is_ready()) {
+        while !shared.with_worker(|worker| worker.is_ready()) {
             if clock.now() > late {
                 return Err("timed out waiting for the server to create all watchers".to_owned());
             }
             alarm.sleep(LOOK).await;
         }
-        let begin = barrier.pass(clock, &settings.begun).ok_or(OTHER_FAILED)?;
+        let begin = barrier.wait_for_start(clock, &settings.begun).ok_or(OTHER_FAILED)?;
         let (cpu, (due_until, end)) =
-            (thread_cpu_seconds(), pace(&shared, &alarm, begin, settings, &ticks).await);
+            (thread_cpu_seconds(), run_main_loop(&shared, &alarm, begin, settings, &ticks).await);
         let busy = (thread_cpu_seconds() - cpu) * 1e9 / (end - begin).max(1) as f64;
         let worker = shared.worker.take().expect("only the end takes it");
         shared.close(&alarm).await;
@@ -360,7 +360,7 @@ fn run_thread(
 /// Ends once every request has a response, the grace period is over or, with `stops_at_loss`, a connection is lost.
 /// Returns the time at which requests stopped being due, which an interrupt moves earlier, and the time at which the
 /// loop ended.
-async fn pace(
+async fn run_main_loop(
     shared: &ThreadState,
     timer: &AsyncTimer,
     begin: Nanos,
@@ -374,25 +374,25 @@ async fn pace(
         end: begin.saturating_add(nanos(settings.duration)),
         interval,
     };
-    shared.worker(|worker| worker.start(begin, window));
+    shared.with_worker(|worker| worker.start(begin, window));
     let mut shown = 0;
     loop {
         let now = shared.clock.now();
         if now < window.end && (settings.is_interrupted)() {
             window.end = now;
-            shared.worker(|worker| worker.end_at(now));
+            shared.with_worker(|worker| worker.end_at(now));
         }
-        let due = shared.worker(|worker| worker.turn(now));
+        let due = shared.with_worker(|worker| worker.turn(now));
         shared.due.set(due);
         shared.wake_senders();
         while window.begin + (shown as Nanos + 1) * interval <= now.min(window.end) {
             // The receiver may be gone.
-            drop(ticks.send(shared.worker(|worker| worker.interval_stats(shown))));
+            drop(ticks.send(shared.with_worker(|worker| worker.interval_stats(shown))));
             shown += 1;
         }
         let late = window.end.saturating_add(nanos(settings.grace));
         let is_given_up = settings.stops_at_loss && shared.has_lost.get();
-        if now >= late || is_given_up || due.is_none() && shared.worker(|worker| worker.is_done(now, QUIET)) {
+        if now >= late || is_given_up || due.is_none() && shared.with_worker(|worker| worker.is_done(now, QUIET)) {
             return (window.end, now);
         }
         let next = due.map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(shared.clock.now())));
@@ -420,7 +420,7 @@ async fn connect(shared: &ThreadState, link: usize, endpoint: usize) -> std::io:
 }
 
 /// Serves a [`ConnectionUse::Fresh`] slot: opens a connection for each request, and closes it after the response.
-async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) {
+async fn serve_single_request_connections(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) {
     loop {
         let signal = shared.signals.borrow()[link].clone();
         signal.wait().await;
@@ -428,7 +428,7 @@ async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) 
             return;
         }
         let why = match connect(&shared, link, endpoint).await {
-            Ok(socket) => exchange(&shared, link, socket).await,
+            Ok(socket) => drive_connection(&shared, link, socket).await,
             Err(error) => format!("no connection: {error}"),
         };
         if shared.is_over() {
@@ -436,13 +436,13 @@ async fn serve_fresh(shared: Rc<ThreadState>, link: usize, mut endpoint: usize) 
         }
         endpoint += 1;
         shared.signals.borrow_mut()[link] = Rc::default();
-        shared.worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
+        shared.with_worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
         shared.wake_senders();
     }
 }
 
 /// Sends and receives on connection number `link` until it ends. Returns why it ended.
-async fn exchange(shared: &Rc<ThreadState>, link: usize, socket: SplitSocket) -> String {
+async fn drive_connection(shared: &Rc<ThreadState>, link: usize, socket: SplitSocket) -> String {
     let signal = shared.signals.borrow()[link].clone();
     let end = socket.end.try_clone();
     shared.ends.borrow_mut()[link] = Some(socket.end);
@@ -461,12 +461,12 @@ async fn exchange(shared: &Rc<ThreadState>, link: usize, socket: SplitSocket) ->
 /// Serves a connection, and reconnects to the next server whenever it is lost.
 async fn serve(shared: Rc<ThreadState>, link: usize, mut endpoint: usize, mut socket: SplitSocket) {
     loop {
-        let why = exchange(&shared, link, socket).await;
+        let why = drive_connection(&shared, link, socket).await;
         if shared.is_over() {
             return;
         }
         shared.signals.borrow_mut()[link] = Rc::default();
-        shared.worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
+        shared.with_worker(|worker| worker.handle_lost(link, &why, shared.clock.now()));
         shared.wake_senders();
         shared.has_lost.set(true);
         socket = loop {
@@ -501,7 +501,7 @@ async fn receive(shared: &ThreadState, link: usize, mut reader: SocketReader) ->
             Err(error) => return format!("connection lost: {error}"),
         };
         let now = shared.clock.now();
-        let result = shared.worker(|worker| worker.handle_bytes(link, bytes, unread, now));
+        let result = shared.with_worker(|worker| worker.handle_bytes(link, bytes, unread, now));
         shared.wake_senders();
         if let Err(why) = result {
             return why.to_owned();
@@ -518,7 +518,7 @@ async fn send(shared: Rc<ThreadState>, link: usize, signal: Rc<TaskWaker>, mut w
             if signal.is_closed.get() {
                 return;
             }
-            let output = shared.worker(|worker| worker.take_output(link, buffer));
+            let output = shared.with_worker(|worker| worker.take_output(link, buffer));
             if output.is_empty() {
                 buffer = output;
                 break;
@@ -529,8 +529,8 @@ async fn send(shared: Rc<ThreadState>, link: usize, signal: Rc<TaskWaker>, mut w
                 return;
             }
             let now = shared.clock.now();
-            shared.worker(|worker| worker.handle_sent(link, now));
-            shared.catch_up(now);
+            shared.with_worker(|worker| worker.handle_sent(link, now));
+            shared.start_overdue_requests(now);
             sent.clear();
             sent.shrink_to(KEPT_BYTES);
             buffer = sent;

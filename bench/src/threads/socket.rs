@@ -170,7 +170,7 @@ impl RawReader {
         }
         self.reads = self.reads.wrapping_add(1);
         if self.reads.is_multiple_of(SAMPLED) {
-            return self.read_sample().await;
+            return self.read_with_timestamp().await;
         }
         let (result, buffer) = self.socket.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;
@@ -179,7 +179,7 @@ impl RawReader {
     }
 
     /// Receives with a kernel timestamp, and returns how long the newest bytes waited in the socket buffer.
-    async fn read_sample(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
+    async fn read_with_timestamp(&mut self) -> io::Result<(&[u8], Option<Nanos>)> {
         let (count, arrived) = loop {
             self.socket.readable(false).await?;
             match system::receive(&self.socket, &mut self.sample) {

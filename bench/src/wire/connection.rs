@@ -40,7 +40,7 @@ pub trait ResponseHandler<T> {
     fn message(&mut self, call: &mut T, message: &[u8]);
 
     /// Decides what a call does after the messages just received.
-    fn follow(&mut self, _call: &mut T) -> CallFollowUp {
+    fn next_stream_action(&mut self, _call: &mut T) -> CallFollowUp {
         CallFollowUp::Wait
     }
 
@@ -228,7 +228,7 @@ impl<T: Copy> GrpcConnection<T> {
     }
 
     /// The number of calls in flight or queued.
-    pub fn calls(&self) -> usize {
+    pub fn call_count(&self) -> usize {
         self.streams.len() + self.waiting.len()
     }
 
@@ -454,7 +454,7 @@ impl<T: Copy> GrpcConnection<T> {
             }
         }
         stream.partial = partial;
-        match receiver.follow(&mut stream.call) {
+        match receiver.next_stream_action(&mut stream.call) {
             CallFollowUp::Wait => {}
             CallFollowUp::Cancel => {
                 self.end(head.stream, Ok(()), receiver);

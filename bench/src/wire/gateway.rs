@@ -91,7 +91,7 @@ impl<T: Copy> GatewayConnection<T> {
     }
 
     /// The number of calls in flight or queued.
-    pub fn calls(&self) -> usize {
+    pub fn call_count(&self) -> usize {
         usize::from(self.current.is_some()) + self.waiting.len()
     }
 
@@ -146,9 +146,9 @@ impl<T: Copy> GatewayConnection<T> {
         let text: Vec<u8> = current.body.drain(..whole).collect();
         if is_stream {
             let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-            lines.for_each(|line| current.handle(status, line, receiver));
+            lines.for_each(|line| current.handle_json_response(status, line, receiver));
         } else if is_whole {
-            current.handle(status, &text, receiver);
+            current.handle_json_response(status, &text, receiver);
         }
         if let Some(GatewayCall { call, rejection, .. }) = self.current.take_if(|_| is_whole) {
             receiver.end(call, rejection.map_or(Ok(()), Err));
@@ -164,7 +164,7 @@ impl<T: Copy> GatewayConnection<T> {
 impl<T> GatewayCall<T> {
     /// Converts one JSON response to protobuf and passes it to `receiver`. If the HTTP `status` is not 200 or the
     /// conversion fails, records the call's error instead.
-    fn handle(&mut self, status: u16, text: &[u8], receiver: &mut impl ResponseHandler<T>) {
+    fn handle_json_response(&mut self, status: u16, text: &[u8], receiver: &mut impl ResponseHandler<T>) {
         let ((name, is_stream), mut message) = (&self.rpc.response, Vec::new());
         let json: Json = serde_json::from_slice(text).unwrap_or_default();
         let result = if *is_stream { &json["result"] } else { &json };
@@ -272,6 +272,6 @@ mod tests {
         assert_eq!(heard.ends, [(1, Err((UNAVAILABLE, "gone".to_owned())))]);
         let mut heard = Heard::default();
         gateway.restart("lost", &mut heard);
-        assert_eq!((heard.ends, gateway.calls()), (vec![(2, Err((UNAVAILABLE, "lost".to_owned())))], 0));
+        assert_eq!((heard.ends, gateway.call_count()), (vec![(2, Err((UNAVAILABLE, "lost".to_owned())))], 0));
     }
 }

@@ -48,7 +48,7 @@ impl<T: Copy> AnyConnection<T> {
 
     /// True for a gateway connection with a call in flight, because HTTP/1.1 would queue another. Never true for gRPC.
     pub fn is_busy(&self) -> bool {
-        matches!(self, AnyConnection::Gateway(one) if one.calls() > 0)
+        matches!(self, AnyConnection::Gateway(one) if one.call_count() > 0)
     }
 
     /// Starts or queues a call to the gRPC method `path`, tagged with `call`. `is_whole` means that no further message
@@ -61,8 +61,8 @@ impl<T: Copy> AnyConnection<T> {
     }
 
     /// The number of calls in flight or queued.
-    pub fn calls(&self) -> usize {
-        either!(self.calls())
+    pub fn call_count(&self) -> usize {
+        either!(self.call_count())
     }
 
     pub fn has_output(&self) -> bool {
@@ -95,7 +95,7 @@ impl<T: Copy> AnyConnection<T> {
 
     /// Fails all calls with `why`, including queued ones.
     pub fn abandon(&mut self, why: &str, receiver: &mut impl ResponseHandler<T>) {
-        while self.calls() > 0 {
+        while self.call_count() > 0 {
             self.restart(why, receiver);
         }
     }

@@ -12,7 +12,7 @@ use crate::commands::CommandFailure;
 use crate::list::position_json;
 use crate::reading::{OpenBackup, chain_name};
 use crate::selection::KeySelection;
-use crate::times::{exact, rfc_3339, time_of};
+use crate::times::{format_utc, rfc_3339, time_of};
 use etchd_backup_core::catalogue::{BackupChain, BackupPosition, RestorableSpan};
 use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::clock::ClockSteps;
@@ -49,7 +49,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
     let mut log =
         HistoryPrinter { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
     for (word, time) in ["since", "until"].into_iter().zip(bounds) {
-        time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
+        time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", format_utc(time)), None))?;
     }
     let mut extents: Vec<RestorableSpan> =
         backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
@@ -154,7 +154,7 @@ impl HistoryPrinter<'_> {
              time shown",
             known_after + 1,
             first.revision,
-            exact(last.time)
+            format_utc(last.time)
         );
         self.remark(&text, None)?;
         let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
@@ -248,7 +248,7 @@ impl HistoryPrinter<'_> {
                     });
                     format!("{event}\n")
                 } else {
-                    format!("{}Z {revision:>10} {kind:<6} {}\n", exact(time), visible(&key))
+                    format!("{}Z {revision:>10} {kind:<6} {}\n", format_utc(time), visible(&key))
                 };
             }
         }
@@ -290,7 +290,7 @@ impl HistoryPrinter<'_> {
         last: BackupPosition,
         BackupPosition { revision, time }: BackupPosition,
     ) -> Result<(), CommandFailure> {
-        let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.time), exact(time));
+        let text = format!("HOLE: {what}, between {} UTC and {} UTC", format_utc(last.time), format_utc(time));
         let before = position_json(BackupPosition { revision: revision + 1, time });
         self.remark(&text, Some(json!({"type": "HOLE", "after": position_json(last), "before": before})))
     }
@@ -302,7 +302,7 @@ impl HistoryPrinter<'_> {
         side: &str,
         BackupPosition { revision, time }: BackupPosition,
     ) -> Result<(), CommandFailure> {
-        let text = format!("the backup has no changes {side} {} UTC", exact(time));
+        let text = format!("the backup has no changes {side} {} UTC", format_utc(time));
         self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
     }
 

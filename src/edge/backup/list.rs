@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, chain_name, defects};
-use crate::times::{exact, rfc_3339};
+use crate::reading::{OpenBackup, chain_name, describe_missing_objects};
+use crate::times::{format_utc, rfc_3339};
 use etchd_backup_core::catalogue::{BackupCatalogue, BackupPosition, CoverageGap, RestorableSpan};
 use etchd_backup_core::lineage::{ComparisonDepth, DivergenceEvidence, Lineage};
 use etchd_backup_core::names::BackupTime;
@@ -46,7 +46,7 @@ fn is_rollback(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
 fn warnings(catalogue: &BackupCatalogue) -> Vec<String> {
     let mut warnings = Vec::new();
     for chain in catalogue.chains() {
-        warnings.extend(defects(chain));
+        warnings.extend(describe_missing_objects(chain));
         if chain.is_kept() {
             warnings.push(format!(
                 "{} may be the end of another history, so --keep retains its last state",
@@ -68,7 +68,7 @@ fn table(catalogue: &BackupCatalogue, spans: &[(Option<CoverageGap>, RestorableS
     let row = |first: &str, revisions: &str, from: &str, until: &str| {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")
     };
-    let shown = |time: BackupTime| format!("{}Z", exact(time).trim_end_matches(".000"));
+    let shown = |time: BackupTime| format!("{}Z", format_utc(time).trim_end_matches(".000"));
     // Round both ends inwards to whole seconds where possible, so that the times shown lie within the span.
     let ends = |from: BackupTime, until: BackupTime| {
         let rounded = [from.next_multiple_of(1_000), until - until % 1_000];

@@ -5,7 +5,7 @@ use crate::commands::CommandFailure;
 use crate::envelope::AgeIdentities;
 use crate::source::ObjectReader;
 use crate::storage::BackupStorage;
-use crate::times::{exact, time_of};
+use crate::times::{format_utc, time_of};
 use etchd_backup_core::catalogue::{
     BackupCatalogue, BackupChain, BackupPosition, RestorableSpan, RestorePoint,
 };
@@ -32,7 +32,7 @@ pub(crate) fn chain_name(chain: ChainId) -> String {
 }
 
 /// One message for each run of change objects that a chain lacks, and one if it has no base snapshot.
-pub(crate) fn defects(chain: BackupChain<'_>) -> Vec<String> {
+pub(crate) fn describe_missing_objects(chain: BackupChain<'_>) -> Vec<String> {
     let id = chain.id;
     let missing = |[before, _]: [BackupObject; 2]| format!("{id}/changes-{:019}-* is missing", before.last);
     let baseless = chain
@@ -128,7 +128,7 @@ impl OpenBackup {
 
     /// Formats one of a chain's timestamps in UTC, corrected for the system clock steps recorded in the chain.
     pub(crate) fn format_time(&self, chain: ChainId, time: BackupTime) -> String {
-        format!("{} UTC", exact(self.catalogue.chain(chain).clock_steps().to_wall_time(time)))
+        format!("{} UTC", format_utc(self.catalogue.chain(chain).clock_steps().to_wall_time(time)))
     }
 
     /// The output lines that give a restored state's revision, time and chain, and warn if the next revision may also
@@ -136,7 +136,7 @@ impl OpenBackup {
     pub(crate) fn describe(&self, state: &ReplayedState, point: RestorePoint) -> String {
         let BackupPosition { revision, time } = state.table.reached();
         let mut text = match point {
-            RestorePoint::Time(requested) => format!("time       {} UTC\n", exact(requested)),
+            RestorePoint::Time(requested) => format!("time       {} UTC\n", format_utc(requested)),
             _ => String::new(),
         };
         text += &format!(
@@ -167,7 +167,7 @@ impl OpenBackup {
             RestorePoint::Revision(revision) => revision <= extent.last.revision,
             RestorePoint::Time(time) => (extent.first.time..=extent.last.time).contains(&time),
         };
-        self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(defects).collect()
+        self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(describe_missing_objects).collect()
     }
 
     /// Explains why a point can't be restored, and what can be instead. `cause` is the read error, if there was
@@ -176,7 +176,7 @@ impl OpenBackup {
         let what = match point {
             RestorePoint::Newest => "no chain has both a base snapshot and the matching changes".to_owned(),
             RestorePoint::Revision(revision) => format!("revision {revision} can't be restored"),
-            RestorePoint::Time(time) => format!("{} UTC can't be restored", exact(time)),
+            RestorePoint::Time(time) => format!("{} UTC can't be restored", format_utc(time)),
         };
         let nearest = self.catalogue.nearest_restorable(point);
         let causes = cause.map_or_else(|| self.missing_objects_around(point), |cause| vec![cause]);
@@ -206,7 +206,7 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, BackupPosition)>) -> String
         |(chain, BackupPosition { revision, time })| {
             format!(
                 "The nearest restorable state is from {} UTC:\n  --chain {} --revision {revision}",
-                exact(time),
+                format_utc(time),
                 chain_name(chain)
             )
         },
@@ -238,7 +238,7 @@ fn explain_ambiguity(doubt: &LineageProblem, spans: &[RestorableSpan]) -> String
             "\n  --chain {} belongs to cluster {:x}, starts at {} UTC, and has revisions {} to {}",
             chain_name(*chain),
             chain.cluster,
-            exact(first.time),
+            format_utc(first.time),
             first.revision,
             last.revision
         )
@@ -265,6 +265,6 @@ fn warning_text(warning: &RestoreWarning) -> String {
         "chain {} extends to revision {} at {} UTC, {what}",
         chain_name(span.chain),
         span.last.revision,
-        exact(span.last.time)
+        format_utc(span.last.time)
     )
 }

@@ -16,18 +16,18 @@ use etchd_tool::output::complain;
 use etchd_tool::spans;
 
 /// Converts milliseconds of Unix time to a `Timestamp`.
-fn instant(time: BackupTime) -> Timestamp {
+fn to_timestamp(time: BackupTime) -> Timestamp {
     timestamp(Duration::from_millis(time))
 }
 
 /// Formats a time in UTC with milliseconds, such as `2026-05-04 14:03:20.417`.
-pub(crate) fn exact(time: BackupTime) -> String {
-    instant(time).strftime("%F %T%.3f").to_string()
+pub(crate) fn format_utc(time: BackupTime) -> String {
+    to_timestamp(time).strftime("%F %T%.3f").to_string()
 }
 
 /// A time in the form `2026-05-04T14:03:20.417Z`.
 pub(crate) fn rfc_3339(time: BackupTime) -> String {
-    format!("{:.3}", instant(time))
+    format!("{:.3}", to_timestamp(time))
 }
 
 /// Formats a duration in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
@@ -130,7 +130,7 @@ fn parse(text: &str, local: Option<&TimeZone>, now: BackupTime) -> Result<Backup
 
 /// Parses a lowercase date, time of day, or both. A date alone means its midnight.
 fn parse_in_zone(text: &str, zone: &TimeZone, now: BackupTime) -> Result<BackupTime, &'static str> {
-    let present = zone.to_datetime(instant(now));
+    let present = zone.to_datetime(to_timestamp(now));
     let (today, text) = (present.date(), text.trim());
     let text = match ["am", "pm"].iter().find_map(|half| Some((text.strip_suffix(half)?.trim_end(), half))) {
         Some((hour, half)) if !hour.contains(':') => &format!("{hour}:00{half}"),
@@ -176,7 +176,7 @@ mod tests {
             for (middle, end) in
                 [(" ", " UTC"), (" ", "Z"), ("T", "Z"), ("T", "000+00:00"), ("\r\n  ", "\n  UTC\r")]
             {
-                let text = exact(time).replace(' ', middle) + end;
+                let text = format_utc(time).replace(' ', middle) + end;
                 assert_eq!(parse(&text, Some(&west), 0), Ok(time), "{text}");
             }
             let span =
@@ -216,7 +216,7 @@ mod tests {
         for text in ["2026-03-29 2:30", "2026-10-25 2:30"] {
             assert!(parse(text, Some(&berlin), 0).unwrap_err().contains("clocks were changed"));
         }
-        assert_eq!(parse("2026-10-25 3:30", Some(&berlin), 0).map(exact).unwrap(), "2026-10-25 02:30:00.000");
+        assert_eq!(parse("2026-10-25 3:30", Some(&berlin), 0).map(format_utc).unwrap(), "2026-10-25 02:30:00.000");
     }
 
     #[test]
@@ -244,7 +244,7 @@ mod tests {
             ("1h 30m ago", "2026-05-04 10:30:00.000"),
             ("10 minutes ago", "2026-05-04 11:50:00.000"),
         ] {
-            assert_eq!(parse(text, Some(&east), now).map(exact).as_deref(), Ok(expected), "{text}");
+            assert_eq!(parse(text, Some(&east), now).map(format_utc).as_deref(), Ok(expected), "{text}");
         }
         for text in [
             "",

@@ -3,8 +3,8 @@
 use std::io::sink;
 
 use crate::commands::CommandFailure;
-use crate::reading::{OpenBackup, chain_name, defects, nearest_text};
-use crate::times::exact;
+use crate::reading::{OpenBackup, chain_name, describe_missing_objects, nearest_text};
+use crate::times::format_utc;
 use etchd_backup_core::catalogue::{BackupChain, RestorableSpan, RestorePoint};
 use etchd_backup_core::changes::ChangeBatch;
 use etchd_backup_core::lineage::{ComparisonDepth, Lineage};
@@ -52,7 +52,7 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
     for chain in catalogue.chains() {
         // A run that stopped before its first base snapshot is harmless if a later one took over.
         let is_harmless = chain.bases.is_empty() && start(chain) < began;
-        for defect in defects(chain) {
+        for defect in describe_missing_objects(chain) {
             print_row(if is_harmless { "note" } else { "BAD" }, &defect);
             is_good &= is_harmless;
         }
@@ -69,7 +69,7 @@ fn verify(backup: &mut OpenBackup) -> Result<i32, CommandFailure> {
             chain_name(span.chain),
             span.first.revision,
             span.last.revision,
-            exact(span.last.time)
+            format_utc(span.last.time)
         );
         match verify_span(backup, span) {
             Ok(Ok(how)) => print_row("good", &format!("{what}: {how}")),

@@ -78,7 +78,7 @@ fn inspect_snapshot(path: &Path) -> i32 {
     let file = File::open(path).and_then(|file| MappedFile::new(file.as_fd()));
     let file = file.map_err(|error| format!("the file can't be read: {}", reason(&error)));
     let report = file.and_then(|file| {
-        let source = check_snapshot(&file).and_then(EtcdSource::of_database);
+        let source = check_snapshot(&file).and_then(EtcdSource::from_database);
         let tables = source.map_err(|error| format!("this file is not a valid snapshot: {error}"))?.tables;
         Ok(format!(
             "snapshot     {} bytes, up to entry {} of the log, with {} leases\n\

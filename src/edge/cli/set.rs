@@ -23,8 +23,8 @@ const CHANGE: &str = "/etchdpb.Settings/Change";
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     let (change, servers) = (parse_change(&line.texts()?)?, RemoteServers::of(line, Duration::from_secs(5))?);
-    let each = |endpoint: &String| match send(&servers, endpoint, &change) {
-        Ok(settings) => print(&show(endpoint, &settings)),
+    let each = |endpoint: &String| match send_change(&servers, endpoint, &change) {
+        Ok(settings) => print(&format_settings(endpoint, &settings)),
         Err(error) => {
             eprintln!("{endpoint}: {}", visible(error));
             1
@@ -34,7 +34,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 /// Sends the settings `change` to one server, and returns the settings that it reports back.
-fn send(
+fn send_change(
     servers: &RemoteServers,
     endpoint: &str,
     change: &SettingsMessage,
@@ -99,7 +99,7 @@ fn parse_change(settings: &[&str]) -> Result<SettingsMessage, String> {
 }
 
 /// Formats a server's settings, one per line.
-fn show(endpoint: &str, settings: &SettingsMessage) -> String {
+fn format_settings(endpoint: &str, settings: &SettingsMessage) -> String {
     words(settings).map(|word| format!("{endpoint} {word}\n")).concat()
 }
 
@@ -170,7 +170,7 @@ mod tests {
              auto-compaction-retention=8h client-max-requests-per-second=1 client-max-watches=0 client-max-bytes=3 \
              greedy-client-percent=30 access-log-sample=4 access-log-keys=whole",
         );
-        let shown = show("a:1", &all);
+        let shown = format_settings("a:1", &all);
         let values: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("a:1 ")).collect();
         assert_eq!(values.len(), SETTINGS.len());
         assert_eq!(parse_change(&values), Ok(all));

@@ -45,7 +45,7 @@ pub(crate) fn request(
     let mut tunnel = match secure.filter(|_| is_secure) {
         Some(secure) => Some(secure.connect(url)?),
         None if is_secure => {
-            return Err(advised(
+            return Err(failure_with_advice(
                 "this member has no peer certificate",
                 "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
             ));
@@ -53,14 +53,14 @@ pub(crate) fn request(
         None => None,
     };
     let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
-    stream.write_all(&first.unwrap_or_default()).map_err(broken)?;
+    stream.write_all(&first.unwrap_or_default()).map_err(connection_failure)?;
     let (mut input, mut content, mut head) = (Vec::new(), Vec::new(), None);
     // Don't read to EOF: the connection may stay open after the response.
     let response = loop {
         let mut part = [0; 4_096];
-        let length = stream.read(&mut part).map_err(broken)?;
+        let length = stream.read(&mut part).map_err(connection_failure)?;
         if length == 0 {
-            return Err(broken(ErrorKind::UnexpectedEof.into()));
+            return Err(connection_failure(ErrorKind::UnexpectedEof.into()));
         }
         // This is an idle timeout, because TLS needs several round trips on a slow link.
         stream.end = Deadline::after(timeout);
@@ -74,12 +74,12 @@ pub(crate) fn request(
                     drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
                     TlsFailure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
                 })?;
-                received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(broken)?;
+                received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(connection_failure)?;
                 if received.has_opened {
                     tunnel.sent();
                     stream
                         .write_all(&tunnel.write(request.as_bytes())?.unwrap_or_default())
-                        .map_err(broken)?;
+                        .map_err(connection_failure)?;
                 }
                 input.extend(received.plain);
             }
@@ -99,13 +99,13 @@ pub(crate) fn request(
 const TLS_ADVICE: &str = "the peers are reachable, but TLS fails (see the preceding warnings): compare this member's \
                           --peer-cert-file and --peer-trusted-ca-file with theirs";
 
-fn advised(error: &str, advice: &str) -> TlsFailure {
+fn failure_with_advice(error: &str, advice: &str) -> TlsFailure {
     TlsFailure { error: error.to_owned(), advice: Some(advice.to_owned()) }
 }
 
 /// The error for a response that does not come from a member's peer endpoint.
 pub(crate) fn not_a_member() -> TlsFailure {
-    advised(
+    failure_with_advice(
         "the response is not from a peer endpoint",
         "--initial-cluster must list the members' peer URLs, with the scheme that `etcdctl member list` shows",
     )
@@ -113,9 +113,9 @@ pub(crate) fn not_a_member() -> TlsFailure {
 
 /// The failure of an established connection. A peer that rejects a certificate after the handshake closes the
 /// connection without an alert.
-fn broken(error: io::Error) -> TlsFailure {
+fn connection_failure(error: io::Error) -> TlsFailure {
     match error.kind() {
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => failure_with_advice(
             "the connection was closed without a response",
             "the peers are reachable, but close the connection: look for `rejected connection on peer endpoint` in their logs",
         ),

@@ -60,7 +60,7 @@ pub enum StopReason {
 /// Why a server did not start. This is logged once, when the program ends.
 #[derive(Debug)]
 pub enum StartError {
-    /// There is no data yet, and `ServerConfig::bootstrap` has no identity for a new member.
+    /// There is no data yet, and `ClusterConfig::bootstrap` has no identity for a new member.
     Bootstrap(ConfigError),
     /// Another process uses the address, even after some seconds of retries.
     AddressInUse {

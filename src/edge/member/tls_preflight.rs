@@ -131,17 +131,17 @@ pub(crate) fn unusable_ca_warnings(config: &ServerConfig) -> Vec<String> {
 fn client_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     let is_used =
         config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
-    provided(config.security.clients.as_ref()).filter(|_| is_used)
+    operator_provided_settings(config.security.clients.as_ref()).filter(|_| is_used)
 }
 
 /// The operator's peer TLS settings, if any peer listener uses TLS.
 fn peer_settings(config: &ServerConfig) -> Option<&TlsSettings> {
     let is_used = config.addresses.listen_peer_urls.iter().any(|url| urls::is_secure(url));
-    provided(config.security.peers.as_ref()).filter(|_| is_used)
+    operator_provided_settings(config.security.peers.as_ref()).filter(|_| is_used)
 }
 
 /// The TLS settings that the operator provided. `None` without TLS, or for an auto-generated certificate, which is
 /// never verified.
-fn provided(tls: Option<&TlsConfig>) -> Option<&TlsSettings> {
+fn operator_provided_settings(tls: Option<&TlsConfig>) -> Option<&TlsSettings> {
     tls.filter(|tls| tls.generated.is_none()).map(|tls| &tls.settings)
 }

@@ -98,7 +98,7 @@ enum TransportStream {
 
 impl TransportStream {
     /// Returns the stream, with `end` as the deadline of its reads and writes.
-    fn until(&mut self, end: Deadline) -> &mut dyn ReadWrite {
+    fn with_deadline(&mut self, end: Deadline) -> &mut dyn ReadWrite {
         match self {
             TransportStream::Plain(stream) => {
                 stream.end = end;
@@ -113,7 +113,7 @@ impl TransportStream {
 
     /// Converts an I/O error that occurred before the server's first bytes arrived. The result is `OpenError::Tls` if
     /// client and server seem to disagree about TLS.
-    fn explain(&self, error: &io::Error) -> OpenError {
+    fn to_open_error(&self, error: &io::Error) -> OpenError {
         let (mismatch, text) = match self {
             TransportStream::Plain(_) => {
                 ((!is_timeout(error)).then_some(TlsMismatch::ServerIsEncrypted), None)
@@ -139,7 +139,7 @@ fn dial_failure(reason: DialFailed) -> OpenError {
     })
 }
 
-fn pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
+fn as_str_pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
     metadata.iter().map(|(name, value)| (&name[..], &value[..])).collect()
 }
 
@@ -250,10 +250,10 @@ impl AuthenticatedConnection {
         /// The first bytes of a TLS alert record. Read as an HTTP/2 frame length, they would be too large.
         const ALERT: [u8; 2] = [21, 3];
         let (preface, mut first) = (self.client.take_output(), [0; 5]);
-        let stream = self.stream.until(Deadline::after(self.timeout));
+        let stream = self.stream.with_deadline(Deadline::after(self.timeout));
         let sent = stream.write_all(&preface).and_then(|()| stream.flush());
         if let Err(error) = sent.and_then(|()| stream.read_exact(&mut first)) {
-            return Err(self.stream.explain(&error));
+            return Err(self.stream.to_open_error(&error));
         }
         if first.starts_with(&ALERT) && !self.is_secure() {
             return Err(OpenError::Tls(
@@ -293,7 +293,7 @@ impl AuthenticatedConnection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn call(&mut self, path: &str, request: &[u8]) -> Result<CallResult, String> {
-        self.client.call(path, &pairs(&self.metadata), request)?;
+        self.client.call(path, &as_str_pairs(&self.metadata), request)?;
         self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
     }
 
@@ -308,7 +308,7 @@ impl AuthenticatedConnection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<CallResult, String> {
-        let mut metadata = pairs(&self.metadata);
+        let mut metadata = as_str_pairs(&self.metadata);
         metadata.push(("hasleader", "true"));
         self.client.open_stream(path, &metadata, request, false)?;
         self.wait_for_response(self.timeout).inspect_err(|_| self.note_failure())
@@ -320,7 +320,7 @@ impl AuthenticatedConnection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn open_download(&mut self, path: &str, quiet: Duration) -> Result<CallResult, String> {
-        self.client.open_stream(path, &pairs(&self.metadata), &[], true)?;
+        self.client.open_stream(path, &as_str_pairs(&self.metadata), &[], true)?;
         self.next_message(quiet)
     }
 
@@ -368,7 +368,7 @@ impl AuthenticatedConnection {
 
     /// Sends the pending output, and waits up to `time` for a response.
     fn wait_for_response(&mut self, time: Duration) -> Result<CallResult, String> {
-        finish_call(&mut self.client, self.stream.until(Deadline::after(time)))
+        finish_call(&mut self.client, self.stream.with_deadline(Deadline::after(time)))
     }
 }
 

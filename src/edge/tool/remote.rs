@@ -82,7 +82,7 @@ fn split_endpoints(list: &str) -> impl Iterator<Item = &str> {
 
 /// Parses a list of endpoints. The empty string means `127.0.0.1:2379`. Fails if the list has only separators, or
 /// if an address contains credentials.
-fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
+fn parse_endpoints(list: &str) -> Result<Vec<String>, String> {
     if list.is_empty() {
         return Ok(vec!["127.0.0.1:2379".to_owned()]);
     }
@@ -104,7 +104,7 @@ fn read_connection_settings(
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Vec<String>, ClientOptions), String> {
     let flag = |name: &str| setting_in(line, name, variable);
-    let endpoints = endpoints_of(&flag("endpoints")?)?;
+    let endpoints = parse_endpoints(&flag("endpoints")?)?;
     let path = |name| match flag(name)? {
         value if looks_like_private_key(value.as_ref()) => {
             Err(format!("--{name} and {} take the name of a file, not its contents", variable_of(name)))

@@ -37,8 +37,8 @@ pub fn parse(text: &str) -> Result<Duration, &'static str> {
         return Ok(Duration::ZERO);
     }
     loop {
-        let number = take(&mut rest, |letter| letter.is_ascii_digit() || letter == '.');
-        let unit = match take(&mut rest, char::is_alphabetic) {
+        let number = take_while(&mut rest, |letter| letter.is_ascii_digit() || letter == '.');
+        let unit = match take_while(&mut rest, char::is_alphabetic) {
             "M" => return Err(AMBIGUOUS),
             unit => unit.to_ascii_lowercase(),
         };
@@ -78,7 +78,7 @@ pub fn scaled(number: &str, scale: i128) -> Option<i128> {
 }
 
 /// Consumes the leading characters that match `is_wanted`, and any whitespace after them.
-fn take<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
+fn take_while<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
     let (taken, tail) = rest.split_at(rest.find(|letter| !is_wanted(letter)).unwrap_or(rest.len()));
     *rest = tail.trim_start();
     taken

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Divides a number by `step` until it has at most three digits, and appends the matching unit.
-fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
+fn format_scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= 999.5 && unit + 1 < units.len() {
         number /= step;
@@ -15,17 +15,17 @@ fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
 
 /// A count or a rate, such as `12k`.
 pub fn count(number: f64) -> String {
-    scaled(number, 1_000.0, &["", "k", "M", "G"])
+    format_scaled(number, 1_000.0, &["", "k", "M", "G"])
 }
 
 /// Bytes, such as `1.5 MiB`.
 pub fn bytes(number: f64) -> String {
-    scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+    format_scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
 /// Bytes in at most four columns, such as `1.5M`. The units are powers of 1,024, as in `--quota-backend-bytes`.
 pub fn short_bytes(number: u64) -> String {
-    scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
+    format_scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
 }
 
 /// A fraction as a percentage, such as `35%`.

@@ -160,7 +160,7 @@ impl ChangeBatch {
         revisions: RangeInclusive<Revision>,
         (earliest, latest): (BackupTime, BackupTime),
     ) -> Result<ChangeBatch, String> {
-        let mut records = EtcdSource::of_database(database).map_err(|error| error.to_string())?.records;
+        let mut records = EtcdSource::from_database(database).map_err(|error| error.to_string())?.records;
         let mut commits: Vec<RevisionCommit> = Vec::new();
         while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
             let KeyRecord { main, change, .. } =

@@ -50,7 +50,7 @@ impl ObjectKind {
         [ObjectKind::Base, ObjectKind::Changes, ObjectKind::History, ObjectKind::Clock, ObjectKind::Kept];
 
     /// The word for this kind in object names.
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         ["base", "changes", "history", "clock", "kept"][self as usize]
     }
 }
@@ -76,7 +76,7 @@ impl fmt::Display for BackupObject {
     /// Writes its path in backup storage.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let BackupObject { chain, kind, after, last, time, is_encrypted } = self;
-        let kind = kind.word();
+        let kind = kind.as_str();
         let age = if *is_encrypted { ".age" } else { "" };
         write!(formatter, "{chain}/{kind}-{after:019}-{last:019}-{time:013}.gz{age}")
     }
@@ -93,7 +93,7 @@ impl BackupObject {
             (u64::from_str_radix(cluster, 16).ok()?, u32::from_str_radix(random, 16).ok()?);
         let object = BackupObject {
             chain: ChainId { began: number(began)?, cluster, random },
-            kind: ObjectKind::ALL.into_iter().find(|it| it.word() == kind)?,
+            kind: ObjectKind::ALL.into_iter().find(|it| it.as_str() == kind)?,
             after: number(after)?.cast_signed(),
             last: number(last)?.cast_signed(),
             time: number(time)?,

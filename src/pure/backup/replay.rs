@@ -108,7 +108,7 @@ impl ReplayedState {
                 None => (self.ttls_of_next_base(source, catalogue).unwrap_or_default(), true),
             };
             let before = self.table.ttls.unconfirmed_count();
-            found.into_iter().for_each(|lease| self.table.ttls.learn(lease));
+            found.into_iter().for_each(|lease| self.table.ttls.record_ttl(lease));
             fruitless = if self.table.ttls.unconfirmed_count() < before { 0 } else { fruitless + 1 };
             if is_end {
                 break;
@@ -126,7 +126,7 @@ impl ReplayedState {
         let gap =
             catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
         let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
-        let leases = source::EtcdSource::of_database(&database).ok()?.tables.leases;
+        let leases = source::EtcdSource::from_database(&database).ok()?.tables.leases;
         Some(leases.into_iter().map(LeaseTtl::from).collect())
     }
 }

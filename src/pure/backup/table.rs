@@ -53,7 +53,7 @@ impl ReplayTable {
     /// The database is corrupt, or is compacted beyond that revision.
     pub fn new(base: &BackupObject, database: &Bytes, point: RestorePoint) -> Result<ReplayTable, String> {
         let EtcdSource { mut tables, mut records, .. } =
-            EtcdSource::of_database(database).map_err(|error| error.to_string())?;
+            EtcdSource::from_database(database).map_err(|error| error.to_string())?;
         let until = match point {
             RestorePoint::Revision(revision) if revision < base.last => revision,
             _ => Revision::MAX,
@@ -80,7 +80,7 @@ impl ReplayTable {
                 table.apply_record(&record, &database.slice_ref(encoded));
             }
         }
-        leases.into_iter().for_each(|lease| table.ttls.learn(lease.into()));
+        leases.into_iter().for_each(|lease| table.ttls.record_ttl(lease.into()));
         Ok(table)
     }
 
@@ -168,7 +168,7 @@ impl ReplayTable {
                 }
             }
         }
-        changes.leases.iter().for_each(|lease| self.ttls.learn(*lease));
+        changes.leases.iter().for_each(|lease| self.ttls.record_ttl(*lease));
         Ok(next)
     }
 

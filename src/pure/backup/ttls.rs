@@ -48,7 +48,7 @@ impl LeaseTtls {
     /// Records a TTL read from the cluster, unless the lease has keys and its TTL is already confirmed. A TTL is
     /// confirmed if it was read after the lease got its first key, or has no `read_after`. Pass TTLs in the order in
     /// which they were read.
-    pub(crate) fn learn(&mut self, LeaseTtl { id, ttl, read_after }: LeaseTtl) {
+    pub(crate) fn record_ttl(&mut self, LeaseTtl { id, ttl, read_after }: LeaseTtl) {
         let usage = self.leases.entry(id).or_default();
         if usage.keys == 0 || self.unconfirmed.contains(&id) {
             usage.ttl = Some(ttl);
@@ -87,11 +87,11 @@ mod tests {
         ] {
             let mut ttls = LeaseTtls::default();
             ttls.move_key(0, 7, 2);
-            ttls.learn(LeaseTtl { id: 7, ttl: 30, read_after: Some(2) });
+            ttls.record_ttl(LeaseTtl { id: 7, ttl: 30, read_after: Some(2) });
             for (from, to, revision) in [(7, 0, 3), (0, 7, 5), (7, 7, 6)] {
                 ttls.move_key(from, to, revision);
             }
-            reads.iter().for_each(|&(ttl, read_after)| ttls.learn(LeaseTtl { id: 7, ttl, read_after }));
+            reads.iter().for_each(|&(ttl, read_after)| ttls.record_ttl(LeaseTtl { id: 7, ttl, read_after }));
             assert_eq!(
                 (ttls.in_use(), ttls.unconfirmed_count()),
                 (vec![(7, Some(expected))], unconfirmed),

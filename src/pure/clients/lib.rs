@@ -60,7 +60,7 @@
 //! | Periodic progress notifications | `watch/hub.rs` |
 //! | Extra notifications after a progress request, for Kubernetes consistent reads | `watch/eager.rs` |
 //! | Fan-out order across thousands of connections | `front/fan_out.rs` |
-//! | Ordering a progress response after pending events | `try_progress` in `watch/registry.rs` |
+//! | Ordering a progress response after pending events | `try_send_progress` in `watch/registry.rs` |
 //! | Generating a lease ID when the client gives none | `front/services/lease.rs` |
 //! | Ordering and backpressure on keepalive streams | `front/services/lease.rs` |
 //! | Waking a lock waiter | `front/locks/steps.rs` |

@@ -104,7 +104,7 @@ impl<T, G> Publisher<T, G> {
     }
 
     /// True if every reader has left the epochs before `epoch`.
-    pub fn has_passed(&self, epoch: u64) -> bool {
+    pub fn have_readers_reached(&self, epoch: u64) -> bool {
         fence(Ordering::SeqCst);
         self.shared.slots.iter().all(|slot| slot.0.load(Ordering::Acquire) >= epoch)
     }

@@ -94,7 +94,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
             match writer {
                 RevisionOrigin::Unheard => unheard.push((revision, makers)),
                 RevisionOrigin::Unexplained => {
-                    violations.push(unexplained(revision, published));
+                    violations.push(unexplained_revision(revision, published));
                     violations.extend(rejected_writer(history, &replay.model, published));
                 }
                 RevisionOrigin::Call(_) | RevisionOrigin::Expiry(_) | RevisionOrigin::Contender => {}
@@ -108,7 +108,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (LogReplay, Vec<Violati
         let at = usize::try_from(revision - 2).expect("a revision of the log");
         match call {
             Some(call) => replay.writers[at] = RevisionOrigin::Call(call),
-            None => violations.push(unexplained(*revision, &truth.revisions[at])),
+            None => violations.push(unexplained_revision(*revision, &truth.revisions[at])),
         }
     }
     for (revision, calls) in response.range(truth.revision() + 1..) {
@@ -139,7 +139,7 @@ fn response_matches(call: &RecordedCall, right: &ResponseBody) -> bool {
 }
 
 /// The violation for a revision that no call and no lease expiry can have written.
-fn unexplained(revision: Revision, published: &PublishedRevision) -> Violation {
+fn unexplained_revision(revision: Revision, published: &PublishedRevision) -> Violation {
     Violation::new(
         "C8",
         format!("nobody can have made revision {revision}: {:?}", describe_changes(published)),

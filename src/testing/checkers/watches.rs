@@ -60,7 +60,7 @@ impl WatchChecker<'_> {
     }
 
     /// The published changes that the watch has to report, from its start revision to `up_to` inclusive.
-    fn wanted(&self, up_to: Revision) -> impl Iterator<Item = &StoredChange> {
+    fn expected_changes(&self, up_to: Revision) -> impl Iterator<Item = &StoredChange> {
         let start = self.start().unwrap_or(Revision::MAX).max(2);
         let first = usize::try_from(start - 2).unwrap_or(usize::MAX).min(self.truth.revisions.len());
         let end = usize::try_from(up_to - 1).unwrap_or(0).clamp(first, self.truth.revisions.len());
@@ -210,7 +210,7 @@ impl WatchChecker<'_> {
             _ => last,
         };
         let mut received = events.iter();
-        for change in self.wanted(up_to) {
+        for change in self.expected_changes(up_to) {
             let main = change.kv.mod_revision;
             let next = received.as_slice().first();
             if next.is_some_and(|event| event.kv.mod_revision == main && event.kv.key == change.kv.key) {
@@ -261,7 +261,7 @@ impl WatchChecker<'_> {
                     _ => None,
                 }
             });
-        let mut passed = self.wanted(resumed.revision - 1).map(|change| change.kv.mod_revision);
+        let mut passed = self.expected_changes(resumed.revision - 1).map(|change| change.kv.mod_revision);
         if let Some(skipped) = passed.find(|revision| Some(*revision) > last) {
             let text =
                 format!("its client has resumed at {}, and never got revision {skipped}", resumed.revision);
@@ -287,7 +287,7 @@ impl WatchChecker<'_> {
                     if !fragment
                         && self.watch.request.progress_notify
                         && response.revision > last
-                        && self.wanted(response.revision).any(|change| change.kv.mod_revision > last)
+                        && self.expected_changes(response.revision).any(|change| change.kv.mod_revision > last)
                     {
                         let text = format!("a header of {} with events up to {last} only", response.revision);
                         violations.push(self.watch_violation("C5", text));
@@ -296,7 +296,7 @@ impl WatchChecker<'_> {
                 }
                 ResponseKind::Progress => {
                     let missing =
-                        self.wanted(response.revision).last().filter(|change| change.kv.mod_revision > last);
+                        self.expected_changes(response.revision).last().filter(|change| change.kv.mod_revision > last);
                     if let Some(change) = missing {
                         let (at, main) = (response.revision, change.kv.mod_revision);
                         violations.push(

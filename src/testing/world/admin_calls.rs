@@ -121,7 +121,7 @@ impl World {
     pub(super) fn draw_admin_call(&mut self) -> AdminCall {
         match self.later.below(5) {
             0 => {
-                let machine = self.draw_listed();
+                let machine = self.draw_member_machine();
                 AdminCall::Update { id: self.id_of(machine), machine }
             }
             1 => AdminCall::AddUser(self.now),

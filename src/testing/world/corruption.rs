@@ -193,7 +193,7 @@ impl World {
     }
 
     /// The machines of the cluster's members that are corrupt or under repair.
-    fn impaired(&self) -> Vec<usize> {
+    fn impaired_machines(&self) -> Vec<usize> {
         let is_impaired = |number: &usize| {
             let DataIntegrity { latent, diverges, has_hidden_loss, .. } = self.machines[*number].integrity;
             latent > 0 || diverges || has_hidden_loss || self.marker_of(*number).is_some()
@@ -203,7 +203,7 @@ impl World {
 
     /// Corrupts a member during the fault phase, and monitors the repairs afterwards.
     pub(super) fn poll_corruption(&mut self) {
-        let impaired = self.impaired();
+        let impaired = self.impaired_machines();
         if !impaired.is_empty() {
             self.excuse_late_leases_until(self.now + SECOND);
             self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
@@ -333,7 +333,7 @@ impl World {
         let needs_tail =
             matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87));
         let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
-        let Some(what) = (if is_tail { self.corrupt_tail(number) } else { self.corrupt_file(number) }) else {
+        let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) }) else {
             return;
         };
         self.count_corruption_event(what);
@@ -400,9 +400,9 @@ impl World {
 
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the name of the counter to
     /// increment, or `None` if nothing was corrupted.
-    fn corrupt_tail(&mut self, number: usize) -> Option<&'static str> {
+    fn corrupt_wal_tail(&mut self, number: usize) -> Option<&'static str> {
         let erases = self.later.chance(1, 3) || self.injected_bug == Some(InjectedBug::M87);
-        if erases && self.erase_end(number).is_some() {
+        if erases && self.erase_wal_end(number).is_some() {
             return Some(ERASED);
         }
         let is_alone = self.plan.corrupts == Some(CorruptionTarget::OneMember) && self.plan.spares == 0;
@@ -411,7 +411,7 @@ impl World {
             && self.injected_bug.is_none()
             && self.plan.members > 2
             && self.marker_of(number).is_none()
-            && self.is_dispensable(number);
+            && self.can_lose_data_safely(number);
         let machine = &mut self.machines[number];
         let (segment, offset) =
             machine.last_write.filter(|(_, offset)| *offset >= SEGMENT_HEADER_BYTES as u64)?;
@@ -446,7 +446,7 @@ impl World {
     /// Erases the end of the WAL, so that only the separate end mark file reveals the loss. Zeroes the segment that the
     /// mark points into, from the marked write or from its start, and may delete it. Deletes all later segments. `None`
     /// if nothing was changed.
-    fn erase_end(&mut self, number: usize) -> Option<()> {
+    fn erase_wal_end(&mut self, number: usize) -> Option<()> {
         let machine = &mut self.machines[number];
         let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
         let segments =
@@ -645,7 +645,7 @@ impl World {
     /// it had acknowledged and must still honor, and counts the kind of repair.
     fn record_repair(&mut self, number: usize, marker: &RepairMarker) {
         assert_eq!(marker.stage, RepairStage::MovingData, "only then is there anything to move");
-        let is_beside_another = self.impaired().iter().any(|other| *other != number);
+        let is_beside_another = self.impaired_machines().iter().any(|other| *other != number);
         let machine = &mut self.machines[number];
         let integrity = &mut machine.integrity;
         let (term, last) = std::mem::take(&mut integrity.promised);

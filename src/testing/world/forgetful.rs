@@ -52,7 +52,7 @@ impl World {
             }
             memory => {
                 machine.memory = memory;
-                if !self.machines[member].running || !self.is_dispensable(member) {
+                if !self.machines[member].running || !self.can_lose_data_safely(member) {
                     20 * MILLI
                 } else {
                     return self.trigger_data_loss(member);
@@ -79,7 +79,7 @@ impl World {
 
     /// True if a quorum of the other members has applied everything that this member may have acknowledged, and also an
     /// entry of the last term in which it may have voted.
-    pub(super) fn is_dispensable(&self, member: usize) -> bool {
+    pub(super) fn can_lose_data_safely(&self, member: usize) -> bool {
         let (term, last) = self.machines[member].known;
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != member);
         let mut applied: Vec<u64> = others.map(|(_, machine)| machine.applied).collect();

@@ -231,13 +231,13 @@ impl World {
 
     /// Checks that a member stayed within its memory limit while it loaded its data.
     pub(super) fn check_startup_memory(&mut self, member: usize, held: HeldMemory) {
-        self.check_fit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
+        self.check_within_memory_limit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
     }
 
     /// Checks that a member is within its memory limit, and does not keep rejecting writes while its keys leave memory
     /// free. `held` is its memory usage by kind, and `leads` is true for the leader.
     pub(super) fn check_memory(&mut self, member: usize, held: HeldMemory, is_rejecting: bool, leads: bool) {
-        self.check_fit(member, held, "while it runs");
+        self.check_within_memory_limit(member, held, "while it runs");
         let lasting = HeldMemory { keys: held.keys + held.start, records: 0, log: 0, response: 0, ..held };
         let Some(memory) = self.memory_use_under_limit(member, Some(lasting)) else { return };
         self.counts.turns_short += u64::from(is_rejecting);
@@ -285,7 +285,7 @@ impl World {
 
     /// Records the member's memory usage, and reports a violation if it exceeds the limit. `when` goes into the
     /// message.
-    fn check_fit(&mut self, member: usize, held: HeldMemory, when: &str) {
+    fn check_within_memory_limit(&mut self, member: usize, held: HeldMemory, when: &str) {
         let Some(MemoryUse { used, limit, .. }) = self.memory_use_under_limit(member, Some(held)) else {
             return;
         };

@@ -24,7 +24,7 @@ const LAST_START: SimTime = 60 * SECOND;
 /// Simulates one seed and runs all checkers on it, including the check that logs contain no client data.
 pub fn run(seed: u64, options: RunOptions) -> SeedReport {
     let logs = LogChecker::default();
-    let mut report = logs.watch(|| run_without_log_check(seed, options));
+    let mut report = logs.check_logs_of(|| run_without_log_check(seed, options));
     report.violations.extend(logs.take());
     report
 }

@@ -15,7 +15,7 @@ pub(super) struct LogChecker(Arc<Mutex<Vec<Violation>>>);
 
 impl LogChecker {
     /// Runs `body` and checks everything that it logs, at every level.
-    pub(super) fn watch<T>(&self, body: impl FnOnce() -> T) -> T {
+    pub(super) fn check_logs_of<T>(&self, body: impl FnOnce() -> T) -> T {
         let lines = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_writer(self.clone()).finish();
         tracing::subscriber::with_default(lines, body)
     }
@@ -55,10 +55,10 @@ mod tests {
     #[test]
     fn keys_and_values_are_found_in_any_event() {
         let logs = LogChecker::default();
-        logs.watch(|| tracing::trace!(revision = 17, "compacted"));
+        logs.check_logs_of(|| tracing::trace!(revision = 17, "compacted"));
         assert_eq!(logs.take(), []);
         let found = |write: &dyn Fn()| {
-            logs.watch(write);
+            logs.check_logs_of(write);
             logs.take().len()
         };
         assert_eq!(found(&|| tracing::trace!(key = ?key(7), "slow")), 1);

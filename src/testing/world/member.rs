@@ -396,7 +396,7 @@ impl SimMember {
         let view = views.load();
         let mut found: BTreeMap<Revision, Vec<StoredChange>> = BTreeMap::new();
         (self.observed, self.generation) = (LogCursor::default(), view.generation);
-        take_records(view, &mut self.observed, |revision, change| {
+        for_each_new_record(view, &mut self.observed, |revision, change| {
             found.entry(revision).or_default().push(change);
         });
         let (revision, compacted) = (view.kv.revision(), view.kv.compact_revision());
@@ -418,7 +418,7 @@ impl SimMember {
         let views = self.cores.as_mut().expect("it runs").views().enter();
         let view = views.load();
         let mut found: Vec<(Revision, Vec<StoredChange>)> = Vec::new();
-        take_records(view, &mut self.observed, |revision, change| match found.last_mut() {
+        for_each_new_record(view, &mut self.observed, |revision, change| match found.last_mut() {
             Some((last, changes)) if *last == revision => changes.push(change),
             _ => found.push((revision, vec![change])),
         });
@@ -447,7 +447,7 @@ impl SimMember {
 /// Switches on the injected bugs that are in the node, and lets it apply slowly if the plan says so.
 fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores) {
     let world = world.borrow();
-    cores.node().testing().hold_applies(world.machines[member].applies_from > world.now);
+    cores.node().testing().suspend_applies(world.machines[member].applies_from > world.now);
     cores.node().testing().inject(node::InjectedBugs {
         wall_ahead: if world.injected_bug == Some(InjectedBug::M13) {
             world.machines[member].wall_ahead
@@ -602,7 +602,7 @@ fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, share
         ("posts to another member", links.posts, limits::peers::POSTS_WAITING_MAX as u64),
         ("bytes of another member's snapshot", snapshot, limits::peers::SNAPSHOT_BYTES_AHEAD as u64),
     ];
-    world.truth.note_queues(&marks);
+    world.truth.record_queue_high_water(&marks);
 }
 
 /// Extracts the term, the vote and the log index that `member` vouches for by sending the Raft message `said`.
@@ -628,7 +628,7 @@ fn name_and_role(member: &cluster::Member) -> String {
 }
 
 /// Calls `each` with the revision and the change of every record from `cursor` on, and advances the cursor.
-fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, StoredChange)) {
+fn for_each_new_record(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, StoredChange)) {
     while let Some(record) = view.kv.next_record(cursor) {
         let copy = Bytes::copy_from_slice;
         let is_delete = record.is_tombstone();

@@ -152,7 +152,7 @@ impl World {
             }
             OperatorStep::Settling if self.is_settled() => self.make_mistake(),
             OperatorStep::Calling { .. } if waited > CALL_MAX => self.begin_episode(),
-            OperatorStep::Idling(call, until) if until <= self.now => self.restart_some(call),
+            OperatorStep::Idling(call, until) if until <= self.now => self.restart_some_members(call),
             OperatorStep::Restarting(_) => self.poll_restart(),
             OperatorStep::Returning(returning) => self.poll_return(returning),
             OperatorStep::Traffic(_)
@@ -169,7 +169,7 @@ impl World {
     }
 
     /// Draws the machine of a random member of the cluster.
-    pub(super) fn draw_listed(&mut self) -> usize {
+    pub(super) fn draw_member_machine(&mut self) -> usize {
         let listed: Vec<usize> = self.listed().collect();
         listed[self.later.below(listed.len() as u64) as usize]
     }
@@ -237,7 +237,7 @@ impl World {
         }
         self.mistakes.first_life_after_call = self.next_life;
         if self.later.chance(1, 2) {
-            return self.restart_some(call);
+            return self.restart_some_members(call);
         }
         let until = self.now + self.later.below(3 * SECOND);
         self.enter_operator_step(OperatorStep::Idling(call, until));
@@ -245,7 +245,7 @@ impl World {
 
     /// Wipes removed members, and restarts a random set of the others. If all have applied `call`, a minority may stay
     /// down.
-    fn restart_some(&mut self, call: AdminCall) {
+    fn restart_some_members(&mut self, call: AdminCall) {
         self.mistakes.count(call.event());
         let mut dispensable = if self.is_settled() { (self.voter_count() - 1) / 2 } else { 0 };
         let restarts_all = self.later.chance(1, 2);

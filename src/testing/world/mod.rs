@@ -451,7 +451,7 @@ pub fn plan(seed: u64, options: RunOptions) -> RunPlan {
 /// continues.
 fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
-    if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::is_of_repairs) {
+    if options.injected_bug.map_or(seed >= CORRUPT_FROM, InjectedBug::needs_corruption) {
         let mut plan =
             RunPlan::draw(&mut prng, options.injected_bug, seed >= CORRUPT_FROM && seed.is_multiple_of(5));
         plan.draw_corruption(&mut Prng::new(seed ^ 0x0000_C022_0B70), options.injected_bug);
@@ -687,7 +687,7 @@ impl World {
             WorldEvent::Interruption => self.interrupt_majority(),
             WorldEvent::Death { member, death } => self.begin_process_death(member, death),
             WorldEvent::LeaderSticks => self.hang_leader_disk(),
-            WorldEvent::Operator => self.operate(),
+            WorldEvent::Operator => self.step_membership_operator(),
             WorldEvent::Mistake => self.poll_mistakes(),
             WorldEvent::Errands => self.send_operator_calls(),
             WorldEvent::Recurs(recurrence) => self.begin_cycle(recurrence),
@@ -696,7 +696,7 @@ impl World {
             WorldEvent::Corruption => self.poll_corruption(),
             WorldEvent::LimitChanges => self.change_limit(),
             WorldEvent::SpaceAvailable { member } => {
-                self.set_capacity(member, None);
+                self.set_disk_capacity(member, None);
                 self.excuse_late_leases_until(self.now);
             }
             WorldEvent::Calm => {
@@ -799,13 +799,13 @@ impl World {
                 };
                 let used = self.machines[member].disk_bytes();
                 self.counts.no_space += 1;
-                self.set_capacity(member, Some(used));
+                self.set_disk_capacity(member, Some(used));
                 self.after(delay, WorldEvent::SpaceAvailable { member });
             }
-            plan::FaultKind::CloseLink => self.link_fault(LinkFault::Close),
-            plan::FaultKind::ResetLink => self.link_fault(LinkFault::Reset),
-            plan::FaultKind::LoseLink => self.link_fault(LinkFault::Lose),
-            plan::FaultKind::StickLink => self.link_fault(LinkFault::Stick),
+            plan::FaultKind::CloseLink => self.inject_link_fault(LinkFault::Close),
+            plan::FaultKind::ResetLink => self.inject_link_fault(LinkFault::Reset),
+            plan::FaultKind::LoseLink => self.inject_link_fault(LinkFault::Lose),
+            plan::FaultKind::StickLink => self.inject_link_fault(LinkFault::Stick),
             plan::FaultKind::Jump => {
                 // Clocks jump by up to an hour in either direction.
                 self.counts.jumps += 1;
@@ -860,7 +860,7 @@ impl World {
 
     /// Limits the size of a member's disk, or lifts the limit with `None`. This replaces the disk's other pending
     /// faults.
-    fn set_capacity(&mut self, member: usize, bytes: Option<u64>) {
+    fn set_disk_capacity(&mut self, member: usize, bytes: Option<u64>) {
         let faults = DiskFaults { capacity_bytes: bytes, ..DiskFaults::default() };
         self.machines[member].disk.set_faults(faults);
     }

@@ -696,7 +696,7 @@ impl World {
     }
 
     /// Injects `fault` into a random open link.
-    pub(super) fn link_fault(&mut self, fault: LinkFault) {
+    pub(super) fn inject_link_fault(&mut self, fault: LinkFault) {
         let open = self.links_in_use();
         if open.is_empty() {
             return;

@@ -54,14 +54,14 @@ impl MemberConfig {
 impl World {
     /// Starts or wipes machines to match the member list, and may request a membership change during the fault phase.
     /// Schedules the next step.
-    pub(super) fn operate(&mut self) {
+    pub(super) fn step_membership_operator(&mut self) {
         let next = self.delay(SECOND / 4, 3 * self.plan.election);
         self.after(next, WorldEvent::Operator);
         for machine in 0..self.machines.len() {
             self.assign_member(machine);
         }
         if self.phase == RunPhase::Faults
-            && let Some((path, message)) = self.draw_change()
+            && let Some((path, message)) = self.draw_membership_change()
         {
             self.send_via_any_client(path, &message);
         }
@@ -120,7 +120,7 @@ impl World {
 
     /// Picks a random membership change that is possible now, as its gRPC path and encoded request. `None` if there is
     /// none.
-    fn draw_change(&mut self) -> Option<(&'static str, Vec<u8>)> {
+    fn draw_membership_change(&mut self) -> Option<(&'static str, Vec<u8>)> {
         let spare = (0..self.machines.len()).find(|number| self.machines[*number].member_config.is_none());
         let learner = self.members.iter().find(|member| member.is_learner).map(|member| member.id);
         let voters = self.voter_count();

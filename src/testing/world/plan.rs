@@ -290,7 +290,7 @@ impl RunPlan {
         let members = match injected_bug {
             _ if changes => 3,
             None => [1, 1, 3, 3, 3, 5][prng.below(6) as usize],
-            Some(injected_bug) => 1 + 2 * usize::from(injected_bug.is_of_clusters()),
+            Some(injected_bug) => 1 + 2 * usize::from(injected_bug.needs_several_members()),
         };
         let mut plan = RunPlan {
             members,

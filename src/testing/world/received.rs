@@ -116,7 +116,7 @@ impl World {
         else {
             return false;
         };
-        EtcdSource::of_database(database)
+        EtcdSource::from_database(database)
             .is_ok_and(|source| source.excess(database.len() as u64, memory).is_some())
     }
 }
@@ -171,7 +171,7 @@ fn begin_import(
     bug: Option<InjectedBug>,
 ) -> Result<EtcdImport<'_>, NotStarted> {
     let mut source =
-        EtcdSource::of_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
+        EtcdSource::from_database(database).map_err(|error| NotStarted::Rejected(error.to_string()))?;
     // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
     if let Some(member) = source.tables.membership.members.last_mut() {
         *member = Member {

@@ -144,7 +144,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
             }
             let image = Arc::clone(appender.buffer());
             drop(appender);
-            if restore.leaves_in_files() {
+            if restore.uses_memory_maps() {
                 let page_cache = &self.world.borrow().machines[self.member].page_cache;
                 page_cache.bypass(true);
                 page_cache.map(&image);

@@ -82,7 +82,7 @@ impl World {
     /// Runs checker C35 at the end of a run.
     pub(super) fn check_streams(&mut self) {
         for end in std::mem::take(&mut self.streams.ends) {
-            if !self.may_end(&end) {
+            if !self.is_justified_stream_end(&end) {
                 let StreamEnd { client, cause, watches, .. } = end;
                 let stream = watches.map_or("keepalives".to_owned(), |open| format!("the watches {open:?}"));
                 self.violation("C35", format!("client {client} lost its stream with {stream}: {cause:?}"));
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// True if the member had a legitimate reason to end the stream in this way.
-    fn may_end(&self, end: &StreamEnd) -> bool {
+    fn is_justified_stream_end(&self, end: &StreamEnd) -> bool {
         let is = |status: &status::Status| matches!(&end.cause, StreamEndCause::Status(text) if *text == status.message);
         let has_lost_member = self.streams.stopped_lives.contains(&end.life) || self.counts.changes > 0;
         if is(&status::STOPPED) || end.cause == StreamEndCause::ConnectionClosed {

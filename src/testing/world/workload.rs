@@ -24,15 +24,15 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("k{number:03}").into()
 }
 
-fn some_key(prng: &mut Prng, plan: &RunPlan) -> Bytes {
+fn draw_key(prng: &mut Prng, plan: &RunPlan) -> Bytes {
     key(prng.below(plan.keys))
 }
 
 /// Picks a random `(key, range_end)`: one key, some keys, all keys, or all keys from one on.
-fn some_interval(prng: &mut Prng, plan: &RunPlan) -> (Bytes, Bytes) {
+fn draw_key_range(prng: &mut Prng, plan: &RunPlan) -> (Bytes, Bytes) {
     match prng.below(6) {
-        0..=2 => (some_key(prng, plan), Bytes::new()),
-        3 => (some_key(prng, plan), Bytes::from_static(b"\0")),
+        0..=2 => (draw_key(prng, plan), Bytes::new()),
+        3 => (draw_key(prng, plan), Bytes::from_static(b"\0")),
         4 => {
             let from = prng.below(plan.keys);
             let span = 1 + prng.below(plan.keys);
@@ -67,7 +67,7 @@ impl SimClient {
 
     /// Draws a range with random options: mostly at the current revision, sometimes at a past or future one.
     fn draw_range(&mut self, plan: &RunPlan) -> RangeRequest {
-        let (key, range_end) = some_interval(&mut self.prng, plan);
+        let (key, range_end) = draw_key_range(&mut self.prng, plan);
         let prng = &mut self.prng;
         let revision = match prng.below(8) {
             0..=4 => 0,
@@ -89,7 +89,7 @@ impl SimClient {
     }
 
     fn draw_compare(&mut self, plan: &RunPlan) -> Compare {
-        let key = some_key(&mut self.prng, plan);
+        let key = draw_key(&mut self.prng, plan);
         let number = self.prng.below(4) as i64;
         let revision = self.latest - self.prng.below(6.min(self.latest as u64)) as i64;
         let (target, operand) = match self.prng.below(5) {
@@ -160,12 +160,12 @@ impl SimClient {
         }
         match self.prng.below(20) {
             0..=7 => {
-                let key = some_key(&mut self.prng, plan);
+                let key = draw_key(&mut self.prng, plan);
                 RecordedRequest::Put(self.draw_put(plan, key))
             }
             8..=12 => RecordedRequest::Range(self.draw_range(plan)),
             13 | 14 => {
-                let (key, range_end) = some_interval(&mut self.prng, plan);
+                let (key, range_end) = draw_key_range(&mut self.prng, plan);
                 RecordedRequest::Delete(DeleteRangeRequest {
                     key,
                     range_end,
@@ -220,7 +220,7 @@ impl SimClient {
     /// Draws a watch that starts now, in the past (which may be compacted) or in the future. `World::open_watch` sets
     /// its id.
     fn draw_watch_request(&mut self, plan: &RunPlan) -> WatchCreateRequest {
-        let (key, range_end) = some_interval(&mut self.prng, plan);
+        let (key, range_end) = draw_key_range(&mut self.prng, plan);
         let prng = &mut self.prng;
         let start_revision = match prng.below(6) {
             0 | 1 => 0,
@@ -267,7 +267,7 @@ impl World {
             for _ in self.calls_waiting(id)..calls {
                 let client = &mut self.clients[id];
                 let put = PutRequest {
-                    key: some_key(&mut client.prng, &self.plan),
+                    key: draw_key(&mut client.prng, &self.plan),
                     value: client.value(&self.plan),
                     ..PutRequest::default()
                 };

@@ -154,7 +154,7 @@ pub fn main() -> Result<(), String> {
 
 /// Creates the load driver for the servers that the flags name, after checking that any perfdash report can be
 /// written.
-fn driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
+fn load_driver(arguments: &ArgMatches) -> Result<LoadDriver, String> {
     // Fail now rather than after the run.
     perfdash_dir(arguments)?;
     let has_tls = ["cert", "key", "cacert"].iter().any(|name| arguments.get_one::<PathBuf>(name).is_some());

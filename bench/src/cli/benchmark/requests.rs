@@ -9,7 +9,7 @@ use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::go_duration;
 
-use super::{count_flag, driver, is_on, load_shape, number, print, report, switch, text_flag};
+use super::{count_flag, load_driver, is_on, load_shape, number, print, report, switch, text_flag};
 use crate::benchmark::drive::LoadDriver;
 use crate::benchmark::go;
 use crate::benchmark::requests::{
@@ -89,7 +89,7 @@ pub fn put_command() -> Command {
 pub fn put(arguments: &ArgMatches) -> Result<(), String> {
     let writes = PutSpec { is_sequential: is_on(arguments, "sequential-keys"), ..put_spec(arguments)? };
     let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
     let interval =
         arguments.get_one::<crate::scenario::TimeSpan>("compact-interval").expect("it has a default").0;
     let kept = i64::from(number(arguments, "compact-index-delta"));
@@ -187,7 +187,7 @@ pub fn range(arguments: &ArgMatches) -> Result<(), String> {
     }
     let read = RangeSpec { key: first, end, limit, is_serializable, keys_only, count_only };
     let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |_| {
         let (read, own) = (read.clone(), ThreadSamples::new(&all));
         if is_paged && !is_stream {
@@ -225,7 +225,7 @@ pub fn txn_put(arguments: &ArgMatches) -> Result<(), String> {
         ));
     }
     let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
     let took = driver.send(load, |share| {
         let mut puts = PutGenerator::new(writes, share);
         let write = move |message: &mut Vec<u8>| {
@@ -267,7 +267,7 @@ pub fn txn_mixed(arguments: &ArgMatches) -> Result<(), String> {
     let limit = number(arguments, "limit").into();
     let read = RangeSpec { key: vec![0], end: vec![0], limit, is_serializable, ..RangeSpec::default() };
     let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, reads, puts) = (driver(arguments)?, SharedSamples::default(), SharedSamples::default());
+    let (driver, reads, puts) = (load_driver(arguments)?, SharedSamples::default(), SharedSamples::default());
     let took = driver.send(load, |share| {
         let (mut values, mut random) =
             (PutGenerator::new(writes, share), Prng::new(!share.run ^ u64::from(share.thread)));
@@ -353,11 +353,11 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
         ));
     }
     let load = load_shape(arguments, Some("rate"), number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
     let leases = if settings.locker == StmLock::Stm {
         Vec::new()
     } else {
-        grant(&driver, load.clients, LOCK_SECONDS)?
+        grant_leases(&driver, load.clients, LOCK_SECONDS)?
     };
     let free = Mutex::new(leases.clone());
     let took = driver.send(load, |share| {
@@ -367,7 +367,7 @@ pub fn stm(arguments: &ArgMatches) -> Result<(), String> {
         let seed = share.run ^ u64::from(share.thread) << 32;
         Box::new(StmLoad::new(settings, ThreadSamples::new(&all), free.split_off(kept), seed))
     });
-    revoke(&driver, &leases)?;
+    revoke_leases(&driver, &leases)?;
     print(&report(arguments, &driver, "stm", take(&all), took?)?)
 }
 
@@ -381,8 +381,8 @@ pub fn lease_keepalive_command() -> Command {
 /// Runs the `lease-keepalive` subcommand: grants a lease per client, renews them in turn, and prints the report.
 pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
     let load = load_shape(arguments, None, number(arguments, "total"))?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
-    let leases = grant(&driver, load.clients, KEPT_SECONDS)?;
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
+    let leases = grant_leases(&driver, load.clients, KEPT_SECONDS)?;
     let took = driver.send(load, |share| {
         let own = leases.iter().copied().skip(share.thread as usize).step_by(share.threads as usize);
         let mut leases = own.collect::<Vec<_>>().into_iter().cycle();
@@ -396,13 +396,13 @@ pub fn lease_keepalive(arguments: &ArgMatches) -> Result<(), String> {
 }
 
 /// Grants one lease per client, with a TTL of `seconds`, and returns their IDs.
-fn grant(driver: &LoadDriver, clients: u32, seconds: u64) -> Result<Vec<i64>, String> {
+fn grant_leases(driver: &LoadDriver, clients: u32, seconds: u64) -> Result<Vec<i64>, String> {
     let (mut control, mut message) = (driver.control()?, Vec::new());
     put_uint_field(&mut message, 1, seconds);
     (0..clients).map(|_| Ok(int_field(&control.call(path::GRANT, &message)?, 2))).collect()
 }
 
-fn revoke(driver: &LoadDriver, leases: &[i64]) -> Result<(), String> {
+fn revoke_leases(driver: &LoadDriver, leases: &[i64]) -> Result<(), String> {
     if leases.is_empty() {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use clap::{ArgMatches, Command};
 use etchd_protocol::wire::protobuf::put_bytes_field;
 use etchd_stdx::prng::Prng;
 
-use super::{count_flag, driver, is_on, load_shape, number, print, report, switch};
+use super::{count_flag, load_driver, is_on, load_shape, number, print, report, switch};
 use crate::benchmark::drive::{LoadDriver, LoadShape};
 use crate::benchmark::requests::{RangeSpec, SingleCallLoad, key};
 use crate::benchmark::samples::{RequestSample, RequestSamples, SharedSamples, ThreadSamples, take};
@@ -65,7 +65,7 @@ impl BackgroundWatchers {
     }
 
     /// Waits until the server has created all watchers.
-    fn wait(&self) -> Result<(), String> {
+    fn wait_until_created(&self) -> Result<(), String> {
         while self.progress.created.load(Ordering::SeqCst) < self.count {
             if let Some(why) = self.progress.failure() {
                 return Err(why);
@@ -105,7 +105,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
         return Err("--streams, --watch-per-stream and --watched-key-total must be at least 1".to_owned());
     }
     let load = load_shape(arguments, Some("put-rate"), puts)?;
-    let (driver, all) = (driver(arguments)?, SharedSamples::default());
+    let (driver, all) = (load_driver(arguments)?, SharedSamples::default());
     let (mut random, bytes) =
         (Prng::new(driver.clock_zero_unix_nanos()), number(arguments, "key-size") as usize);
     let keys = (0..watched as u64).map(|place| {
@@ -123,7 +123,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     });
     let begin = driver.clock.now();
     let watchers = BackgroundWatchers::start(&driver, load, plan.collect());
-    watchers.wait()?;
+    watchers.wait_until_created()?;
     let created = driver.clock.now();
     driver.send(load, |share| {
         let (keys, mut next) = (keys.clone(), share.thread as usize);
@@ -144,7 +144,7 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     // As in the original, an event's latency is negligible, and only the throughput matters. It is 1 ns because
     // the report omits percentiles of 0.
     let responded =
-        progress.take_seen().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
+        progress.take_received_events().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
     let samples = RequestSamples { responded, ..RequestSamples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
     print(&format!("Watch events received summary:\n{text}"))
@@ -169,7 +169,7 @@ pub fn watch_get(arguments: &ArgMatches) -> Result<(), String> {
     if count == 0 || streams == 0 || events == 0 {
         return Err("--watchers, --streams and --events must be at least 1".to_owned());
     }
-    let (load, driver) = (load_shape(arguments, None, 0)?, driver(arguments)?);
+    let (load, driver) = (load_shape(arguments, None, 0)?, load_driver(arguments)?);
     let (mut control, mut first) = (driver.control()?, 0);
     for event in 0..events {
         let mut put = Vec::new();
@@ -235,7 +235,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     if streams == 0 || each == 0 {
         return Err("--streams and --watchers-per-stream must be at least 1".to_owned());
     }
-    let (load, driver) = (load_shape(arguments, None, 0)?, driver(arguments)?);
+    let (load, driver) = (load_shape(arguments, None, 0)?, load_driver(arguments)?);
     let mut random = Prng::new(driver.clock_zero_unix_nanos());
     let mut bytes = |name| (0..number(arguments, name)).map(|_| random.next_u64() as u8).collect::<Vec<_>>();
     let (key, mut put) = (bytes("key-size"), Vec::new());
@@ -246,7 +246,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     let stream =
         WatchStreamSpec { keys, with_previous, events: (each * puts) as u64, ..WatchStreamSpec::default() };
     let watchers = BackgroundWatchers::start(&driver, load, vec![stream; streams]);
-    watchers.wait()?;
+    watchers.wait_until_created()?;
     let (mut control, begin, mut samples) =
         (driver.control()?, driver.clock.now(), RequestSamples::default());
     let mut ends = Vec::with_capacity(puts);
@@ -268,7 +268,7 @@ pub fn watch_latency(arguments: &ArgMatches) -> Result<(), String> {
     let text = report(arguments, &driver, "watch-latency-put", samples, total)?;
     print(&format!("\nPut summary:\n{text}"))?;
     let (mut next, mut samples) = (HashMap::new(), RequestSamples::default());
-    for event in progress.take_seen() {
+    for event in progress.take_received_events() {
         let number: &mut usize = next.entry(event.watcher).or_default();
         if let Some(end) = ends.get(*number) {
             // An event may arrive before the response to its put.

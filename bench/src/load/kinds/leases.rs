@@ -51,24 +51,24 @@ impl LeaseLoad {
         }
     }
 
-    /// Appends a LeaseGrant request, and returns its call, tagged with `note`.
-    fn grant(&self, note: u64, message: &mut Vec<u8>) -> PendingCall {
+    /// Appends a LeaseGrant request, and returns its call, tagged with `call_tag`.
+    fn write_grant_request(&self, call_tag: u64, message: &mut Vec<u8>) -> PendingCall {
         put_uint_field(message, 1, self.ttl_seconds);
-        PendingCall { path: path::GRANT, note }
+        PendingCall { path: path::GRANT, call_tag }
     }
 
-    /// Appends the put of key number `key` with `lease`, and returns its call, tagged with `note`. `due`, the put's
+    /// Appends the put of key number `key` with `lease`, and returns its call, tagged with `call_tag`. `due`, the put's
     /// scheduled time, determines the value.
     fn put_with_lease(
         &self,
         lease: i64,
         (key, due): (u64, Nanos),
-        note: u64,
+        call_tag: u64,
         message: &mut Vec<u8>,
     ) -> PendingCall {
         self.put.write(key, due, message);
         put_int_field(message, 3, lease);
-        PendingCall { path: path::PUT, note }
+        PendingCall { path: path::PUT, call_tag }
     }
 }
 
@@ -79,25 +79,25 @@ impl RequestKind for LeaseLoad {
         let key = self.put.picker.pick();
         if let (lease, left @ 1..) = self.shared {
             self.shared.1 = left - 1;
-            let note = self.calls.add(LeaseRegistration { key, due, lease, step: RegistrationStep::Put });
-            return self.put_with_lease(lease, (key, due), note, message);
+            let call_tag = self.calls.add(LeaseRegistration { key, due, lease, step: RegistrationStep::Put });
+            return self.put_with_lease(lease, (key, due), call_tag, message);
         }
         let kept = self.kept.as_ref().and_then(|kept| kept.get(&key)).copied();
         let step = if kept.is_some() { RegistrationStep::KeepAlive } else { RegistrationStep::Grant };
-        let note = self.calls.add(LeaseRegistration { key, due, lease: kept.unwrap_or(0), step });
+        let call_tag = self.calls.add(LeaseRegistration { key, due, lease: kept.unwrap_or(0), step });
         match kept {
-            None => self.grant(note, message),
+            None => self.write_grant_request(call_tag, message),
             Some(lease) => {
                 put_int_field(message, 1, lease);
-                PendingCall { path: path::KEEP_ALIVE, note }
+                PendingCall { path: path::KEEP_ALIVE, call_tag }
             }
         }
     }
 
     /// Stores a granted lease's ID, forgets an expired lease, or records the put as an event that watchers must
     /// receive.
-    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
-        let call = self.calls.get(note);
+    fn on_response(&mut self, _times: CallTimes, call_tag: u64, message: &[u8]) {
+        let call = self.calls.get(call_tag);
         match call.step {
             // A TTL of 0 or less means that the lease has expired.
             RegistrationStep::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
@@ -112,18 +112,18 @@ impl RequestKind for LeaseLoad {
     }
 
     /// Follows a grant with the put, and a keepalive of an expired lease with a new grant. Otherwise ends the operation
-    /// in slot `note`.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
-        let LeaseRegistration { key, due, lease, step } = *self.calls.get(note);
+    /// in slot `call_tag`.
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let LeaseRegistration { key, due, lease, step } = *self.calls.get(call_tag);
         match step {
             RegistrationStep::Grant if is_ok => {
-                self.calls.get(note).step = RegistrationStep::Put;
+                self.calls.get(call_tag).step = RegistrationStep::Put;
                 self.shared = (lease, self.keys_per_lease - 1);
-                return Some(self.put_with_lease(lease, (key, due), note, message));
+                return Some(self.put_with_lease(lease, (key, due), call_tag, message));
             }
             RegistrationStep::KeepAlive if is_ok && lease == 0 => {
-                self.calls.get(note).step = RegistrationStep::Grant;
-                return Some(self.grant(note, message));
+                self.calls.get(call_tag).step = RegistrationStep::Grant;
+                return Some(self.write_grant_request(call_tag, message));
             }
             RegistrationStep::Put if is_ok => {
                 if let Some(kept) = &mut self.kept {
@@ -134,12 +134,12 @@ impl RequestKind for LeaseLoad {
             RegistrationStep::Put => self.shared.1 = 0,
             _ => {}
         }
-        self.calls.remove(note);
+        self.calls.remove(call_tag);
         None
     }
 
     /// Takes the record of the puts, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
-        self.put.log()
+    fn take_log(&mut self) -> Option<ObservationLog> {
+        self.put.take_log()
     }
 }

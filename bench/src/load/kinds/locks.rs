@@ -43,14 +43,14 @@ impl LockLoad {
         LockLoad { put, ttl_seconds, leases: Vec::new(), calls: OperationSlots::default() }
     }
 
-    /// Appends the Lock request of the operation in slot `note`, and returns its call.
-    fn lock(&mut self, note: u64, message: &mut Vec<u8>) -> PendingCall {
-        let LockOperation { key, lease, .. } = *self.calls.get(note);
+    /// Appends the Lock request of the operation in slot `call_tag`, and returns its call.
+    fn write_lock_request(&mut self, call_tag: u64, message: &mut Vec<u8>) -> PendingCall {
+        let LockOperation { key, lease, .. } = *self.calls.get(call_tag);
         let mut name = Vec::new();
         write_key(&self.put.picker.prefix, key, &mut name);
         put_bytes_field(message, 1, &name);
         put_int_field(message, 2, lease);
-        PendingCall { path: path::LOCK, note }
+        PendingCall { path: path::LOCK, call_tag }
     }
 }
 
@@ -63,7 +63,7 @@ impl RequestKind for LockLoad {
         let (lease, granted) = known.unwrap_or((0, due));
         let step = if known.is_some() { LockStep::Lock } else { LockStep::Grant };
         let key = self.put.picker.pick();
-        let note = self.calls.add(LockOperation {
+        let call_tag = self.calls.add(LockOperation {
             key,
             due,
             lease,
@@ -73,15 +73,15 @@ impl RequestKind for LockLoad {
             step,
         });
         if known.is_some() {
-            return self.lock(note, message);
+            return self.write_lock_request(call_tag, message);
         }
         put_uint_field(message, 1, self.ttl_seconds);
-        PendingCall { path: path::GRANT, note }
+        PendingCall { path: path::GRANT, call_tag }
     }
 
     /// Stores the lease ID or the lock owner's key, or records the put or the interval for which the lock was held.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        let call = self.calls.get(note);
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        let call = self.calls.get(call_tag);
         match call.step {
             LockStep::Grant => call.lease = int_field(message, 2),
             LockStep::Lock => {
@@ -97,36 +97,36 @@ impl RequestKind for LockLoad {
         }
     }
 
-    /// Returns the next call (grant, lock, put, unlock) of the operation in slot `note`; `None` after the unlock or an
+    /// Returns the next call (grant, lock, put, unlock) of the operation in slot `call_tag`; `None` after the unlock or an
     /// error. A successful operation's lease is kept for reuse.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
-        let call = self.calls.get(note);
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let call = self.calls.get(call_tag);
         let step = call.step;
         if is_ok && step != LockStep::Unlock {
             if step == LockStep::Grant {
                 call.step = LockStep::Lock;
-                return Some(self.lock(note, message));
+                return Some(self.write_lock_request(call_tag, message));
             }
             if step == LockStep::Lock {
                 call.step = LockStep::Put;
                 let (key, due) = (call.key, call.due);
                 self.put.write(key, due, message);
-                return Some(PendingCall { path: path::PUT, note });
+                return Some(PendingCall { path: path::PUT, call_tag });
             }
             call.step = LockStep::Unlock;
             put_bytes_field(message, 1, &call.owner);
-            return Some(PendingCall { path: path::UNLOCK, note });
+            return Some(PendingCall { path: path::UNLOCK, call_tag });
         }
         // After an error the lease is dropped, and its expiry releases any lock that it holds.
         if is_ok {
             self.leases.push((call.lease, call.granted));
         }
-        self.calls.remove(note);
+        self.calls.remove(call_tag);
         None
     }
 
     /// Takes the record of the puts and held locks, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
-        self.put.log()
+    fn take_log(&mut self) -> Option<ObservationLog> {
+        self.put.take_log()
     }
 }

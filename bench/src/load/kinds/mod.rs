@@ -42,7 +42,7 @@ pub struct PendingCall {
     /// The path of the method.
     pub path: &'static str,
     /// An opaque tag that is passed back to the [`RequestKind`] with the response.
-    pub note: u64,
+    pub call_tag: u64,
 }
 
 impl PendingCall {
@@ -69,25 +69,25 @@ pub trait RequestKind: Send {
     /// Begins an operation that was scheduled for `due`. Appends the message of its first call, and returns that call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall;
 
-    /// Handles one response message. `call_tag` is the `note` of the call's `PendingCall`.
-    fn on_response(&mut self, _times: CallTimes, _note: u64, _message: &[u8]) {}
+    /// Handles one response message. `call_tag` is the `call_tag` of the call's `PendingCall`.
+    fn on_response(&mut self, _times: CallTimes, _call_tag: u64, _message: &[u8]) {}
 
     /// Decides whether a streaming call waits, sends another message or is canceled, after the messages just received.
-    fn follow(&mut self, _note: u64) -> CallFollowUp {
+    fn next_stream_action(&mut self, _call_tag: u64) -> CallFollowUp {
         CallFollowUp::Wait
     }
 
     /// Handles a call's error. Called before [`RequestKind::follow_up_call`].
-    fn rejected(&mut self, _note: u64, _rejection: &GrpcError) {}
+    fn on_rejection(&mut self, _call_tag: u64, _rejection: &GrpcError) {}
 
     /// Called when the call with this tag ends, successfully if `is_ok`. Appends the message of the operation's next
     /// call and returns that call, or returns `None` if the operation is complete.
-    fn next(&mut self, _note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
+    fn follow_up_call(&mut self, _call_tag: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
         None
     }
 
     /// Takes the record of writes and reads for the final consistency checks; `None` if this kind keeps none.
-    fn log(&mut self) -> Option<ObservationLog> {
+    fn take_log(&mut self) -> Option<ObservationLog> {
         None
     }
 }

@@ -55,7 +55,7 @@ impl RangeLoad {
 impl RequestKind for RangeLoad {
     /// Requests a range from a random key, the first page of all keys, or a stream of all keys, according to `reads`.
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
-        let (mut key, mut call) = (Vec::new(), PendingCall { path: path::RANGE, note: 0 });
+        let (mut key, mut call) = (Vec::new(), PendingCall { path: path::RANGE, call_tag: 0 });
         match self.reads {
             RangeShape::Some => {
                 let number = self.picker.pick();
@@ -63,7 +63,7 @@ impl RequestKind for RangeLoad {
             }
             RangeShape::Pages => {
                 key.extend_from_slice(self.picker.prefix.as_bytes());
-                call.note = self.lists.add(Pagination::default());
+                call.call_tag = self.lists.add(Pagination::default());
             }
             RangeShape::Stream => {
                 key.extend_from_slice(self.picker.prefix.as_bytes());
@@ -75,11 +75,11 @@ impl RequestKind for RangeLoad {
     }
 
     /// For a paginated list, stores its revision, the page's last key, and whether more pages follow.
-    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: CallTimes, call_tag: u64, message: &[u8]) {
         if self.reads != RangeShape::Pages {
             return;
         }
-        let list = self.lists.get(note);
+        let list = self.lists.get(call_tag);
         if list.revision == 0 {
             list.revision = revision(message);
         }
@@ -94,20 +94,20 @@ impl RequestKind for RangeLoad {
         list.last_key.extend_from_slice(bytes_field(last.unwrap_or_default(), 1));
     }
 
-    /// Requests the next page of the paginated list in slot `note`, if there is one and the last call succeeded.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+    /// Requests the next page of the paginated list in slot `call_tag`, if there is one and the last call succeeded.
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         if self.reads != RangeShape::Pages {
             return None;
         }
-        let list = self.lists.get(note);
+        let list = self.lists.get(call_tag);
         if !is_ok || !list.has_more || list.last_key.is_empty() {
-            self.lists.remove(note);
+            self.lists.remove(call_tag);
             return None;
         }
         // The next key in order.
         list.last_key.push(0);
         let (key, revision) = (std::mem::take(&mut list.last_key), list.revision);
         self.write(&key, revision, message);
-        Some(PendingCall { path: path::RANGE, note })
+        Some(PendingCall { path: path::RANGE, call_tag })
     }
 }

@@ -35,16 +35,16 @@ impl RequestKind for PutLoad {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         self.write(number, due, message);
-        PendingCall { path: path::PUT, note: number }
+        PendingCall { path: path::PUT, call_tag: number }
     }
 
     /// Records the acknowledged put. `call_tag` is the key's number.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        self.log.record_put(note, times, revision(message));
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        self.log.record_put(call_tag, times, revision(message));
     }
 
     /// Takes the record of acknowledged puts, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
+    fn take_log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }
 }
@@ -80,20 +80,20 @@ impl RequestKind for GetLoad {
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let number = self.picker.pick();
         write_get(&self.picker.prefix, number, self.is_serializable, message);
-        PendingCall { path: path::RANGE, note: number }
+        PendingCall { path: path::RANGE, call_tag: number }
     }
 
     /// Records a linearizable read of a sampled key for the consistency checks. `call_tag` is the key's number.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
         // A serializable read may be stale, so it is not checked.
-        if !self.is_serializable && self.log.is_sampled(note) {
+        if !self.is_serializable && self.log.is_sampled(call_tag) {
             let (revision, stamp) = parse_get_response(self.run, message);
-            self.log.record_read(note, times, revision, stamp);
+            self.log.record_read(call_tag, times, revision, stamp);
         }
     }
 
     /// Takes the record of observed reads, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
+    fn take_log(&mut self) -> Option<ObservationLog> {
         Some(std::mem::take(&mut self.log))
     }
 }

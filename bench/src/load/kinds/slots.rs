@@ -1,6 +1,6 @@
 //! State that operations keep between their calls.
 
-/// A slab of the states of in-flight operations. A state's index is the `note` of its operation's calls.
+/// A slab of the states of in-flight operations. A state's index is the `call_tag` of its operation's calls.
 pub struct OperationSlots<T> {
     all: Vec<T>,
     free: Vec<usize>,
@@ -24,12 +24,12 @@ impl<T> OperationSlots<T> {
     }
 
     /// The state at this index.
-    pub fn get(&mut self, note: u64) -> &mut T {
-        &mut self.all[note as usize]
+    pub fn get(&mut self, index: u64) -> &mut T {
+        &mut self.all[index as usize]
     }
 
     /// Frees the index for reuse.
-    pub fn remove(&mut self, note: u64) {
-        self.free.push(note as usize);
+    pub fn remove(&mut self, index: u64) {
+        self.free.push(index as usize);
     }
 }

@@ -27,7 +27,7 @@ impl RequestKind for FillLoad {
             self.put.write(number, 0, &mut put);
             write_operation(2, &put, message);
         }
-        PendingCall { path: path::TXN, note: 0 }
+        PendingCall { path: path::TXN, call_tag: 0 }
     }
 }
 
@@ -70,26 +70,26 @@ impl RequestKind for TxnLoad {
             self.put.write(number, due, &mut request);
             write_operation(2, &request, message);
         }
-        PendingCall { path: path::TXN, note: self.written.add(keys) }
+        PendingCall { path: path::TXN, call_tag: self.written.add(keys) }
     }
 
     /// Records each of the transaction's puts as acknowledged.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
         let revision = revision(message);
-        for key in self.written.get(note).iter() {
+        for key in self.written.get(call_tag).iter() {
             self.put.log.record_put(*key, times, revision);
         }
     }
 
     /// Forgets the transaction's keys. Always returns `None`, because a transaction is a single call.
-    fn next(&mut self, note: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
-        self.written.remove(note);
+    fn follow_up_call(&mut self, call_tag: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
+        self.written.remove(call_tag);
         None
     }
 
     /// Takes the record of acknowledged puts, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
-        self.put.log()
+    fn take_log(&mut self) -> Option<ObservationLog> {
+        self.put.take_log()
     }
 }
 
@@ -122,14 +122,14 @@ impl RequestKind for UpdateLoad {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.put.picker.pick();
         write_get(&self.put.picker.prefix, key, false, message);
-        let note =
+        let call_tag =
             self.updates.add(UpdateOperation { key, due, revision: 0, has_read: false, is_done: false });
-        PendingCall { path: path::RANGE, note }
+        PendingCall { path: path::RANGE, call_tag }
     }
 
     /// Records the read or the successful put. After a conflict, marks the key to be read again.
-    fn on_response(&mut self, times: CallTimes, note: u64, message: &[u8]) {
-        let update = self.updates.get(note);
+    fn on_response(&mut self, times: CallTimes, call_tag: u64, message: &[u8]) {
+        let update = self.updates.get(call_tag);
         if !update.has_read {
             let (revision, stamp) = parse_get_response(self.run, message);
             update.revision = revision;
@@ -145,16 +145,16 @@ impl RequestKind for UpdateLoad {
     }
 
     /// Follows a read with the conditional put, and a conflict with another read. Returns `None` once the update in
-    /// slot `note` has succeeded or a call has failed.
-    fn next(&mut self, note: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
-        let UpdateOperation { key, due, revision, has_read, is_done } = *self.updates.get(note);
+    /// slot `call_tag` has succeeded or a call has failed.
+    fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        let UpdateOperation { key, due, revision, has_read, is_done } = *self.updates.get(call_tag);
         if !is_ok || is_done {
-            self.updates.remove(note);
+            self.updates.remove(call_tag);
             return None;
         }
         if !has_read {
             write_get(&self.put.picker.prefix, key, false, message);
-            return Some(PendingCall { path: path::RANGE, note });
+            return Some(PendingCall { path: path::RANGE, call_tag });
         }
         let (mut compare, mut name, mut put) = (Vec::new(), Vec::new(), Vec::new());
         write_key(&self.put.picker.prefix, key, &mut name);
@@ -165,11 +165,11 @@ impl RequestKind for UpdateLoad {
         put_bytes_field(message, 1, &compare);
         self.put.write(key, due, &mut put);
         write_operation(2, &put, message);
-        Some(PendingCall { path: path::TXN, note })
+        Some(PendingCall { path: path::TXN, call_tag })
     }
 
     /// Takes the record of reads and puts, for the final consistency checks.
-    fn log(&mut self) -> Option<ObservationLog> {
-        self.put.log()
+    fn take_log(&mut self) -> Option<ObservationLog> {
+        self.put.take_log()
     }
 }

@@ -26,7 +26,7 @@ impl RequestKind for ChurnLoad {
         put_bytes_field(&mut delete, 1, &name);
         put_bytes_field(&mut operation, 3, &delete);
         put_bytes_field(message, 3, &operation);
-        PendingCall { path: path::TXN, note: 0 }
+        PendingCall { path: path::TXN, call_tag: 0 }
     }
 }
 
@@ -54,22 +54,22 @@ impl RequestKind for CompactLoad {
     fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> PendingCall {
         let key = self.picker.pick();
         write_get(&self.picker.prefix, key, false, message);
-        PendingCall { path: path::RANGE, note: READS }
+        PendingCall { path: path::RANGE, call_tag: READS }
     }
 
     /// If a read shows a newer revision, schedules a compaction at the revision of the previous read.
-    fn on_response(&mut self, _times: CallTimes, note: u64, message: &[u8]) {
+    fn on_response(&mut self, _times: CallTimes, call_tag: u64, message: &[u8]) {
         // Servers reject a second compaction at the same revision.
-        if note == READS && revision(message) > self.seen {
+        if call_tag == READS && revision(message) > self.seen {
             self.due = std::mem::replace(&mut self.seen, revision(message));
         }
     }
 
     /// Follows the read with the Compact call, if a compaction is scheduled.
-    fn next(&mut self, note: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
-        (note == READS && self.due > 0).then(|| {
+    fn follow_up_call(&mut self, call_tag: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
+        (call_tag == READS && self.due > 0).then(|| {
             put_int_field(message, 1, std::mem::take(&mut self.due));
-            PendingCall { path: path::COMPACT, note: COMPACTS }
+            PendingCall { path: path::COMPACT, call_tag: COMPACTS }
         })
     }
 }
@@ -88,10 +88,10 @@ mod tests {
             let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
             compact.on_response(
                 CallTimes { due: 0, began: 0, ended: 0 },
-                call.note,
+                call.call_tag,
                 &[0x0a, 2, 0x18, newest],
             );
-            compact.next(call.note, true, &mut message).map(|_| int_field(&message, 1))
+            compact.follow_up_call(call.call_tag, true, &mut message).map(|_| int_field(&message, 1))
         });
         assert_eq!(compacted, [None, Some(5), None, Some(9)]);
     }

@@ -77,7 +77,7 @@ fn beside_lists(subject: &ServerUnderTest<'_>, requests: &RequestSeries, is_nice
         if is_nice {
             system::lower_priority().map_err(|error| format!("nice 19: {error}"))?;
         }
-        drive::exchange(&target, &[], &lists, LISTERS, until).map(drop)
+        drive::send_closed_loop(&target, &[], &lists, LISTERS, until).map(drop)
     };
     // A thread can't raise its priority again, so the lists run on their own thread.
     p99_during(subject, requests, || {
@@ -97,19 +97,19 @@ pub fn get_beside_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// For gets and then puts: the p99 while other clients list keys, as a ratio to the p99 without them. The listing
 /// clients run at nice 19, so that the slowdown comes from the server and not from their CPU use.
-pub fn nice_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn beside_low_priority_lists(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let get = beside_lists(subject, &gets(KeyOrder::Hot), true)?;
     Ok([get, beside_lists(subject, &puts(KeyOrder::Hot, VALUE_BYTES), true)?].concat())
 }
 
 /// The p99 of puts while the server sends a snapshot, as a ratio to the p99 without one.
-pub fn snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_snapshot(subject, subject)
 }
 
 /// The p99 of puts while a separate, equally large server sends a snapshot, as a ratio to the p99 without that. This
 /// shows how much of a snapshot's slowdown comes from the machine and the receiver.
-pub fn other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_other_snapshot(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let cluster = subject.cluster.start_another(&subject.settings.directory)?;
     beside_snapshot(subject, &ServerUnderTest::new(cluster, subject.settings, subject.keys)?)
 }
@@ -122,14 +122,14 @@ fn beside_snapshot(subject: &ServerUnderTest<'_>, sender: &ServerUnderTest<'_>) 
 }
 
 /// The p99 of puts while a compaction removes an old version of each key, as a ratio to the p99 without one.
-pub fn compaction(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_compaction(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.fill(0..subject.keys)?;
     p99_during(subject, &puts(KeyOrder::Hot, VALUE_BYTES), || subject.compact())
 }
 
 /// The p99 of puts while etchd writes a checkpoint, as a ratio to the p99 without one. NaN for etcd, which writes its
 /// database continuously.
-pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let names = || -> BTreeSet<PathBuf> {
         let files = subject.cluster.directory.files().into_iter().map(|(path, _)| path);
         files
@@ -151,12 +151,12 @@ pub fn checkpoint(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The p50 of puts to a key whose watchers never read, as a ratio to the p50 without watchers.
-pub fn stalled_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_stalled_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     beside_stalled(subject, 10, false)
 }
 
 /// The p50 of puts to a key whose watchers never read, each on its own connection, as a ratio to the p50 without them.
-pub fn stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_stalled_connections(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // The kernel buffers megabytes per socket, so without narrow streams a watcher with its own connection would
     // take long to stall.
     beside_stalled(subject, STALLED, true)
@@ -189,7 +189,7 @@ fn beside_stalled(subject: &mut ServerUnderTest<'_>, connections: usize, small_w
 }
 
 /// The CPU time per put with many watchers of other keys, as a ratio to that without them.
-pub fn other_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_beside_other_watchers(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let quiet = subject.send(&requests, MANY, subject.time_limit())?;
     let (mut control, end) = (subject.cluster.control(0)?, 1 + 2 * subject.settings.keys);

@@ -33,7 +33,7 @@ pub(super) fn warm_client(
 }
 
 /// Repeats `once` for `time`, and at least once.
-pub(super) fn repeat<T>(
+pub(super) fn repeat_for<T>(
     time: Duration,
     mut once: impl FnMut() -> Result<T, String>,
 ) -> Result<Vec<T>, String> {
@@ -47,7 +47,7 @@ pub(super) fn repeat<T>(
 /// The latencies, in microseconds, of one client that repeats request 0 for half of `--time`.
 pub(super) fn lone_client_latencies(subject: &ServerUnderTest<'_>, requests: &RequestSeries) -> RowValues {
     let mut control = warm_client(subject, requests)?;
-    repeat(subject.settings.time / 2, || drive::call(&mut control, requests, 0))
+    repeat_for(subject.settings.time / 2, || drive::call(&mut control, requests, 0))
 }
 
 /// p50 and p99 of a lone client's puts.
@@ -63,12 +63,12 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// A single client's median put latency minus the median of a raw durable disk write, in microseconds. Puts and writes
 /// alternate, so that both see the disk in the same state.
-pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn put_overhead(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let requests = puts(KeyOrder::Hot, VALUE_BYTES);
     let failed = |error| format!("direct I/O write to the data disk: {error}");
     let mut file = DirectFile::new(subject.cluster.directory.path()).map_err(failed)?;
     let mut control = warm_client(subject, &requests)?;
-    let pairs = repeat(subject.settings.time / 2, || {
+    let pairs = repeat_for(subject.settings.time / 2, || {
         Ok((file.write().map_err(failed)?.as_secs_f64() * 1e6, drive::call(&mut control, &requests, 0)?))
     })?;
     let (writes, puts): (Vec<f64>, Vec<f64>) = pairs.into_iter().unzip();
@@ -77,14 +77,14 @@ pub fn above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The put latency minus a raw durable disk write, for a second client while a first stays connected. The server may
 /// assign the second client to another CPU.
-pub fn second_above_disk(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn second_client_put_overhead(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let _first = warm_client(subject, &gets(KeyOrder::Hot))?;
-    above_disk(subject)
+    put_overhead(subject)
 }
 
 /// For many clients that connect at once: the CPU time, the time until all are served, and the p99 of concurrent
 /// puts.
-pub fn crowd(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn connection_storm(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (put, get) = (puts(KeyOrder::Hot, VALUE_BYTES), gets(KeyOrder::Hot));
     let (mut control, pids) = (warm_client(subject, &put)?, subject.cluster.pids());
     let RunTarget { endpoints, access, .. } = subject.cluster.target(0, 1)?;

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use super::beside::calls_during;
-use super::clients::{lone_client_latencies, repeat, warm_client};
+use super::clients::{lone_client_latencies, repeat_for, warm_client};
 use super::{MANY, RowValues, ServerUnderTest};
 use crate::compare::{median, quantile};
 use crate::disk::direct_read;
@@ -54,7 +54,7 @@ pub(super) fn fill(subject: &mut ServerUnderTest<'_>) -> Result<(), String> {
         let requests = RequestSeries { may_time_out: true, ..puts(KeyOrder::From(first), COLD_VALUE_BYTES) };
         let count = FILLED_TOGETHER.min(subject.keys - first);
         retry_after_oom_kill(subject, |subject| {
-            drive::exchange(&subject.leader()?, &[], &requests, MANY, LoadEnd::Count(count)).map(drop)
+            drive::send_closed_loop(&subject.leader()?, &[], &requests, MANY, LoadEnd::Count(count)).map(drop)
         })
     })?;
     drive::sample_when_idle(&subject.cluster.pids());
@@ -70,7 +70,7 @@ pub fn lone_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
         let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
         let hot = gets(KeyOrder::Hot);
         let (mut control, mut prng) = (warm_client(subject, &hot)?, Prng::new(subject.turns));
-        let times = repeat(subject.settings.time, || {
+        let times = repeat_for(subject.settings.time, || {
             // The server may have deleted a file since, such as a WAL segment.
             let drawn = files.iter().cycle().skip(prng.below(files.len() as u64) as usize);
             let (path, about) =
@@ -109,7 +109,7 @@ fn time_namespace_lists(subject: &ServerUnderTest<'_>, first: u64) -> Result<f64
 
 /// Measures how a list and another client slow each other. Returns six times in microseconds: the list alone and during
 /// puts, the put p99 without and with a list, and the get p99 without and with a list.
-pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn list_interference(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         // Each list reads namespaces that no recent list has brought into memory.
         let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
@@ -129,7 +129,7 @@ pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The major page faults of the serving threads, per million keys read at random so far. Only etchd counts them.
-pub fn faults(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn major_fault_rate(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let target = subject.leader()?;
     let text =
         crate::metrics::read(&target.endpoints[0], &target.access).map_err(|error| error.to_string())?;
@@ -156,7 +156,7 @@ pub fn put(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The startup time after a kill. Also checks that all keys are still there.
-pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn startup_time(subject: &mut ServerUnderTest<'_>) -> RowValues {
     retry_after_oom_kill(subject, |subject| {
         subject.cluster.kill(0);
         let took = subject.cluster.restart(0)?;
@@ -166,7 +166,7 @@ pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The time until a new learner with the same memory limit serves all keys.
-pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn learner_join_time(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let count = lists(ListKind::SerializableCount, subject.keys, 0);
     retry_after_oom_kill(subject, |subject| {
         let took = subject
@@ -177,6 +177,6 @@ pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The server's memory limit in bytes, which has doubled after each OOM kill; NaN if it has none.
-pub fn limit(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn final_memory_limit(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.cluster.memory_bytes().map_or(f64::NAN, |bytes| bytes as f64)])
 }

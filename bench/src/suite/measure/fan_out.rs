@@ -35,7 +35,7 @@ struct FanOutClients {
 
 impl FanOutClients {
     /// Puts the key, and returns the microseconds until every watcher's socket is readable.
-    fn put(&mut self) -> Result<f64, String> {
+    fn put_and_await_events(&mut self) -> Result<f64, String> {
         let (requests, began) = (puts(KeyOrder::From(KEY), VALUE_BYTES), Instant::now());
         drive::call(&mut self.writer, &requests, 0)?;
         for some in self.watchers.chunks(POLLED_TOGETHER) {
@@ -52,7 +52,7 @@ impl FanOutClients {
     }
 
     /// Reads each watcher's event, and checks that it has the revision of the last put.
-    fn check(&mut self) -> Result<(), String> {
+    fn verify_events(&mut self) -> Result<(), String> {
         let revision = self.writer.revision()?;
         for watcher in &mut self.watchers {
             let message = watcher.receive_message()?;
@@ -80,7 +80,7 @@ impl FanOutClients {
             });
             // Let the client start before the server occupies all CPUs.
             std::thread::sleep(4 * PAUSE);
-            let last = self.put();
+            let last = self.put_and_await_events();
             drop(running);
             Ok((last?, client.join().expect("a client's thread panicked")?))
         })
@@ -89,7 +89,7 @@ impl FanOutClients {
 
 /// Fans puts out to `WATCHERS` connections. Returns the latency of the slowest concurrent get, the time until the last
 /// watcher has its event, and the CPU time per delivered event.
-pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn measure_fan_out(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, pids) = (&subject.cluster, subject.cluster.pids());
     let mut reader = warm_client(subject, &gets(KeyOrder::Hot))?;
     let mut audience = FanOutClients { writer: cluster.control(0)?, watchers: Vec::new() };
@@ -99,20 +99,20 @@ pub fn event(subject: &mut ServerUnderTest<'_>) -> RowValues {
         audience.watchers.push(watcher);
     }
     // The first event is not measured, because the rest of the server's preface may already make sockets readable.
-    audience.put()?;
-    audience.check()?;
+    audience.put_and_await_events()?;
+    audience.verify_events()?;
     let (mut slowest, mut last, mut cpu_seconds) = (Vec::new(), Vec::new(), 0.0);
     for _ in 0..PUTS {
         // Gets would add their own CPU time, so none run during this put.
         let before = drive::sample_when_idle(&pids);
-        audience.put()?;
-        audience.check()?;
+        audience.put_and_await_events()?;
+        audience.verify_events()?;
         cpu_seconds += drive::sample_when_idle(&pids)
             .since(&before)
             .ok_or("the server is no longer running")?
             .cpu_seconds;
         let (event, get) = audience.put_during_gets(&mut reader)?;
-        audience.check()?;
+        audience.verify_events()?;
         last.push(event);
         slowest.push(get);
     }

@@ -109,7 +109,7 @@ fn churn_watches(target: &RunTarget, time: Duration) -> Result<(), String> {
 /// five values: the p99 of ordinary clients' gets, keepalives and puts, each as a ratio to the p99 without greedy
 /// clients, then the lister's keys per second and the writer's puts per second. The ordinary clients run until the last
 /// list has ended.
-pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn impact_on_other_clients(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {
         let (fill, count) = requests::transactions(subject.keys..keys, LISTED_VALUE_BYTES);
@@ -135,7 +135,7 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
     );
     let load = |target, requests, shape| -> Result<_, String> {
         lower_client_priority()?;
-        let (responded, seconds, _) = drive::exchange(target, &[], requests, shape, LoadEnd::Time(time))?;
+        let (responded, seconds, _) = drive::send_closed_loop(target, &[], requests, shape, LoadEnd::Time(time))?;
         Ok(Some(responded as f64 / seconds))
     };
     let greedy: [LoadThread<'_, Option<f64>>; 3] = [
@@ -153,7 +153,7 @@ pub fn neighbours(subject: &mut ServerUnderTest<'_>) -> RowValues {
 
 /// The mean put count of two greedy writers, divided by that of a concurrent writer with a quarter as many requests in
 /// flight.
-pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn writer_throughput_ratio(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (put, until) = (puts(KeyOrder::Hot, VALUE_BYTES), subject.time_limit());
     let write = |host, is_greedy| -> Result<LoadThread<'_, u64>, String> {
         let (target, put) = (target_from(subject, host)?, &put);
@@ -162,7 +162,7 @@ pub fn writers(subject: &mut ServerUnderTest<'_>) -> RowValues {
             if is_greedy {
                 lower_client_priority()?;
             }
-            Ok(drive::exchange(&target, &[], put, shape, until)?.0)
+            Ok(drive::send_closed_loop(&target, &[], put, shape, until)?.0)
         }))
     };
     let counts = run_in_parallel([write(1, false)?, write(2, true)?, write(3, true)?])?;

@@ -40,7 +40,7 @@ impl ServerUnderTest<'_> {
 }
 
 /// Microseconds of CPU time per second without requests.
-pub fn idle(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn idle_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let pids = subject.cluster.pids();
     let (before, began) = (drive::sample_when_idle(&pids), Instant::now());
     std::thread::sleep(subject.settings.time);
@@ -83,7 +83,7 @@ pub fn put_random(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// Bytes written per 1,000 puts. The load is long enough to include a server's periodic writes.
-pub fn written(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn bytes_written(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let spent = subject.send(
         &puts(subject.random_key_order(), VALUE_BYTES),
         MANY,
@@ -117,25 +117,25 @@ pub fn get(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// The CPU time per key when listing all keys.
-pub fn list(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn list_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let spent =
         subject.send(&lists(ListKind::Last(NAMESPACES), subject.keys, 0), ONE, subject.time_limit())?;
     Ok(vec![spent.cpu_us() / subject.keys as f64])
 }
 
 /// The CPU time of a count-only range read over all keys.
-pub fn count(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn count_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Count, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
 /// The CPU time of reading one page of keys at the latest revision.
-pub fn page(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn page_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     Ok(vec![subject.send(&lists(ListKind::Page, subject.keys, 0), FEW, subject.time_limit())?.cpu_us()])
 }
 
 /// The CPU time of reading one page of keys at an older revision, after which `CREATED_SINCE` keys were created. The
 /// first round creates those keys, and later ones reuse the revision.
-pub fn old_page(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn old_page_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (revision, keys) = match subject.past {
         Some(past) => past,
         None => {

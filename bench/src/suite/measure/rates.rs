@@ -74,7 +74,7 @@ pub fn follower_get(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let (cluster, settings) = (&mut subject.cluster, subject.settings);
     let follower = (cluster.leader()? + 1) % cluster.pids().len();
     let target = cluster.target(follower, settings.threads)?;
-    let times = drive::at_random(&target, &gets(KeyOrder::Hot), ORDINARY, 5 * settings.time)?;
+    let times = drive::at_random_arrivals(&target, &gets(KeyOrder::Hot), ORDINARY, 5 * settings.time)?;
     let (p50, p99) = (times.at(0.5), times.at(0.99));
     Ok(vec![p50, p99, p99 / p50])
 }

@@ -42,7 +42,7 @@ fn fill(subject: &mut ServerUnderTest<'_>, keys: u64) -> Result<(), String> {
 
 /// Corrupts a follower's `.records` file. Returns the time until the follower serves all keys again, and the CPU time
 /// of all members until then. A server without such files cannot repair itself, so its member is replaced instead.
-pub fn follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn repair_follower(subject: &mut ServerUnderTest<'_>) -> RowValues {
     fill(subject, KEYS)?;
     let (count, cluster) = (lists(ListKind::Count, subject.keys, 0), &mut subject.cluster);
     let leader = cluster.leader()?;

@@ -25,23 +25,23 @@ fn memory_per_key(subject: &ServerUnderTest<'_>) -> f64 {
 }
 
 /// The resident memory and the disk space per key, in bytes.
-pub fn size(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn space_per_key(subject: &mut ServerUnderTest<'_>) -> RowValues {
     let memory = memory_per_key(subject);
     let blocks: u64 = subject.cluster.directory.files().iter().map(|(_, about)| about.blocks()).sum();
     Ok(vec![memory, (blocks * BLOCK_BYTES) as f64 / subject.keys as f64])
 }
 
 /// The resident memory and the disk space per key, in bytes, after a compaction and a defragmentation.
-pub fn defragmented(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn defragmented_space_per_key(subject: &mut ServerUnderTest<'_>) -> RowValues {
     // Write first, because servers reject a second compaction at the same revision.
     subject.fill(0..1)?;
     subject.compact()?;
     subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
-    size(subject)
+    space_per_key(subject)
 }
 
 /// The startup time after a kill, and the memory per key afterwards.
-pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn startup_time_and_memory(subject: &mut ServerUnderTest<'_>) -> RowValues {
     subject.cluster.kill(0);
     let took = subject.cluster.restart(0)?;
     let memory = memory_per_key(subject);
@@ -51,7 +51,7 @@ pub fn start(subject: &mut ServerUnderTest<'_>) -> RowValues {
 }
 
 /// Adds a learner to a single member. Returns the CPU time of both until the learner serves, and until both are idle.
-pub fn join(subject: &mut ServerUnderTest<'_>) -> RowValues {
+pub fn learner_join_cpu(subject: &mut ServerUnderTest<'_>) -> RowValues {
     if subject.keys < JOIN_KEYS {
         subject.send(&puts(KeyOrder::From(0), JOIN_VALUE_BYTES), MANY, LoadEnd::Count(JOIN_KEYS))?;
         subject.keys = JOIN_KEYS;

@@ -60,20 +60,20 @@ impl AdaptiveTimeout {
     /// The idle timeout for a class of requests: the fixed one if set, or else the adapted one. Completing a multipart
     /// upload does not adapt, and defaults to `LONGEST`.
     pub(crate) fn for_class(&self, sort: &RequestClass) -> Duration {
-        let learnt = if sort.joins_parts { Some(LONGEST) } else { self.learnt().get(sort).copied() };
+        let learnt = if sort.joins_parts { Some(LONGEST) } else { self.lock_timeouts().get(sort).copied() };
         self.fixed.or(learnt).unwrap_or(SHORTEST)
     }
 
     /// Records a request's longest idle period, whether a response or a timeout ended it. The next timeout is
     /// `GROWTH` times that period, but at least half of the previous timeout.
     pub(crate) fn record_idle_period(&self, sort: &RequestClass, silence: Duration) {
-        let mut learnt = self.learnt();
+        let mut learnt = self.lock_timeouts();
         let timeout = learnt.entry(sort.clone()).or_default();
         *timeout = silence.saturating_mul(GROWTH).max(*timeout / 2).clamp(SHORTEST, LONGEST);
     }
 
     /// Locks the map of each request class's adapted timeout.
-    fn learnt(&self) -> MutexGuard<'_, HashMap<RequestClass, Duration>> {
+    fn lock_timeouts(&self) -> MutexGuard<'_, HashMap<RequestClass, Duration>> {
         self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -53,8 +53,8 @@ impl StorageConnector {
 impl HttpConnector for StorageConnector {
     /// Builds an HTTP client for these options. It opens no connection yet.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let tls = self.tls.get_or_init(|| trust::config(!is_on(options, Key::NoSystemCertificates))).clone();
-        let turn = if is_on(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
+        let tls = self.tls.get_or_init(|| trust::config(!is_option_enabled(options, Key::NoSystemCertificates))).clone();
+        let turn = if is_option_enabled(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
         let link = HttpTransport {
             options: options.clone(),
@@ -227,15 +227,15 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
     let span = |key| text(key).map(|it| spans::parse(&it).map_err(|_| wrong(key))).transpose();
     let mut builder = Client::builder()
         .user_agent(text(Key::UserAgent).unwrap_or_else(|| "etchd-backup".to_owned()))
-        .https_only(!is_on(options, Key::AllowHttp))
-        .dns_resolver(RotatingResolver { turn, sorts: is_on(options, Key::RandomizeAddresses) });
+        .https_only(!is_option_enabled(options, Key::AllowHttp))
+        .dns_resolver(RotatingResolver { turn, sorts: is_option_enabled(options, Key::RandomizeAddresses) });
     let mut tls = tls.clone();
-    (builder, tls.alpn_protocols) = match (is_on(options, Key::Http2Only), is_on(options, Key::Http1Only)) {
+    (builder, tls.alpn_protocols) = match (is_option_enabled(options, Key::Http2Only), is_option_enabled(options, Key::Http1Only)) {
         (true, _) => (builder.http2_prior_knowledge(), vec!["h2".into()]),
         (_, true) => (builder.http1_only(), vec!["http/1.1".into()]),
         _ => (builder, vec!["h2".into(), "http/1.1".into()]),
     };
-    builder = match is_on(options, Key::AllowInvalidCertificates) {
+    builder = match is_option_enabled(options, Key::AllowInvalidCertificates) {
         true => builder.tls_danger_accept_invalid_certs(true),
         false => builder.tls_backend_preconfigured(tls),
     };
@@ -263,13 +263,13 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
         }
     }
     builder
-        .http2_keep_alive_while_idle(is_on(options, Key::Http2KeepAliveWhileIdle))
+        .http2_keep_alive_while_idle(is_option_enabled(options, Key::Http2KeepAliveWhileIdle))
         .build()
         .map_err(store_error)
 }
 
 /// True if the boolean client option `key` is set to true, in any accepted spelling.
-fn is_on(options: &ClientOptions, key: Key) -> bool {
+fn is_option_enabled(options: &ClientOptions, key: Key) -> bool {
     let value = options.get_config_value(&key).unwrap_or_default().to_lowercase();
     matches!(value.as_str(), "1" | "true" | "on" | "yes" | "y")
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::live::{KeyComparison, LiveCluster, NOW, unreadable};
+use super::live::{KeyComparison, LiveCluster, NOW, cluster_read_error};
 use super::note;
 use super::past::BackedUpState;
 use crate::commands::CommandFailure;
@@ -35,7 +35,7 @@ pub(super) fn lines(
         .unzip();
     let mut text = String::new();
     for ((pair, tie), outcome) in
-        pairs.iter().zip(ties).zip(live.compare_keys(&pairs, NOW).map_err(unreadable)?)
+        pairs.iter().zip(ties).zip(live.compare_keys(&pairs, NOW).map_err(cluster_read_error)?)
     {
         let outcome = match outcome {
             // Skip these, because every object of a cluster may be encrypted.

@@ -84,7 +84,7 @@ impl<'a> LiveCluster<'a> {
                     Err(error) if has_code(&error, Code::OutOfRange) => {}
                     Err(error)
                         if has_code(&error, Code::PermissionDenied) && !live.prefixes.contains(&prefix) => {}
-                    Err(error) => return Err(unreadable(error)),
+                    Err(error) => return Err(cluster_read_error(error)),
                 }
             }
         }
@@ -141,7 +141,7 @@ impl<'a> LiveCluster<'a> {
 
     /// True if the lease still exists in the cluster, or is 0, which means no lease.
     pub(crate) fn is_lease_usable(&mut self, lease: LeaseId) -> Result<bool, CommandFailure> {
-        Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
+        Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(cluster_read_error)?.is_some())
     }
 
     /// Reads up to `PAGE_KEYS` keys of a range, and records the first that contradicts the backup's history.
@@ -175,6 +175,6 @@ pub(super) fn has_code(error: &CallError, code: Code) -> bool {
 }
 
 /// The command's error for a failed read from the cluster.
-pub(super) fn unreadable(error: impl std::fmt::Display) -> CommandFailure {
+pub(super) fn cluster_read_error(error: impl std::fmt::Display) -> CommandFailure {
     CommandFailure::Work(format!("the cluster can't be read: {error}"))
 }

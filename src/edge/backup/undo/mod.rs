@@ -117,7 +117,7 @@ fn carry_out(servers: &RemoteServers, plan: &UndoPlan<'_>) -> Result<i32, Comman
     }
     match plan.unseen {
         0 => Ok(code),
-        count => Err(preview::outdated(&format!(
+        count => Err(preview::stale_preview_error(&format!(
             "keys skipped because they have changed since the preview: {count}"
         ))),
     }

@@ -2,10 +2,10 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::live::{KeyComparison, LiveCluster, NOW, has_code, unreadable};
+use super::live::{KeyComparison, LiveCluster, NOW, has_code, cluster_read_error};
 use super::options::UndoOptions;
 use super::past::BackedUpState;
-use super::preview::outdated;
+use super::preview::stale_preview_error;
 use crate::commands::CommandFailure;
 use etchd_backup_core::changes::KeyValue;
 use etchd_state::api::status::Code;
@@ -38,14 +38,14 @@ impl<'a> UndoPlan<'a> {
     ) -> Result<UndoPlan<'a>, CommandFailure> {
         let former: Vec<&KeyValue> =
             past.start.pairs.iter().filter(|pair| options.selection.has(&pair.key)).collect();
-        let outcomes = live.compare_keys(&former, NOW).map_err(unreadable)?;
+        let outcomes = live.compare_keys(&former, NOW).map_err(cluster_read_error)?;
         let previewed = match previewed_at.map(|revision| live.compare_keys(&former, revision)).transpose() {
             Err(error) if has_code(&error, Code::OutOfRange) => {
-                return Err(outdated(
+                return Err(stale_preview_error(
                     "nothing was written, because the cluster no longer has the revision of the preview",
                 ));
             }
-            read => read.map_err(unreadable)?,
+            read => read.map_err(cluster_read_error)?,
         };
         let (mut plan, mut leases) = (UndoPlan::default(), BTreeMap::new());
         for ((pair, &outcome), &shown) in

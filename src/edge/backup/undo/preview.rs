@@ -71,7 +71,7 @@ fn revision_flags(past: &BackedUpState) -> String {
 }
 
 /// The error for a preview that no longer matches the cluster or the backup. It advises a new preview.
-pub(super) fn outdated(why: &str) -> CommandFailure {
+pub(super) fn stale_preview_error(why: &str) -> CommandFailure {
     CommandFailure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
 }
 
@@ -109,7 +109,7 @@ impl PreviewFile {
         let revision =
             kept.strip_prefix(&revision_flags(past)).and_then(|rest| rest.strip_suffix('\n')?.parse().ok());
         revision.map(Some).ok_or_else(|| {
-            outdated(
+            stale_preview_error(
                 "nothing was written, because the preview was for another revision; use the command \
                 that the preview printed",
             )

@@ -67,7 +67,7 @@ fn check_endpoints(servers: &RemoteServers, endpoints: &[String]) -> i32 {
 fn check_with_retries(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let began = Clock.now();
     loop {
-        match check(servers, endpoint) {
+        match check_health(servers, endpoint) {
             last if Clock.now().since(began) >= servers.timeout() => return last,
             Err(CallError::Failed(why)) if why == CONNECTION_REFUSED || why == NOT_CONNECTED => {}
             Err(CallError::Rejected(rejection)) if rejection.code == Code::Unavailable as u32 => {}
@@ -78,7 +78,7 @@ fn check_with_retries(servers: &RemoteServers, endpoint: &str) -> Result<Duratio
 }
 
 /// Sends a linearizable read and lists the alarms. Returns the read's latency, and fails if an alarm is active.
-fn check(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
+fn check_health(servers: &RemoteServers, endpoint: &str) -> Result<Duration, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let began = Clock.now();
     let request = RangeRequest { key: "health".into(), keys_only: true, ..RangeRequest::default() };

@@ -44,14 +44,14 @@ pub(super) fn send_request<A: Message + Default>(
 ) -> Result<i32, String> {
     let client = CommandClient::of(line)?;
     let request = encode(request);
-    if request.len() > bytes_max(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
+    if request.len() > size_limit_from_env(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
         return Err("the request exceeds ETCDCTL_MAX_REQUEST_BYTES".to_owned());
     }
     Ok(client.send_request(rpc, &request, show))
 }
 
 /// The size limit in bytes from the etcdctl environment variable for the flag `name`. `None` if it is unset or 0.
-fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
+fn size_limit_from_env(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
     match setting(line, name)?.as_str() {
         "" | "0" => Ok(None),
         text => text.parse().map(Some).map_err(|_| format!("{} is not a number", variable_of(name))),
@@ -83,7 +83,7 @@ impl CommandClient {
         if setting(line, "api")? == "2" {
             return Err(unsupported_variable_error("api"));
         }
-        let response_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(RESPONSE_BYTES_MAX);
+        let response_bytes_max = size_limit_from_env(line, "max-recv-bytes")?.unwrap_or(RESPONSE_BYTES_MAX);
         // As in etcdctl, every `--endpoints` flag counts. The last one is tried first.
         let mut lists: Vec<_> = line.values("endpoints").collect();
         // An unset variable in a script must not fall back to the local server.

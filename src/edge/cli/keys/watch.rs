@@ -32,12 +32,12 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    Ok(CommandClient::of(line)?.try_each_server(|connection| follow(connection, &request, start_revision)))
+    Ok(CommandClient::of(line)?.try_each_server(|connection| print_events(connection, &request, start_revision)))
 }
 
 /// Opens the watch, and prints its events. Returns `Ok` only when the output pipe is closed. `start` is the request's
 /// start revision, or 0 to watch from now on.
-fn follow(
+fn print_events(
     connection: &mut AuthenticatedConnection,
     request: &[u8],
     start: Revision,

@@ -57,7 +57,7 @@ impl ValueHint {
 pub(super) fn complete(typed: &[&str]) -> Completions {
     let (begun, before) = typed.split_last().map_or(("", typed), |(last, before)| (*last, before));
     let command = before.first().and_then(|name| commands::find(name));
-    let words = command.map_or_else(words::of_server, words::of);
+    let words = command.map_or_else(words::server_flags, words::of);
     // Like Go's programs, the server takes flags with one dash, too.
     let flag = |word: &str| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;

@@ -63,14 +63,14 @@ pub fn print_script(line: &CommandLine) -> Result<i32, String> {
 /// The arguments are invalid.
 pub fn print_page(line: &CommandLine) -> Result<i32, String> {
     if line.words().is_empty() {
-        Ok(print(&page::page(&date())))
+        Ok(print(&page::page(&man_page_date())))
     } else {
         Err("expected no arguments".to_owned())
     }
 }
 
 /// The man page's date: the release's if `SOURCE_DATE_EPOCH` holds its Unix time, and otherwise today.
-fn date() -> String {
+fn man_page_date() -> String {
     let of_release = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
     timestamp(of_release.map_or_else(|| Clock.unix_time(), std::time::Duration::from_secs))
         .strftime("%F")

@@ -5,7 +5,7 @@ use etchd_member::config::flags::{FLAGS, Flag, FlagSupport, GATES, HelpGroup};
 use etchd_stdx::generated_docs::{assert_current, cell};
 
 /// Formats text as inline code for a Markdown table cell. Empty text stays empty.
-fn code(text: &str) -> String {
+fn inline_code(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("`{}`", text.replace('|', r"\|")) }
 }
 
@@ -16,7 +16,7 @@ fn row(flag: &Flag) -> String {
         FlagSupport::Ignored => "**No effect.** ",
         FlagSupport::Gone(_) => "**Removed.** ",
     };
-    let (value, default) = (code(&ValueHint::of(flag).placeholder()), code(flag.default));
+    let (value, default) = (inline_code(&ValueHint::of(flag).placeholder()), inline_code(flag.default));
     format!("| `--{}` | {value} | {default} | {status}{} |\n", flag.name, cell(flag.help))
 }
 

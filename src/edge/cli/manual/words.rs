@@ -87,7 +87,7 @@ impl ValueHint {
 }
 
 /// The server flags that have an effect, under their current names.
-pub(super) fn of_server() -> Vec<CommandWord> {
+pub(super) fn server_flags() -> Vec<CommandWord> {
     let flags =
         FLAGS.iter().filter(|flag| flag.class == FlagSupport::Works && flag.group != HelpGroup::Deprecated);
     let word = |flag: &Flag| CommandWord {

@@ -114,7 +114,7 @@ impl MigrationAdvice {
     }
 
     /// Advice for `stage` with an optional reason to `wait` and `next` step, but no obstacles or warnings.
-    fn at(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
+    fn for_stage(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
         MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
 
@@ -131,7 +131,7 @@ impl MigrationAdvice {
 /// The next voter to replace among those that run etchd (if `is_etchd`) or those that do not. The leader comes last,
 /// so that leadership changes only once.
 fn next_voter(facts: &ClusterSurvey, is_etchd: bool) -> Option<&SurveyedMember> {
-    facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
+    facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.is_leader(member))
 }
 
 /// The message for waiting until `learner` has started and caught up. Always `Some`.
@@ -148,31 +148,31 @@ fn advise_migration<'a>(
 ) -> (MigrationAdvice, Option<&'a SurveyedMember>) {
     let has_begun = facts.voters().any(SurveyedMember::is_etchd);
     let advice = match (next_voter(facts, false), facts.shadow()) {
-        (None, None) => MigrationAdvice::at(MigrationStage::Done, None, None),
+        (None, None) => MigrationAdvice::for_stage(MigrationStage::Done, None, None),
         (None, Some((shadow, _))) => {
-            MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.remove_shadow(shadow)))
+            MigrationAdvice::for_stage(MigrationStage::Mixed, None, Some(steps.remove_shadow(shadow)))
         }
         (Some(voter), _) if has_begun => {
-            MigrationAdvice::at(MigrationStage::Mixed, None, Some(steps.take_over(voter)))
+            MigrationAdvice::for_stage(MigrationStage::Mixed, None, Some(steps.replace_by_etchd(voter)))
         }
         (Some(_), Some((shadow, _))) if shadow.is_behind() => {
-            MigrationAdvice::at(MigrationStage::CatchingUp, None, None)
+            MigrationAdvice::for_stage(MigrationStage::CatchingUp, None, None)
         }
         (Some(voter), Some((_, verdict))) => {
             match comparison_wait_reason(verdict, options.trial, facts.now) {
-                None if facts.users == ComparisonResult::Unknown => MigrationAdvice::at(
+                None if facts.users == ComparisonResult::Unknown => MigrationAdvice::for_stage(
                     MigrationStage::Comparing,
                     Some(format!("The users could not be compared. {USER_ADVICE}")),
                     None,
                 ),
-                None => MigrationAdvice::at(MigrationStage::Ready, None, Some(steps.take_over(voter))),
-                wait => MigrationAdvice::at(MigrationStage::Comparing, wait, None),
+                None => MigrationAdvice::for_stage(MigrationStage::Ready, None, Some(steps.replace_by_etchd(voter))),
+                wait => MigrationAdvice::for_stage(MigrationStage::Comparing, wait, None),
             }
         }
         (Some(_), None) => match facts.other_learners().find(|learner| !learner.has_run()) {
             Some(new) => {
                 return (
-                    MigrationAdvice::at(
+                    MigrationAdvice::for_stage(
                         MigrationStage::CatchingUp,
                         learner_wait_reason(new),
                         Some(steps.start_shadow(new)),
@@ -180,7 +180,7 @@ fn advise_migration<'a>(
                     Some(new),
                 );
             }
-            None => MigrationAdvice::at(MigrationStage::NoShadow, None, Some(steps.add_shadow())),
+            None => MigrationAdvice::for_stage(MigrationStage::NoShadow, None, Some(steps.add_shadow())),
         },
     };
     (advice, None)
@@ -231,16 +231,16 @@ fn advise_rollback<'a>(
             && releases::needs_restart(voter, facts)
     };
     if let Some(voter) = facts.voters().find(rejects_tokens) {
-        return (MigrationAdvice::at(stage, None, Some(steps.restart_etcd(voter))), None);
+        return (MigrationAdvice::for_stage(stage, None, Some(steps.restart_etcd(voter))), None);
     }
     let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
-        (_, Some((shadow, _)), _) => MigrationAdvice::at(stage, None, Some(steps.remove_shadow(shadow))),
+        (_, Some((shadow, _)), _) => MigrationAdvice::for_stage(stage, None, Some(steps.remove_shadow(shadow))),
         (_, _, Some(new)) if is_short && new.has_run() => {
-            return (MigrationAdvice::at(stage, None, Some(steps.promote(new))), Some(new));
+            return (MigrationAdvice::for_stage(stage, None, Some(steps.promote(new))), Some(new));
         }
         (_, _, Some(new)) if is_short => {
             return (
-                MigrationAdvice::at(stage, learner_wait_reason(new), Some(steps.start_etcd(new))),
+                MigrationAdvice::for_stage(stage, learner_wait_reason(new), Some(steps.start_etcd(new))),
                 Some(new),
             );
         }
@@ -250,17 +250,17 @@ fn advise_rollback<'a>(
                  --learner --peer-urls=URL`. If the voter count of {voters} is intended, confirm it with \
                  --voters {voters}."
             );
-            MigrationAdvice { obstacles: vec![missing], ..MigrationAdvice::at(stage, None, None) }
+            MigrationAdvice { obstacles: vec![missing], ..MigrationAdvice::for_stage(stage, None, None) }
         }
-        (None, ..) => MigrationAdvice::at(MigrationStage::Done, None, None),
+        (None, ..) => MigrationAdvice::for_stage(MigrationStage::Done, None, None),
         (Some(voter), ..) if options.is_in_place => {
-            MigrationAdvice::at(stage, None, Some(steps.roll_back(voter)))
+            MigrationAdvice::for_stage(stage, None, Some(steps.roll_back(voter)))
         }
         (Some(voter), ..) => {
             let step = if voters == 1 { steps.restore_etcd(voter) } else { steps.replace_by_etcd(voter) };
             MigrationAdvice {
                 warnings: vec![IN_PLACE.to_owned()],
-                ..MigrationAdvice::at(stage, None, Some(step))
+                ..MigrationAdvice::for_stage(stage, None, Some(step))
             }
         }
     };

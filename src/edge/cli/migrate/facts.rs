@@ -117,7 +117,7 @@ impl ClusterSurvey {
             .max_by_key(|(_, verdict)| verdict.different)
     }
 
-    pub(crate) fn leads(&self, member: &SurveyedMember) -> bool {
+    pub(crate) fn is_leader(&self, member: &SurveyedMember) -> bool {
         member.listed.id == self.leader
     }
 

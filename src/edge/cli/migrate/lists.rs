@@ -7,19 +7,19 @@ use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
 
 /// The members that have caught up and reported a member list, each with its list.
-pub(super) fn reported(facts: &ClusterSurvey) -> Vec<(&SurveyedMember, &[ListedMember])> {
+pub(super) fn reported_lists(facts: &ClusterSurvey) -> Vec<(&SurveyedMember, &[ListedMember])> {
     let current = facts.members.iter().filter(|member| !member.is_behind());
     current.filter_map(|member| Some((member, member.response.as_ref().ok()?.list.as_deref()?))).collect()
 }
 
 /// Describes the entries on which the member lists disagree, if any.
 pub(super) fn disagreement(facts: &ClusterSurvey) -> Option<String> {
-    let lists = reported(facts);
+    let lists = reported_lists(facts);
     let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.iter().map(|listed| listed.id)).collect();
     let about = |id: u64| {
         let mut views: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (member, list) in &lists {
-            views.entry(role(list.iter().find(|listed| listed.id == id))).or_default().push(member.name());
+            views.entry(describe_role(list.iter().find(|listed| listed.id == id))).or_default().push(member.name());
         }
         let views: Vec<String> =
             views.iter().map(|(role, names)| format!("{role} according to {}", names.join(", "))).collect();
@@ -40,7 +40,7 @@ pub(super) fn disagreement(facts: &ClusterSurvey) -> Option<String> {
 }
 
 /// Describes a member list entry by its role and peer URLs, or as "unknown" if the list lacks it.
-fn role(listed: Option<&ListedMember>) -> String {
+fn describe_role(listed: Option<&ListedMember>) -> String {
     let Some(listed) = listed else { return "unknown".to_owned() };
     format!(
         "a {} at {}",

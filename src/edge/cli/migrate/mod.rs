@@ -37,14 +37,14 @@ const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let (options, is_json) = (options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+    let (options, is_json) = (parse_options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let facts = match survey::survey(&RemoteServers::of(line, Duration::from_secs(5))?) {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
             let mut lines =
                 [&["etchd migrate: no voter returned a member list".to_owned()], &failures[..]].concat();
-            if failures.iter().any(|why| obstacles::needs_user(why)) {
+            if failures.iter().any(|why| obstacles::is_auth_error(why)) {
                 lines.push(obstacles::USER_ADVICE.to_owned());
             }
             complain(&lines.join("\n"));
@@ -56,7 +56,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(if print(&text) == 0 { advice.exit_code() } else { 1 })
 }
 
-fn options(line: &CommandLine) -> Result<MigrateOptions, String> {
+fn parse_options(line: &CommandLine) -> Result<MigrateOptions, String> {
     line.limit_words(0)?;
     let time = |text: &str| spans::parse(text).map_err(|why| format!("--after: {text:?} {why}"));
     let count = |text: &str| {

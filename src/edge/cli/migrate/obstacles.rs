@@ -19,7 +19,7 @@ pub(super) const USER_ADVICE: &str =
 const OLDEST: (u64, u64) = (3, 5);
 
 /// True if the error means that the request had no user, or one without permission.
-pub(super) fn needs_user(why: &str) -> bool {
+pub(super) fn is_auth_error(why: &str) -> bool {
     [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
 }
 
@@ -120,7 +120,7 @@ fn url_obstacles(member: &SurveyedMember) -> impl Iterator<Item = String> {
 /// A message with a remedy if the voter failed the survey's login and read.
 fn rejection_obstacle(voter: &SurveyedMember) -> Option<String> {
     let why = voter.rejection()?;
-    let advice = if needs_user(why) { USER_ADVICE } else { "Check its log for the cause." };
+    let advice = if is_auth_error(why) { USER_ADVICE } else { "Check its log for the cause." };
     Some(format!("{} failed to serve a client request ({}). {advice}", voter.name(), visible(why)))
 }
 
@@ -150,13 +150,13 @@ fn version_upgrade_warnings(facts: &ClusterSurvey) -> impl Iterator<Item = Strin
 fn member_obstacles(facts: &ClusterSurvey, member: &SurveyedMember, may_be_learner: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     // A single list cannot be cross-checked. It may have the wrong role or address for a healthy member.
-    let doubt = match lists::reported(facts).len() {
+    let doubt = match lists::reported_lists(facts).len() {
         ..2 => " If it is running, add its address to --endpoints and do not remove any member.",
         _ => "",
     };
     let response = match &member.response {
         Ok(response) => response,
-        Err(why) if needs_user(why) => {
+        Err(why) if is_auth_error(why) => {
             return vec![format!("{name} requires authentication. {USER_ADVICE}")];
         }
         Err(_) if !member.has_run() && !member.listed.is_learner => {

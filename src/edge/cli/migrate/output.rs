@@ -60,7 +60,7 @@ pub(super) fn text(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
         rows.push(("done", completion_text(facts).to_owned()));
     }
     let row = |(label, text): &(&str, String)| wrapped(&format!("{label:<INDENT$}{text}\n"), INDENT);
-    rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
+    rows.iter().map(row).chain(advice.next.as_ref().map(format_script)).collect()
 }
 
 /// The message for a finished migration or rollback. After a migration, it also explains how to roll back.
@@ -87,7 +87,7 @@ fn completion_text(facts: &ClusterSurvey) -> &'static str {
 }
 
 /// `etchd`, or `etcd` with its version. `None` if the member did not respond.
-fn program(member: &SurveyedMember) -> Option<String> {
+fn program_name(member: &SurveyedMember) -> Option<String> {
     let version = &member.status()?.version;
     Some(if member.is_etchd() { "etchd".to_owned() } else { format!("etcd {}", visible(version)) })
 }
@@ -97,26 +97,26 @@ fn describe_cluster(facts: &ClusterSurvey) -> String {
     let mut programs: BTreeMap<String, usize> = BTreeMap::new();
     for voter in facts.voters() {
         *programs
-            .entry(program(voter).map_or("with no response".to_owned(), |it| format!("running {it}")))
+            .entry(program_name(voter).map_or("with no response".to_owned(), |it| format!("running {it}")))
             .or_default() += 1;
     }
     let voters =
-        programs.iter().map(|(program, count)| format!("{} {program}", counted(*count as u64, "voter")));
+        programs.iter().map(|(program, count)| format!("{} {program}", count_with_noun(*count as u64, "voter")));
     format!("{}; {} of data", voters.collect::<Vec<_>>().join(", "), bytes(facts.data_bytes() as f64))
 }
 
 /// A number with its noun, such as `1 voter` or `3 voters`.
-fn counted(number: u64, noun: &str) -> String {
+fn count_with_noun(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
 }
 
 /// Summarizes how the shadow member's data, leases and users compare with the cluster's.
 fn describe_shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
     let (equal, revisions) =
-        (counted(verdict.equal, "comparison"), counted(verdict.equal_revisions, "revision"));
+        (count_with_noun(verdict.equal, "comparison"), count_with_noun(verdict.equal_revisions, "revision"));
     let mut parts = vec![match verdict {
         ShadowVerdict { different: 1.., .. } => {
-            format!("DIFFERENT in {}", counted(verdict.different, "comparison"))
+            format!("DIFFERENT in {}", count_with_noun(verdict.different, "comparison"))
         }
         ShadowVerdict { equal: 0, .. } => "no result yet".to_owned(),
         _ => format!(
@@ -125,7 +125,7 @@ fn describe_shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
         ),
     }];
     if verdict.unknown > 0 {
-        parts.push(format!("{} without a result", counted(verdict.unknown, "comparison")));
+        parts.push(format!("{} without a result", count_with_noun(verdict.unknown, "comparison")));
     }
     if verdict.snapshot_time > 0 {
         let ago = span(Duration::from_secs(facts.now.saturating_sub(verdict.snapshot_time)));
@@ -142,7 +142,7 @@ fn describe_shadow(facts: &ClusterSurvey, verdict: ShadowVerdict) -> String {
 }
 
 /// Formats the actions of a step as a shell script.
-fn script(step: &MigrationStep) -> String {
+fn format_script(step: &MigrationStep) -> String {
     let mut text = String::new();
     for actions in step.actions.chunk_by(|one, next| one.machine == next.machine) {
         let place =
@@ -185,7 +185,7 @@ pub(super) fn json(facts: &ClusterSurvey, advice: &MigrationAdvice) -> String {
             "name": member.listed.name,
             "program": member.status().map(|_| if member.is_etchd() { "etchd" } else { "etcd" }),
             "version": member.status().map(|status| &status.version),
-            "is_leader": facts.leads(member),
+            "is_leader": facts.is_leader(member),
             "is_learner": member.listed.is_learner,
             "is_shadow": member.is_shadow(),
             "error": member.response.as_ref().err(),

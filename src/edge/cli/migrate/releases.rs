@@ -65,7 +65,7 @@ const KNOWN_BUGS: [ReleaseChange; 8] = [
 ];
 
 /// The version of a member that runs etcd.
-fn version_of(member: &SurveyedMember) -> Option<&str> {
+fn etcd_version_of(member: &SurveyedMember) -> Option<&str> {
     member.status().filter(|_| !member.is_etchd()).map(|status| status.version.as_str())
 }
 
@@ -77,7 +77,7 @@ pub(super) fn earliest_compatible(facts: &ClusterSurvey) -> String {
 /// A warning if a member runs an etcd release that applies requests which etchd rejects.
 pub(super) fn etcd_divergence_warning(facts: &ClusterSurvey) -> Option<String> {
     releases::divergence_warning(
-        &facts.members.iter().filter_map(version_of).collect::<Vec<_>>(),
+        &facts.members.iter().filter_map(etcd_version_of).collect::<Vec<_>>(),
         facts.has_users,
     )
 }
@@ -85,7 +85,7 @@ pub(super) fn etcd_divergence_warning(facts: &ClusterSurvey) -> Option<String> {
 /// A warning for each known bug that affects an etcd member.
 pub(super) fn known_bugs(facts: &ClusterSurvey) -> impl Iterator<Item = String> {
     KNOWN_BUGS.iter().filter_map(|fault| {
-        let mut versions = facts.members.iter().filter_map(version_of);
+        let mut versions = facts.members.iter().filter_map(etcd_version_of);
         let version = versions.find(|version| fault.is_missing_in(version, facts.has_users))?;
         Some(format!("etcd {} {}", visible(version), fault.text))
     })
@@ -93,5 +93,5 @@ pub(super) fn known_bugs(facts: &ClusterSurvey) -> impl Iterator<Item = String> 
 
 /// True if the member runs an etcd release that must be restarted after it receives a snapshot.
 pub(super) fn needs_restart(member: &SurveyedMember, facts: &ClusterSurvey) -> bool {
-    version_of(member).is_some_and(|version| RESTART.is_missing_in(version, facts.has_users))
+    etcd_version_of(member).is_some_and(|version| RESTART.is_missing_in(version, facts.has_users))
 }

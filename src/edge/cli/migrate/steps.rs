@@ -96,7 +96,7 @@ impl<'a> StepBuilder<'a> {
     }
 
     /// The step that stops a voter's etcd, checks its data, and starts etchd on it.
-    pub(crate) fn take_over(&self, voter: &SurveyedMember) -> MigrationStep {
+    pub(crate) fn replace_by_etchd(&self, voter: &SurveyedMember) -> MigrationStep {
         // The server repeats the version check, which the operator has overridden to get here.
         let is_first = !self.facts.voters().any(SurveyedMember::is_etchd) && self.facts.voters().count() > 1;
         let flag = if is_first && releases::etcd_divergence_warning(self.facts).is_some() {
@@ -259,7 +259,7 @@ impl<'a> StepBuilder<'a> {
         format!(
             "{}, which is {}",
             voter.name(),
-            if self.facts.leads(voter) { "the leader" } else { "a follower" }
+            if self.facts.is_leader(voter) { "the leader" } else { "a follower" }
         )
     }
 
@@ -299,7 +299,7 @@ impl<'a> StepBuilder<'a> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
         let responding = staying
-            .filter_map(|voter| Some((!self.facts.leads(voter), &voter.response.as_ref().ok()?.endpoint)));
+            .filter_map(|voter| Some((!self.facts.is_leader(voter), &voter.response.as_ref().ok()?.endpoint)));
         // `false` sorts first, so the leader wins.
         let endpoint = responding.min().map_or("", |(_, endpoint)| endpoint);
         let mut all = vec![format!("ETCDCTL_ENDPOINTS={}", quoted(endpoint)), "etcdctl".to_owned()];

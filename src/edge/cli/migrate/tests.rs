@@ -85,7 +85,7 @@ fn verdict(facts: &mut ClusterSurvey) -> &mut ShadowVerdict {
 /// The stage, the exit code, and the text without its line breaks.
 fn reported(facts: &ClusterSurvey, flags: &str) -> (MigrationStage, i32, String) {
     let advice =
-        MigrationAdvice::new(facts, &options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
+        MigrationAdvice::new(facts, &parse_options(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (

@@ -46,7 +46,7 @@ const EXIT_PENDING: i32 = 3;
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let options = options(line)?;
+    let options = parse_options(line)?;
     let servers = RemoteServers::of(line, Duration::from_secs(5))?;
     Ok(replace(servers, &options).unwrap_or_else(|error| {
         complain(&format!("etchd member replace: {error}"));
@@ -54,7 +54,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     }))
 }
 
-fn options(line: &CommandLine) -> Result<ReplaceOptions, String> {
+fn parse_options(line: &CommandLine) -> Result<ReplaceOptions, String> {
     let name = match line.texts()?[..] {
         ["replace", name, ..] if !name.is_empty() => name.to_owned(),
         ["replace", ..] => return Err("replace needs the NAME of a member".to_owned()),
@@ -65,11 +65,11 @@ fn options(line: &CommandLine) -> Result<ReplaceOptions, String> {
         u64::from_str_radix(text, 16).map_err(|_| format!("--id: {text:?} is not a hexadecimal member ID"))
     };
     let peer_urls = |list: &str| {
-        let checked = list.split(',').map(|text| match urls::parse_listed(text.trim()) {
+        let checked = list.split(',').map(|text| match urls::parse_member_url(text.trim()) {
             Some(url) => Ok(url.as_str().to_owned()),
             None => Err(format!("--peer-urls: {text:?} is not a URL such as http://node3:2380")),
         });
-        checked.collect::<Result<_, _>>().map(plan::sorted)
+        checked.collect::<Result<_, _>>().map(plan::sorted_unique)
     };
     Ok(ReplaceOptions {
         name,
@@ -85,7 +85,7 @@ fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, 
     let cluster_id = cluster_id(&facts).ok_or("no member reported its status")?;
     // The given endpoints may all lead to the member that is about to be removed.
     let voters = facts.voters().filter(|voter| voter.listed.name != options.name);
-    let mut endpoints: Vec<String> = voters.filter_map(|voter| endpoint(voter).ok().cloned()).collect();
+    let mut endpoints: Vec<String> = voters.filter_map(|voter| responding_endpoint(voter).ok().cloned()).collect();
     servers.endpoints.retain(|given| !endpoints.contains(given));
     endpoints.append(&mut servers.endpoints);
     servers.endpoints = endpoints;
@@ -111,11 +111,11 @@ fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, 
         if Clock.now() > deadline {
             let reason = reason.unwrap_or_else(|| "the member keeps becoming the leader".to_owned());
             let text = format!("still waiting: {reason}. Run this command again to continue.");
-            return if is_promotion { Ok(say(&text).max(EXIT_PENDING)) } else { Err(text) };
+            return if is_promotion { Ok(print_line(&text).max(EXIT_PENDING)) } else { Err(text) };
         }
         if let Some(reason) = reason {
             if reason != last_reason {
-                say(&format!("Waiting: {reason}."));
+                print_line(&format!("Waiting: {reason}."));
             }
             last_reason = reason;
             thread::sleep(RETRY_INTERVAL);
@@ -134,7 +134,7 @@ fn survey_cluster(servers: &RemoteServers) -> Result<ClusterSurvey, String> {
         )
     })?;
     let has_leader = |voter: &&SurveyedMember| voter.status().is_some_and(|status| status.leader != 0);
-    let connected = facts.voters().find(has_leader).and_then(|voter| endpoint(voter).ok());
+    let connected = facts.voters().find(has_leader).and_then(|voter| responding_endpoint(voter).ok());
     match connected.filter(|_| facts.leader == 0).cloned() {
         Some(endpoint) => {
             let mut servers = servers.clone();
@@ -167,12 +167,12 @@ fn cluster_id(facts: &ClusterSurvey) -> Option<u64> {
 }
 
 /// The endpoint at which the member responded, or why it did not.
-fn endpoint(member: &SurveyedMember) -> Result<&String, &String> {
+fn responding_endpoint(member: &SurveyedMember) -> Result<&String, &String> {
     member.response.as_ref().map(|response| &response.endpoint)
 }
 
 /// Prints a line, and returns the exit code: 1 if stdout failed, and otherwise 0.
-fn say(line: &str) -> i32 {
+fn print_line(line: &str) -> i32 {
     print(&format!("{line}\n"))
 }
 
@@ -190,36 +190,36 @@ impl Replacer<'_> {
         let name = visible(&self.options.name);
         match step {
             ReplaceStep::TransferLeadership { to } => {
-                self.send(facts, Rpc::MoveLeader, &MoveLeaderRequest { target_id: to })?;
-                say(&format!("Transferred leadership from {name} to member {to:x}."));
+                self.send_to_leader(facts, Rpc::MoveLeader, &MoveLeaderRequest { target_id: to })?;
+                print_line(&format!("Transferred leadership from {name} to member {to:x}."));
             }
             ReplaceStep::Remove(replacement) => {
                 let id = replacement.old_id;
                 self.save(replacement)?;
-                self.send(facts, Rpc::MemberRemove, &MemberRemoveRequest { id })?;
-                say(&format!("Removed {name} ({id:x})."));
+                self.send_to_leader(facts, Rpc::MemberRemove, &MemberRemoveRequest { id })?;
+                print_line(&format!("Removed {name} ({id:x})."));
             }
             ReplaceStep::AddLearner(replacement) => {
                 let request = MemberAddRequest { peer_urls: replacement.peer_urls.clone(), is_learner: true };
                 self.save(replacement)?;
-                self.send(facts, Rpc::MemberAdd, &request)?;
-                say(&format!("Added a learner at {}.", visible(request.peer_urls.join(","))));
+                self.send_to_leader(facts, Rpc::MemberAdd, &request)?;
+                print_line(&format!("Added a learner at {}.", visible(request.peer_urls.join(","))));
             }
             ReplaceStep::AwaitStart(id) => {
-                return Ok(Some(if print(&instructions(facts, id, self.options)) == 0 {
+                return Ok(Some(if print(&start_instructions(facts, id, self.options)) == 0 {
                     EXIT_PENDING
                 } else {
                     1
                 }));
             }
             ReplaceStep::Promote(id) => {
-                self.send(facts, Rpc::MemberPromote, &MemberPromoteRequest { id })?;
-                say(&format!("Promoted {name} to a voter."));
+                self.send_to_leader(facts, Rpc::MemberPromote, &MemberPromoteRequest { id })?;
+                print_line(&format!("Promoted {name} to a voter."));
             }
             ReplaceStep::Finish { replacement, new_id } => {
                 let verb = if replacement.is_finished { "was already replaced" } else { "has been replaced" };
                 self.save(MemberReplacement { is_finished: true, ..replacement })?;
-                return Ok(Some(say(&format!("{name} {verb}. The new member is {new_id:x}."))));
+                return Ok(Some(print_line(&format!("{name} {verb}. The new member is {new_id:x}."))));
             }
             ReplaceStep::FinishOther(replacement) => {
                 self.save(MemberReplacement { is_finished: true, ..replacement })?
@@ -234,17 +234,17 @@ impl Replacer<'_> {
     }
 
     /// Sends a request to the leader, because a follower forwards a promotion without the client's certificate.
-    fn send(&self, facts: &ClusterSurvey, rpc: Rpc, request: &impl Encode) -> Result<(), ReplaceBlocker> {
-        let leader = facts.voters().find(|voter| facts.leads(voter)).and_then(|leader| endpoint(leader).ok());
+    fn send_to_leader(&self, facts: &ClusterSurvey, rpc: Rpc, request: &impl Encode) -> Result<(), ReplaceBlocker> {
+        let leader = facts.voters().find(|voter| facts.is_leader(voter)).and_then(|leader| responding_endpoint(leader).ok());
         let leader =
             leader.ok_or_else(|| ReplaceBlocker::Transient("the leader does not respond".to_owned()))?;
         let mut connection = self.servers.connect(leader).map_err(ReplaceBlocker::Transient)?;
-        call::<()>(&mut connection, rpc, &encode(request)).map_err(|error| classify(&error))
+        call::<()>(&mut connection, rpc, &encode(request)).map_err(|error| classify_failure(&error))
     }
 }
 
 /// Classifies a failed membership request: fatal, transient, or waiting for the learner to catch up.
-fn classify(error: &CallError) -> ReplaceBlocker {
+fn classify_failure(error: &CallError) -> ReplaceBlocker {
     let CallError::Rejected(rejection) = error else { return ReplaceBlocker::Transient(error.to_string()) };
     if rejection.text == status::LEARNER_NOT_READY.message {
         ReplaceBlocker::CatchingUp
@@ -262,7 +262,7 @@ fn classify(error: &CallError) -> ReplaceBlocker {
 }
 
 /// What the operator has to do to start the learner with this ID.
-fn instructions(facts: &ClusterSurvey, learner: u64, options: &ReplaceOptions) -> String {
+fn start_instructions(facts: &ClusterSurvey, learner: u64, options: &ReplaceOptions) -> String {
     let (mut cluster, mut own_urls) = (Vec::new(), String::new());
     for member in &facts.members {
         let name = if member.listed.id == learner {
@@ -275,7 +275,7 @@ fn instructions(facts: &ClusterSurvey, learner: u64, options: &ReplaceOptions) -
         };
         cluster.extend(member.listed.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
-    let voters: Vec<&str> = facts.voters().filter_map(|voter| Some(&**endpoint(voter).ok()?)).collect();
+    let voters: Vec<&str> = facts.voters().filter_map(|voter| Some(&**responding_endpoint(voter).ok()?)).collect();
     format!(
         "
 The new member {learner:x} has not joined yet. Unless it is already

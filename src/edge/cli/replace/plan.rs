@@ -44,7 +44,7 @@ pub(super) enum ReplaceBlocker {
 }
 
 /// Sorts the URLs, and removes duplicates.
-pub(super) fn sorted(mut urls: Vec<String>) -> Vec<String> {
+pub(super) fn sorted_unique(mut urls: Vec<String>) -> Vec<String> {
     urls.sort_unstable();
     urls.dedup();
     urls
@@ -75,17 +75,17 @@ pub(super) fn next_step(
     }
     let has_begun =
         |saved: &&MemberReplacement| facts.members.iter().all(|member| member.listed.id != saved.old_id);
-    let Some(saved) = saved.filter(has_begun) else { return begin(facts, options) };
+    let Some(saved) = saved.filter(has_begun) else { return begin_replacement(facts, options) };
     let new = facts.members.iter().find(|member| member.listed.name == saved.name).or_else(|| {
-        facts.members.iter().find(|member| sorted(member.listed.peer_urls.clone()) == saved.peer_urls)
+        facts.members.iter().find(|member| sorted_unique(member.listed.peer_urls.clone()) == saved.peer_urls)
     });
     let promoted = new.filter(|new| !new.listed.is_learner && new.has_run());
     let is_same = saved.name == options.name && options.id.is_none_or(|id| id == saved.old_id);
     match promoted {
-        Some(new) if is_same => finish(saved, new, options),
-        _ if saved.is_finished => begin(facts, options),
+        Some(new) if is_same => finish_replacement(saved, new, options),
+        _ if saved.is_finished => begin_replacement(facts, options),
         Some(_) => Ok(ReplaceStep::FinishOther(saved.clone())),
-        None if is_same => resume(facts, saved, new, options),
+        None if is_same => resume_replacement(facts, saved, new, options),
         None => fatal(format!(
             "the replacement of {} ({:x}) is unfinished. Finish it first with: etchd member replace {}",
             visible(&saved.name),
@@ -97,7 +97,7 @@ pub(super) fn next_step(
 
 /// Checks that the old member can be removed, and that the new one can be added afterwards. Returns the removal, or
 /// first a leadership transfer if the old member leads.
-fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
+fn begin_replacement(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep, ReplaceBlocker> {
     let old = find_voter(facts, options)?;
     let (name, old_id) = (old.name(), old.listed.id);
     let others = || facts.members.iter().filter(|member| member.listed.id != old_id);
@@ -110,13 +110,13 @@ fn begin(facts: &ClusterSurvey, options: &ReplaceOptions) -> Result<ReplaceStep,
     for other in others() {
         check_remaining_member(other)?;
     }
-    let peer_urls = options.peer_urls.clone().unwrap_or_else(|| sorted(old.listed.peer_urls.clone()));
+    let peer_urls = options.peer_urls.clone().unwrap_or_else(|| sorted_unique(old.listed.peer_urls.clone()));
     check_urls_are_free(others(), &peer_urls)?;
     if options.id.is_none() {
         check_needs_no_confirmation(facts, old)?;
     }
     // A leader that removes itself forces an election, and can exit before the others know of the removal.
-    if facts.leads(old) {
+    if facts.is_leader(old) {
         return Ok(ReplaceStep::TransferLeadership { to: successor.listed.id });
     }
     Ok(ReplaceStep::Remove(MemberReplacement {
@@ -219,7 +219,7 @@ fn check_needs_no_confirmation(facts: &ClusterSurvey, old: &SurveyedMember) -> R
 
 /// Chooses the step after the old member's removal: add, await or promote the learner. `new` is that learner, if it
 /// has been added. It never chooses a removal.
-fn resume(
+fn resume_replacement(
     facts: &ClusterSurvey,
     saved: &MemberReplacement,
     new: Option<&SurveyedMember>,
@@ -254,7 +254,7 @@ fn resume(
 
 /// Returns the `Finish` step once the new member is a voter. Fails if that member is down or `--peer-urls` has
 /// changed, because replacing it again has to be requested explicitly.
-fn finish(
+fn finish_replacement(
     saved: &MemberReplacement,
     new: &SurveyedMember,
     options: &ReplaceOptions,

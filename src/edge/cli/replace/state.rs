@@ -55,7 +55,7 @@ impl StateFile {
                 format!("the state file {} is corrupt: delete it, and check the member list", path.display())
             })?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(failure("read", &path, &error)),
+            Err(error) => return Err(io_error_text("read", &path, &error)),
         };
         Ok(StateFile { directory, path, replacement })
     }
@@ -71,14 +71,14 @@ impl StateFile {
             json!({ "name": name, "old_id": old_id, "peer_urls": peer_urls, "is_finished": is_finished });
         let written =
             fs::create_dir_all(&self.directory).and_then(|()| write_file(&self.path, format!("{value}\n")));
-        written.map_err(|error| failure("write", &self.path, &error))?;
+        written.map_err(|error| io_error_text("write", &self.path, &error))?;
         self.replacement = Some(replacement);
         Ok(())
     }
 }
 
 /// The message for an I/O error on the state file. `verb` is "read" or "write".
-fn failure(verb: &str, path: &Path, error: &io::Error) -> String {
+fn io_error_text(verb: &str, path: &Path, error: &io::Error) -> String {
     format!(
         "cannot {verb} the state file {}: {error}. Set XDG_STATE_HOME to a writable directory.",
         path.display()

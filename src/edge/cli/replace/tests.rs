@@ -44,7 +44,7 @@ fn cluster(words: &str) -> ClusterSurvey {
 
 fn check(saved: Option<&MemberReplacement>, cases: &[(&str, &str, &str)]) {
     for (members, arguments, expected) in cases {
-        let options = options(&line_of(&format!("member replace {arguments}")).unwrap()).unwrap();
+        let options = parse_options(&line_of(&format!("member replace {arguments}")).unwrap()).unwrap();
         let step = format!("{:?}", plan::next_step(&cluster(members), saved, &options));
         assert!(step.contains(expected), "{members}, {arguments}: {step}");
     }
@@ -118,7 +118,7 @@ fn invalid_arguments_are_named() {
         ("replace a --peer-urls=node3:2380", "is not a URL"),
         ("replace a --peer-urls=", "is not a URL"),
     ] {
-        let error = options(&line_of(&format!("member {arguments}")).unwrap()).err().expect(arguments);
+        let error = parse_options(&line_of(&format!("member {arguments}")).unwrap()).err().expect(arguments);
         assert!(error.contains(expected), "{arguments}: {error}");
     }
 }

@@ -61,7 +61,7 @@ pub fn export(
     let plan = safeguards.plan(state.store().revision(), state.auth(), may_lack_writes, is_auth_uncertain);
     let newer = if has_others { "the other members may have" } else { "the original of this copy has" };
     let mut notes = Vec::from_iter(may_lag.then(|| format!("{newer} newer writes")));
-    let plan = plan.map_err(|error| format!("{error}\n{}", describe(&contents, &notes).trim_end()))?;
+    let plan = plan.map_err(|error| format!("{error}\n{}", format_report(&contents, &notes).trim_end()))?;
     plan.apply(&mut contents.state);
     notes.extend(plan.notes);
     let view = View::of_stopped_member(&mut contents.state, contents.last);
@@ -78,7 +78,7 @@ pub fn export(
         view.leases.len(),
         view.auth.users().count()
     );
-    let report = format!("{}{:<12} {saved}\n", describe(&contents, &notes), "saved");
+    let report = format!("{}{:<12} {saved}\n", format_report(&contents, &notes), "saved");
     Ok(ExportResult { report, is_whole: contents.lost.is_empty() })
 }
 
@@ -87,7 +87,7 @@ fn already_exists_error(file: &Path) -> String {
 }
 
 /// Formats the export report: one line for each repair, loss and note, up to `LISTED_MAX` of each kind.
-fn describe(contents: &OfflineState, notes: &[String]) -> String {
+fn format_report(contents: &OfflineState, notes: &[String]) -> String {
     let mut report = String::new();
     let mut list = |what: &str, texts: &[String]| {
         for text in texts.iter().take(LISTED_MAX) {

@@ -24,7 +24,7 @@ use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, has_two_states, is_rolling_back,
-    own_directory, share_lock,
+    own_directory, take_shared_lock,
 };
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
@@ -90,7 +90,7 @@ impl OfflineDataDir {
 /// so cannot be in use. `shown` is the path to name in errors.
 fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, String> {
     let Ok(lock) = File::open(directory.join("LOCK")) else { return Ok(None) };
-    match share_lock(&lock) {
+    match take_shared_lock(&lock) {
         Ok(true) => Ok(Some(lock)),
         Ok(false) => Err(format!("a running server is using {}", shown.display())),
         Err(error) => Err(format!("{} can't be locked: {error}", shown.display())),

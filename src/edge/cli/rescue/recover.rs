@@ -74,7 +74,7 @@ fn recover(
         match summarize_member(&offline) {
             Ok(MemberSummary { survivor, change, auth, is_outdated_copy }) => {
                 has_outdated_copy |= is_outdated_copy;
-                print(&describe(&survivor));
+                print(&describe_survivor(&survivor));
                 survivors.push(survivor);
                 places.push((directory, offline, change));
                 auths.push(auth);
@@ -136,7 +136,7 @@ fn recover(
         return Ok(());
     }
     print(&format!("\nThe newest data is in {}, at revision {revision}.\n", directory.display()));
-    print(&losses(&verdict, has_outdated_copy));
+    print(&describe_possible_losses(&verdict, has_outdated_copy));
     let plan = plan?;
     plan.notes.iter().for_each(|note| _ = print(&format!("In the new cluster, {note}.\n")));
     let query = format!("Make {} a new cluster, without the other members?", directory.display());
@@ -202,10 +202,10 @@ fn first_record_at(contents: &mut OfflineState, revision: Revision) -> Option<Ve
 }
 
 /// One line with a surviving member's name, cluster, revision and last WAL entry.
-fn describe(survivor: &Survivor) -> String {
+fn describe_survivor(survivor: &Survivor) -> String {
     let revision = survivor.revision;
     let own = survivor.members.iter().find(|member| member.id == survivor.id);
-    let name = own.map_or_else(|| format!("{:x}", survivor.id), shown);
+    let name = own.map_or_else(|| format!("{:x}", survivor.id), name_and_id);
     let (term, index) = survivor.last;
     format!(
         "  {name} of the cluster {:x}: revision {revision}, entries up to {} of term {}\n",
@@ -215,13 +215,13 @@ fn describe(survivor: &Survivor) -> String {
 
 /// Describes which acknowledged writes the newest data may lack. `has_outdated_copy` is true if one of the directories
 /// is a copy whose original had later writes.
-fn losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
+fn describe_possible_losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) -> String {
     if has_outdated_copy && verdict.is_complete {
         return "A copy lacks the last writes of its original, which would be lost. If you still have the \
                 original, stop its member and copy it again.\n"
             .to_owned();
     }
-    let missing: Vec<String> = verdict.missing.iter().map(shown).collect();
+    let missing: Vec<String> = verdict.missing.iter().map(name_and_id).collect();
     let missing = missing.join(", ");
     if verdict.missing.is_empty() {
         return "All members are present, so this directory has every acknowledged write.\n".to_owned();
@@ -279,7 +279,7 @@ fn remove_other_members(
         }
         plan.apply(state);
     };
-    data.note_restored().map_err(|error| error.to_string())?;
+    data.mark_restored().map_err(|error| error.to_string())?;
     replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 
@@ -335,7 +335,7 @@ fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<
 }
 
 /// A member's name and ID, for display.
-fn shown(member: &Member) -> String {
+fn name_and_id(member: &Member) -> String {
     match member.name.as_str() {
         "" => format!("{:x}", member.id),
         name => format!("{} ({:x})", name.escape_debug(), member.id),
@@ -362,6 +362,6 @@ mod tests {
     #[test]
     fn control_characters_in_names_are_escaped() {
         let member = Member { id: 0xab, name: "\u{1b}[2Jx".to_owned(), ..Member::default() };
-        assert_eq!(shown(&member), r"\u{1b}[2Jx (ab)");
+        assert_eq!(name_and_id(&member), r"\u{1b}[2Jx (ab)");
     }
 }

@@ -85,7 +85,7 @@ fn parse_target(text: &str) -> Result<MinorVersion, String> {
 /// directory that already has etcd's data is only verified and cleaned up.
 fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<String, String> {
     let (data_dir, target) = (&*layout.data_dir, successor.version);
-    let directory = RollbackDirectory::lock(layout).map_err(disk_problem)?;
+    let directory = RollbackDirectory::lock(layout).map_err(explain_disk_error)?;
     let shown = |path: &Path| visible(path.as_os_str().as_encoded_bytes());
     let mut rows = if is_rolling_back(data_dir) {
         if !directory.has_staged_wal() {
@@ -98,15 +98,15 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
         vec![("resumed", "an interrupted rollback".to_owned())]
     } else if has_data_of_etcd(data_dir) && !has_placeholder(data_dir) && is_missing(&own_directory(data_dir))
     {
-        verify(layout, target)?;
-        directory.clean_up().map_err(disk_problem)?;
+        verify_etcd_files(layout, target)?;
+        directory.clean_up().map_err(explain_disk_error)?;
         return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
     } else {
         let quota = successor.quota.unwrap_or_else(|| quota::of_last_start(data_dir));
         convert(&directory, &open(layout)?.data, successor, quota)?
     };
-    directory.finish().map_err(disk_problem)?;
-    verify(layout, target)?;
+    directory.finish().map_err(explain_disk_error)?;
+    verify_etcd_files(layout, target)?;
     rows.extend(directory.backups().iter().map(|path| ("backup", shown(path))));
     rows.push(("next", "start etcd without etchd's own flags, such as --keep-cluster-version".to_owned()));
     rows.push(("then", "delete the backup once the member is healthy".to_owned()));
@@ -115,7 +115,7 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
 
 /// Checks the converted etcd files, which an earlier run may have written with other flags. Fails if their cluster
 /// version is newer than `target`, or if they are unreadable and no server is using them.
-fn verify(
+fn verify_etcd_files(
     DataDirLayout { data_dir, etcd_wal_dir, .. }: &DataDirLayout,
     target: MinorVersion,
 ) -> Result<(), String> {
@@ -125,7 +125,7 @@ fn verify(
              {cluster}, and use etcd's own downgrade."
         )),
         // A supervisor may already have started etcd.
-        Err(error) if !is_in_use(data_dir) => Err(explain(error)),
+        Err(error) if !is_in_use(data_dir) => Err(explain_start_error(error)),
         _ => Ok(()),
     }
 }
@@ -151,7 +151,7 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
             .to_owned());
     }
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
-    if let Some(other) = offline.data.conflicting_wal_path().map_err(disk_problem)? {
+    if let Some(other) = offline.data.conflicting_wal_path().map_err(explain_disk_error)? {
         return Err(format!(
             "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. If this data \
              directory is a copy, that would convert the original's WAL: convert copies on another machine."
@@ -169,7 +169,7 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
     data.reject_outdated_log()
         .map_err(data_error)
         .and_then(|()| recovery::check_memory(data))
-        .map_err(explain)?;
+        .map_err(explain_start_error)?;
     let no_wal = || format!("{:?} contains no WAL. Use the same --wal-dir as the server.", data.log().path());
     if is_missing(data.log().path()) {
         return Err(no_wal());
@@ -178,13 +178,13 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
         recovery::read_within_memory(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
     });
     let (restored, RecoveryOutcome::Log(mut log)) =
-        found.map_err(|error| explain(recover_error(error, data)))?
+        found.map_err(|error| explain_start_error(recover_error(error, data)))?
     else {
         return Err(no_wal());
     };
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
-    start.check().map_err(|rejected| explain(raft_error(rejected)))?;
+    start.check().map_err(|rejected| explain_start_error(raft_error(rejected)))?;
     if recovery::may_have_wrong_members(&restored, Some(&start)) && !data.has_checked_members() {
         return Err(format!(
             "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
@@ -224,7 +224,7 @@ fn convert(
         snap: rollback.snap(),
         wal: rollback.wal(),
     };
-    directory.prepare(files).map_err(disk_problem)?;
+    directory.prepare(files).map_err(explain_disk_error)?;
     let (revision, keys, leases) = (view.kv.revision(), view.kv.live_keys(), view.leases.len());
     Ok(vec![
         (
@@ -271,7 +271,7 @@ fn check_no_divergence(
 }
 
 /// Formats a startup error with its remedy.
-fn explain(error: StartError) -> String {
+fn explain_start_error(error: StartError) -> String {
     format!("{error}\nWhat to do: {}", error.advice())
 }
 
@@ -321,7 +321,7 @@ fn explain_rejection(rejection: RollbackError, target: MinorVersion) -> String {
 }
 
 /// Formats a disk error, with a remedy if it is a failed file operation.
-fn disk_problem(problem: DiskError) -> String {
+fn explain_disk_error(problem: DiskError) -> String {
     let DiskError::Failed { action, path, error } = &problem else { return problem.to_string() };
     let next_step = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {

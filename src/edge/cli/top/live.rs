@@ -43,7 +43,7 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
     let begin = |(member, target): (usize, TargetMember)| {
         let (servers, sender, (request, requested)) = (Arc::clone(&servers), sender.clone(), channel());
         thread::spawn(move || {
-            poll(MemberPoller::new(&servers, &target), member, choice.window, &requested, &sender)
+            poll_member(MemberPoller::new(&servers, &target), member, choice.window, &requested, &sender)
         });
         request
     };
@@ -61,10 +61,10 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
     // Treat a signal as the quit key, so that the terminal is restored.
     let shown = StopSignals::install().and_then(|mut signals| {
         signals.on_signal(move || _ = for_signal.send(ScreenEvent::Key(Key::Char('q'))))?;
-        show(responses, choice, &windows, &events)
+        run_event_loop(responses, choice, &windows, &events)
     });
     match shown {
-        Ok(()) => signals::received().map_or(0, signals::end_by),
+        Ok(()) => signals::received().map_or(0, signals::exit_by_signal),
         Err(error) => {
             eprintln!("etchd top: the terminal can't be used: {error}; use --once to run without a terminal");
             1
@@ -74,7 +74,7 @@ pub(super) fn run(servers: RemoteServers, targets: Vec<TargetMember>, choice: Di
 
 /// Polls one member every `REFRESH`, and at once when a new time window arrives on `requested`. Each sample goes to
 /// `events`, tagged with the index `member`.
-fn poll(
+fn poll_member(
     mut probe: MemberPoller<'_>,
     member: usize,
     mut window: ReportWindow,
@@ -106,7 +106,7 @@ fn poll_sizes(servers: &RemoteServers, targets: &[TargetMember], events: &Sender
 
 /// Redraws the screen after each event or resize, and handles keys until the user quits. `windows` passes a new
 /// time window to each member's thread.
-fn show(
+fn run_event_loop(
     mut responses: Vec<MemberSample>,
     mut choice: DisplayOptions,
     windows: &[Sender<ReportWindow>],

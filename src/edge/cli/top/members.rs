@@ -19,7 +19,7 @@ pub(super) struct TargetMember {
 
 impl TargetMember {
     /// One target for each of `--endpoints`.
-    pub(super) fn given(servers: &RemoteServers) -> Vec<TargetMember> {
+    pub(super) fn from_endpoints(servers: &RemoteServers) -> Vec<TargetMember> {
         servers
             .endpoints
             .iter()
@@ -54,7 +54,7 @@ pub(super) fn list(servers: &RemoteServers) -> Result<Vec<TargetMember>, String>
     for endpoint in &servers.endpoints {
         let mut requester = UsageClient::new(servers, endpoint);
         match request_member_list(&mut requester) {
-            Ok((own, members)) => return Ok(targets(members, own, endpoint, requester.is_secure())),
+            Ok((own, members)) => return Ok(to_targets(members, own, endpoint, requester.is_secure())),
             Err(failure) => failures.push(format!("{endpoint}: {failure}")),
         }
     }
@@ -80,7 +80,7 @@ fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<List
 
 /// Turns a member list into targets, sorted by name. The list came from member `own` at `endpoint`, over TLS if
 /// `is_secure`.
-fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<TargetMember> {
+fn to_targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<TargetMember> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {
         let mut endpoints = usable_urls(&client_urls, is_secure);
@@ -132,7 +132,7 @@ impl MemberSample {
     pub(super) fn conditions(&self) -> impl Iterator<Item = MemberCondition> {
         MemberCondition::ALL
             .into_iter()
-            .filter(|condition| self.state.is_some_and(|state| condition.is_in(&state)))
+            .filter(|condition| self.state.is_some_and(|state| condition.applies_to(&state)))
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
             member(4, "a", &["https://a:2"]),
         ];
         let found = |is_secure| {
-            let targets = targets(members.clone(), 4, "tunnel:9", is_secure);
+            let targets = to_targets(members.clone(), 4, "tunnel:9", is_secure);
             targets.iter().map(|target| target.endpoints.join(" ")).collect::<Vec<_>>()
         };
         assert_eq!(found(true), ["tunnel:9 https://a:2", "https://b:2 https://b:3", "http://c:1", ""]);

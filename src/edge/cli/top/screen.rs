@@ -4,7 +4,7 @@ use super::client::StatsFailure;
 use super::members::MemberSample;
 use super::state::MemberCondition;
 use super::summary::{self, TopRow, TopSummary};
-use super::text::{self, columns, fit, pad, readable};
+use super::text::{self, display_width, elide_middle, pad, escape_for_terminal};
 use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::{LatencySummary, TopResponse};
 use etchd_tool::units;
@@ -67,16 +67,16 @@ pub(super) fn table(summary: &TopSummary<'_>, (width, height): (usize, usize)) -
                 units::count(events),
             ];
             let (name, open) = match is_client {
-                true => (readable(&row.name), units::count(row.open_watches as f64)),
+                true => (escape_for_terminal(&row.name), units::count(row.open_watches as f64)),
                 false => (text::prefix(&row.name), String::new()),
             };
-            lines.push(row_line(&format!(" {}", fit(&name, names - 1)), names, numbers, &open));
+            lines.push(row_line(&format!(" {}", elide_middle(&name, names - 1)), names, numbers, &open));
         }
     };
     section("CLIENT", &summary.clients, clients);
     section("PREFIX", &summary.prefixes, rows - clients);
     lines.truncate(height);
-    lines.iter_mut().for_each(|line| line.truncate(text::head(line.trim_end(), width).len()));
+    lines.iter_mut().for_each(|line| line.truncate(text::truncate_to_width(line.trim_end(), width).len()));
     lines
 }
 
@@ -92,12 +92,12 @@ fn row_line(
 }
 
 /// A member's name, and a suffix with its role and conditions.
-fn label(response: &MemberSample) -> (String, String) {
+fn member_label(response: &MemberSample) -> (String, String) {
     let name = response.name.as_ref().filter(|name| !name.is_empty());
     let name = match (name, response.id) {
-        (Some(name), _) => readable(name.as_bytes()),
+        (Some(name), _) => escape_for_terminal(name.as_bytes()),
         (None, Some(id)) if response.endpoint.is_empty() => format!("{id:x}"),
-        (None, _) => readable(response.endpoint.as_bytes()),
+        (None, _) => escape_for_terminal(response.endpoint.as_bytes()),
     };
     let is_learner = response.state.is_some_and(|state| state.is_learner);
     let roles = [response.is_leader().then_some("leader"), is_learner.then_some("learner")];
@@ -109,11 +109,11 @@ fn label(response: &MemberSample) -> (String, String) {
 /// Adds a line for each member. A label wider than its column gets its own line, so that no condition is cut off.
 fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
-    let labels: Vec<_> = summary.members.iter().map(label).collect();
+    let labels: Vec<_> = summary.members.iter().map(member_label).collect();
     let reports = summary.members.iter().flat_map(|response| &response.figures);
     let most_cores = reports.map(|report| report.core_nanoseconds.len()).fold(2, usize::max);
     let free = width.saturating_sub(MEMBER_COLUMNS[usize::from(is_wide)]).max(20);
-    let names = labels.iter().map(|(name, words)| columns(name) + words.len() + 2);
+    let names = labels.iter().map(|(name, words)| display_width(name) + words.len() + 2);
     let names = names.filter(|wanted| *wanted <= free * 3 / 4).fold(8, usize::max);
     let cores = (free - names).min(5 * most_cores);
     let numbers = |loads: &str, [log, requests, errors, reads, writes, syncs, logged]: [String; 7]| {
@@ -125,8 +125,8 @@ fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<Str
     let headings = ["LOG", "REQ/S", "ERR/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S"];
     lines.push(line("MEMBER", "SIZE/QUOTA", &numbers("CORES", headings.map(str::to_owned))));
     for (response, (name, words)) in summary.members.iter().zip(labels) {
-        let mut label = format!(" {}{words}", fit(&name, width.saturating_sub(words.len() + 1)));
-        if columns(&label) >= names {
+        let mut label = format!(" {}{words}", elide_middle(&name, width.saturating_sub(words.len() + 1)));
+        if display_width(&label) >= names {
             lines.push(std::mem::take(&mut label));
         }
         let size = response.state.map_or("?".to_owned(), |state| match state.quota_bytes {
@@ -140,7 +140,7 @@ fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<Str
             }
             Err(StatsFailure::NotLocal) => "its load is shown only on its machine".to_owned(),
             Err(failure @ StatsFailure::Other(_)) if response.name.is_some() => {
-                format!("{}: {failure}", readable(response.endpoint.as_bytes()))
+                format!("{}: {failure}", escape_for_terminal(response.endpoint.as_bytes()))
             }
             Err(failure) => failure.to_string(),
         };
@@ -172,7 +172,7 @@ fn member_numbers(report: &TopResponse) -> [String; 7] {
         None => "-".to_owned(),
     };
     [
-        units::percent(summary::load(report, report.log_nanoseconds)),
+        units::percent(summary::utilization(report, report.log_nanoseconds)),
         units::count(summary::total_rates(report)[0]),
         report.errors.map_or("?".to_owned(), |errors| units::count(summary::per_second(report, errors))),
         latency(report.reads),
@@ -184,12 +184,12 @@ fn member_numbers(report: &TopResponse) -> [String; 7] {
 
 /// Formats each core's load as a percentage or, if that does not fit in `width`, as one digit (tenths) per core.
 fn core_loads(report: &TopResponse, width: usize) -> String {
-    let loads = || report.core_nanoseconds.iter().map(|time| summary::load(report, *time));
+    let loads = || report.core_nanoseconds.iter().map(|time| summary::utilization(report, *time));
     let percents = loads().map(units::percent).collect::<Vec<_>>().join(" ");
     if percents.len() < width {
         return percents;
     }
-    fit(&loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(), width - 1)
+    elide_middle(&loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(), width - 1)
 }
 
 /// Lists as many of the largest prefixes as fit in `width`.
@@ -197,8 +197,8 @@ fn largest_prefixes_line(summary: &TopSummary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();
     for (prefix, bytes) in largest {
-        let next = format!(" {} {}", fit(&text::prefix(prefix), width / 2), units::bytes(*bytes as f64));
-        if columns(&line) + columns(&next) > width {
+        let next = format!(" {} {}", elide_middle(&text::prefix(prefix), width / 2), units::bytes(*bytes as f64));
+        if display_width(&line) + display_width(&next) > width {
             break;
         }
         line += &(next + ",");
@@ -228,7 +228,7 @@ mod tests {
             let lines = table(&summary, (width, height));
             assert!(lines.len() <= height);
             for line in &lines {
-                assert!(columns(line) <= width && !line.contains(char::is_control), "{line:?}");
+                assert!(display_width(line) <= width && !line.contains(char::is_control), "{line:?}");
             }
         }
         let lines = table(&summary, (80, 23));
@@ -246,7 +246,7 @@ mod tests {
         );
         assert_eq!(lines.iter().filter(|line| is_heading(line)).count(), 3);
         let wide = lines.iter().find(|line| line.starts_with(" /é東")).expect("it is shown as it is");
-        assert_eq!(columns(wide), columns(below("PREFIX")), "{lines:#?}");
+        assert_eq!(display_width(wide), display_width(below("PREFIX")), "{lines:#?}");
     }
 
     #[test]

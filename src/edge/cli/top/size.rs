@@ -42,7 +42,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 /// Orders the rows depth-first, largest sibling first, and returns (full prefix, depth, row) for each.
-fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
+fn rows_in_tree_order<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
     // An empty prefix, or `/` at the top level, stands for keys without a further level, so it has no children.
     let includes = |outer: &SizeRow, inner: &SizeRow| {
         let has_further_levels = !outer.prefix.is_empty() && (outer.prefix != b"/" || !prefix.is_empty());
@@ -69,7 +69,7 @@ fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
         writeln!(table, "{bytes:>9} {live_bytes:>9} {keys:>10} {versions:>10}  {name}")
             .expect("a String takes everything");
     };
-    for (whole, depth, row) in tree(prefix, sizes) {
+    for (whole, depth, row) in rows_in_tree_order(prefix, sizes) {
         let is_rest = !whole.is_empty() && (row.prefix.is_empty() || whole == b"/");
         line(
             format!(
@@ -94,7 +94,7 @@ fn json(prefix: &[u8], sizes: &SizeResponse) -> Value {
         "revision": sizes.revision,
         "is_complete": sizes.is_complete,
         "total": sizes.total.as_ref().map(|total| object(prefix, total)),
-        "prefixes": tree(prefix, sizes).iter().map(|(whole, _, row)| object(whole, row)).collect::<Value>(),
+        "prefixes": rows_in_tree_order(prefix, sizes).iter().map(|(whole, _, row)| object(whole, row)).collect::<Value>(),
     })
 }
 

@@ -73,9 +73,9 @@ impl<'a> TopSummary<'a> {
         let open =
             |row: &TopRow| if choice.measure == UsageMetric::Watches { row.open_watches as f64 } else { 0.0 };
         let weight = |row: &TopRow| row.rates[choice.measure as usize] + open(row);
-        let mut clients = add_up(&reports, |report| &report.clients);
+        let mut clients = sum_rows_by_name(&reports, |report| &report.clients);
         clients.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
-        let prefixes = add_up(&reports, |report| &report.prefixes);
+        let prefixes = sum_rows_by_name(&reports, |report| &report.prefixes);
         let largest = |sizes: &'a SizeResponse| {
             sizes.largest().iter().take(LARGEST).map(|row| (&row.prefix[..], row.bytes)).collect()
         };
@@ -114,7 +114,7 @@ impl<'a> TopSummary<'a> {
 }
 
 /// Sums the reports' rows by name, as per-second rates. The result is sorted by name.
-fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<TopRow> {
+fn sum_rows_by_name(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<TopRow> {
     let mut sums: BTreeMap<&[u8], TopRow> = BTreeMap::new();
     for report in reports {
         for row in rows(report) {
@@ -134,7 +134,7 @@ pub(super) fn total_rates(report: &TopResponse) -> [f64; 5] {
 }
 
 /// The utilization, from 0 to 1, of a thread that was busy for `nanoseconds` of the report's time window.
-pub(super) fn load(report: &TopResponse, nanoseconds: u64) -> f64 {
+pub(super) fn utilization(report: &TopResponse, nanoseconds: u64) -> f64 {
     (nanoseconds as f64 / report.nanoseconds.max(1) as f64).min(1.0)
 }
 
@@ -186,9 +186,9 @@ fn figures_json(report: &TopResponse) -> Value {
     json!({
         "server": "etchd",
         "window_seconds": seconds(report.nanoseconds),
-        "core_loads": report.core_nanoseconds.iter().map(|time| load(report, *time)).collect::<Value>(),
+        "core_loads": report.core_nanoseconds.iter().map(|time| utilization(report, *time)).collect::<Value>(),
         "log": {
-            "load": load(report, report.log_nanoseconds),
+            "load": utilization(report, report.log_nanoseconds),
             "writes_per_second": per_second(report, report.log_writes),
             "bytes_per_second": per_second(report, report.log_bytes),
         },

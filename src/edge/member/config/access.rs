@@ -7,7 +7,7 @@ use etchd_stdx::limits::http2::STREAMS_ADVERTISED_MAX;
 
 /// Reads `--cors` and `--host-whitelist`. As in etcd, an empty `--host-whitelist=` allows no host at all,
 /// while an empty value in a configuration file stands for the default.
-pub(super) fn access(options: &FlagOptions) -> HttpAccessPolicy {
+pub(super) fn http_access_policy(options: &FlagOptions) -> HttpAccessPolicy {
     let (origins, hosts) = (options.text("cors"), options.text("host-whitelist"));
     let origins = match &*origins {
         "" | "*" => Allowlist::All,
@@ -52,7 +52,7 @@ mod tests {
     }
 
     fn read(argument: &str, file: &str) -> Result<HttpAccessPolicy, String> {
-        options(argument, file).map(|options| access(&options))
+        options(argument, file).map(|options| http_access_policy(&options))
     }
 
     #[test]

@@ -77,8 +77,8 @@ impl AddressConfig {
         if needs_advertised && !options.is_set("advertise-client-urls") {
             found.reject("--advertise-client-urls is required when --listen-client-urls is set explicitly");
         }
-        let peer_replaced = replace_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
-        let client_replaced = replace_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
+        let peer_replaced = replace_default_advertised_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
+        let client_replaced = replace_default_advertised_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
         if let (true, Some(address)) = (peer_replaced || client_replaced, host.default_address) {
             found
                 .notices
@@ -86,9 +86,9 @@ impl AddressConfig {
         }
         AddressConfig {
             listen_client: listeners,
-            advertise_client_urls: texts(&advertise_client),
-            listen_peer_urls: texts(&listen_peer),
-            advertise_peer_urls: texts(&advertise_peer),
+            advertise_client_urls: url_strings(&advertise_client),
+            listen_peer_urls: url_strings(&listen_peer),
+            advertise_peer_urls: url_strings(&advertise_peer),
             peer_source: first_routable_ip(&advertise_peer).filter(|_| options.gate("SetMemberLocalAddr")),
             shares_ports: options.bool("socket-reuse-port"),
         }
@@ -111,7 +111,7 @@ impl AddressConfig {
                     url.as_str()
                 )));
             }
-            Ok((address_of(&url)?, how))
+            Ok((listen_target_of(&url)?, how))
         });
         targets.collect()
     }
@@ -140,7 +140,7 @@ fn listeners(
 ) -> Vec<ListenerConfig> {
     let peers_lack_certificate = security.is_some_and(|security| security.peers.is_none());
     for url in peer {
-        if let Err(ConfigError(text)) = address_of(url) {
+        if let Err(ConfigError(text)) = listen_target_of(url) {
             found.reject(text);
         } else if peers_lack_certificate && url.scheme == UrlScheme::Https {
             found.reject(format!(
@@ -175,7 +175,7 @@ fn listeners(
     let urls = urls.chain(http.iter().map(|url| (url, ListenerRole::Http)));
     let mut listens: Vec<ListenerConfig> = Vec::new();
     for (url, serves) in urls.chain(metrics.iter().map(|url| (url, ListenerRole::Metrics))) {
-        let (target, spoken) = match address_of(url) {
+        let (target, spoken) = match listen_target_of(url) {
             Ok(target) => (target, security_of_scheme(url.scheme)),
             Err(ConfigError(text)) => {
                 found.reject(text);
@@ -198,7 +198,7 @@ fn listeners(
 }
 
 /// The address or socket file to bind for a URL. A host must be an IP address or `localhost`.
-fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
+fn listen_target_of(url: &Url) -> Result<ListenTarget, ConfigError> {
     if url.scheme.is_unix() {
         let path = url.socket_path();
         if path.is_empty() {
@@ -232,11 +232,11 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
             .map(|url| format!("unexpected empty host ({})", url.as_str()))
     };
     if let Some(reason) = empty_host(peer) {
-        let all = texts(peer).join(",");
+        let all = url_strings(peer).join(",");
         found.reject(format!("--initial-advertise-peer-urls {all:?} must be \"host:port\" ({reason})"));
     }
     if let Some(reason) = empty_host(client) {
-        let all = texts(client).join(",");
+        let all = url_strings(client).join(",");
         found.reject(format!(
             "--advertise-client-urls {all:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \
              \"unixs:/path/to/socket\" ({reason})"
@@ -246,7 +246,7 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
 
 /// If `advertised` is just the `default` URL and the first listen URL is on `0.0.0.0`, advertises that port at the
 /// address on the default route, because other machines cannot use `localhost`. Returns true if it did.
-fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
+fn replace_default_advertised_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };
     let first = listened.first().and_then(Url::host_port);
@@ -262,7 +262,7 @@ fn first_routable_ip(urls: &[Url]) -> Option<IpAddr> {
     addresses.find(|address| !address.is_loopback() && !address.is_unspecified())
 }
 
-pub(super) fn texts(urls: &[Url]) -> Vec<String> {
+pub(super) fn url_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(|url| url.as_str().to_owned()).collect()
 }
 

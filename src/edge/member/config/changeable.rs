@@ -13,15 +13,15 @@ type SettingFormatter = fn(&SettingsMessage) -> String;
 pub const SETTINGS: [(&str, SettingFormatter); 12] = [
     ("log-level", |settings| settings.log_level.clone()),
     ("quota-backend-bytes", |settings| settings.quota_bytes.to_string()),
-    ("warning-apply-duration", |settings| duration(settings.slow_apply)),
-    ("warning-unary-request-duration", |settings| duration(settings.slow_request)),
+    ("warning-apply-duration", |settings| format_duration(settings.slow_apply)),
+    ("warning-unary-request-duration", |settings| format_duration(settings.slow_request)),
     ("auto-compaction-mode", |settings| {
         if settings.compaction_revisions > 0 { "revision" } else { "periodic" }.to_owned()
     }),
     ("auto-compaction-retention", |settings| match settings {
         SettingsMessage { compaction_revisions: kept @ 1.., .. } => kept.to_string(),
         SettingsMessage { compaction_period: ..=0, .. } => "0".to_owned(),
-        SettingsMessage { compaction_period, .. } => duration(*compaction_period),
+        SettingsMessage { compaction_period, .. } => format_duration(*compaction_period),
     }),
     ("client-max-requests-per-second", |settings| settings.client_requests.max(0).to_string()),
     ("client-max-watches", |settings| settings.client_watches.max(0).to_string()),
@@ -59,7 +59,7 @@ pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged
 }
 
 /// Formats a duration in flag syntax. A negative one is shown as `never`.
-fn duration(nanoseconds: i64) -> String {
+fn format_duration(nanoseconds: i64) -> String {
     match u64::try_from(nanoseconds) {
         Ok(nanoseconds) => format!("{:?}", Duration::from_nanos(nanoseconds)),
         Err(_) => "never".to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::addresses::{AddressConfig, texts};
+use super::addresses::{AddressConfig, url_strings};
 use super::discovery::{DiscoveryConfig, DiscoverySource};
 use super::options::{ConfigNotice, FlagOptions};
 use super::{ConfigError, HostFacts, HostResolver};
@@ -68,7 +68,7 @@ impl ClusterConfig {
             discovery,
             force_new_cluster: options.bool("force-new-cluster"),
             allows_older_etcd: options.bool("allow-older-etcd"),
-            timeouts: timeouts(options, notices),
+            timeouts: read_peer_timeouts(options, notices),
         }
     }
 
@@ -80,7 +80,7 @@ impl ClusterConfig {
 }
 
 /// Reads the peer timeouts. As in etcd, values below the default are raised to it.
-fn timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeouts {
+fn read_peer_timeouts(options: &FlagOptions, notices: &mut Vec<ConfigNotice>) -> PeerTimeouts {
     let mut read = |flag: &str, least: Duration| match options.positive_duration(flag) {
         Some(timeout) if timeout >= least => timeout,
         _ => {
@@ -109,7 +109,7 @@ fn initial_members(
 ) -> (Result<BootstrapConfig, ConfigError>, Option<DiscoveryConfig>) {
     let joins = options.text("initial-cluster-state") == "existing";
     let token = match &source {
-        None => return (bootstrap(options, name, advertised, host), None),
+        None => return (bootstrap_from_flags(options, name, advertised, host), None),
         Some(DiscoverySource::Service(_)) if joins => {
             let text = "discovery URL should not be set when joining existing initial cluster";
             return (Err(ConfigError(text.to_owned())), None);
@@ -123,7 +123,7 @@ fn initial_members(
 }
 
 /// The identity of a new cluster, by etcd's rules for `--initial-cluster`.
-fn bootstrap(
+fn bootstrap_from_flags(
     options: &FlagOptions,
     name: &str,
     advertised: &[String],
@@ -167,7 +167,7 @@ impl BootstrapConfig {
         let Member { name, peer_urls, .. } = self.own();
         let advertised = peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
         let advertised = advertised.map_err(|error| ConfigError(error.to_string()))?;
-        let members = initial_cluster(text)?;
+        let members = parse_initial_cluster(text)?;
         let local = members.get(name).ok_or_else(|| {
             let name = quote(name.as_bytes());
             ConfigError(format!("couldn't find local name {name} in the initial cluster configuration"))
@@ -181,11 +181,11 @@ impl BootstrapConfig {
                 format_initial_cluster(&members)
             )));
         }
-        let own = member_id(&texts(local), &self.token);
+        let own = member_id(&url_strings(local), &self.token);
         let members: Vec<Member> = members
             .iter()
             .map(|(name, urls)| {
-                let (name, peer_urls) = (name.clone(), texts(urls));
+                let (name, peer_urls) = (name.clone(), url_strings(urls));
                 Member { id: member_id(&peer_urls, &self.token), name, peer_urls, ..Member::default() }
             })
             .collect();
@@ -208,7 +208,7 @@ impl BootstrapConfig {
 }
 
 /// Parses `name=url,name=url`. A name with several URLs occurs several times.
-fn initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
+fn parse_initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
@@ -239,7 +239,7 @@ fn check_advertised_urls(
     listed: &[Url],
     host_address: HostResolver<'_>,
 ) -> Result<(), ConfigError> {
-    let reason = match difference(advertised, listed, host_address) {
+    let reason = match describe_url_mismatch(advertised, listed, host_address) {
         None => return Ok(()),
         Some(reason) => reason,
     };
@@ -252,7 +252,7 @@ fn check_advertised_urls(
         texts.join(",")
     };
     let from_cluster = missing(listed, advertised, &format!("{name}="));
-    let shown = texts(advertised).join(",");
+    let shown = url_strings(advertised).join(",");
     if !from_cluster.is_empty() {
         return Err(ConfigError(format!(
             "--initial-cluster has {from_cluster} but missing from --initial-advertise-peer-urls={shown} ({reason})"
@@ -269,16 +269,16 @@ fn check_advertised_urls(
 /// True if two members have the same peer URLs, literally or after resolving host names.
 pub fn have_same_urls(left: &Member, right: &Member, host_address: HostResolver<'_>) -> bool {
     let [left, right] = [left, right].map(|member| urls::parse_list(&member.peer_urls.join(",")));
-    left.is_ok_and(|left| right.is_ok_and(|right| difference(&left, &right, host_address).is_none()))
+    left.is_ok_and(|left| right.is_ok_and(|right| describe_url_mismatch(&left, &right, host_address).is_none()))
 }
 
 /// Describes how two lists of URLs differ. `None` if they match, literally or after resolving host names.
-fn difference(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>) -> Option<String> {
-    let quoted = |urls: &[Url]| tls::quoted(&texts(urls));
+fn describe_url_mismatch(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>) -> Option<String> {
+    let quoted = |urls: &[Url]| tls::quoted(&url_strings(urls));
     if advertised.len() != listed.len() {
         return Some(format!("len({}) != len({})", quoted(advertised), quoted(listed)));
     }
-    if texts(advertised) == texts(listed) {
+    if url_strings(advertised) == url_strings(listed) {
         return None;
     }
     let resolved = |urls: &[Url]| {
@@ -293,7 +293,7 @@ fn difference(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>
 }
 
 /// True if the host is an address, not a name.
-fn has_address(url: &Url) -> bool {
+fn host_is_ip_address(url: &Url) -> bool {
     url.host_port().is_some_and(|(host, _)| host.parse::<IpAddr>().is_ok())
 }
 
@@ -302,7 +302,7 @@ fn has_address(url: &Url) -> bool {
 /// has a different ID.
 fn resolve(url: &Url, host_address: HostResolver<'_>) -> String {
     let is_name =
-        |(name, _): &(&str, &str)| !url.scheme.is_unix() && !has_address(url) && *name != "localhost";
+        |(name, _): &(&str, &str)| !url.scheme.is_unix() && !host_is_ip_address(url) && *name != "localhost";
     let Some((name, port)) = url.host_port().filter(is_name) else {
         return url.as_str().to_owned();
     };

@@ -55,7 +55,7 @@ impl CredentialConfig {
             )));
         }
         Ok(CredentialConfig {
-            signed: signed_tokens(&options.text("auth-token"), notices)?,
+            signed: parse_auth_token_flag(&options.text("auth-token"), notices)?,
             token_ttl: Duration::from_secs(options.uint("auth-token-ttl")),
             bcrypt_cost: in_bounds.unwrap_or(COST_DEFAULT),
         })
@@ -63,7 +63,7 @@ impl CredentialConfig {
 }
 
 /// Reads `jwt,name=value,...`. Returns `None` for `simple`, whose options have no effect.
-fn signed_tokens(text: &str, notices: &mut Vec<ConfigNotice>) -> Result<Option<SignedTokens>, ConfigError> {
+fn parse_auth_token_flag(text: &str, notices: &mut Vec<ConfigNotice>) -> Result<Option<SignedTokens>, ConfigError> {
     let invalid = |why: String| ConfigError(format!("{INVALID}: --auth-token={text}: {why}"));
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<Option<SignedTokens>, String> {
-        signed_tokens(text, &mut Vec::new()).map_err(|ConfigError(text)| text)
+        parse_auth_token_flag(text, &mut Vec::new()).map_err(|ConfigError(text)| text)
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn other_options_are_reported() {
         let mut notices = Vec::new();
-        signed_tokens("jwt,sign-method=HS256,a=b,c=", &mut notices).expect("is valid");
+        parse_auth_token_flag("jwt,sign-method=HS256,a=b,c=", &mut notices).expect("is valid");
         assert_eq!(notices, [ConfigNotice::Adjusted("unknown JWT options: a, c".to_owned())]);
     }
 }

@@ -95,7 +95,7 @@ const TOP_LEVEL_SECURITY: &[&str] = &[
 ];
 
 /// The flag for a top-level key. etcd ignores unknown top-level keys.
-fn top_level(name: &str) -> Option<&'static Flag> {
+fn top_level_flag(name: &str) -> Option<&'static Flag> {
     let flag = flags::find(name)?;
     let is_known = match flag.group {
         HelpGroup::Security => TOP_LEVEL_SECURITY.contains(&name),
@@ -138,7 +138,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ConfigFile, String> {
         Yaml::Null => {}
         Yaml::Map(map) => read_section("", &map, &mut contents, &mut unknown)?,
         other => {
-            let found = found(&other, "struct");
+            let found = describe_for_type_error(&other, "struct");
             return Err(format!(
                 "{UNMARSHAL} {found} into Go value of type embed.configYAML (expected lines of the form NAME: VALUE)"
             ));
@@ -167,7 +167,7 @@ fn is_nested(place: &str) -> bool {
 }
 
 /// Folds a name for comparison as Go does, which is case-insensitive by Unicode rules.
-fn fold(name: &str) -> String {
+fn fold_case(name: &str) -> String {
     let folded = name.chars().map(|letter| match letter {
         'ſ' => 's',
         '\u{212a}' => 'k',
@@ -179,7 +179,7 @@ fn fold(name: &str) -> String {
 /// The flag for the key `name` in the map at path `place`.
 fn flag_at(place: &str, name: &str) -> Option<&'static Flag> {
     if place.is_empty() {
-        return top_level(name);
+        return top_level_flag(name);
     }
     let mut known = NESTED.iter().filter(|(known, _)| *known == place).flat_map(|(_, inner)| *inner);
     let (_, flag) = known.find(|(known, _)| *known == name)?;
@@ -214,7 +214,7 @@ fn read_section(
 ) -> Result<(), String> {
     // The keys are sorted. As in Go, the last one wins if several map to the same field.
     for (written, value) in map {
-        let name = fold(written);
+        let name = fold_case(written);
         let deeper = if place.is_empty() { name.clone() } else { format!("{place}.{name}") };
         let path = || if place.is_empty() { written.to_owned() } else { format!("{place}.{written}") };
         if is_nested(&deeper) {
@@ -222,7 +222,7 @@ fn read_section(
                 Yaml::Null => {}
                 Yaml::Map(map) => read_section(&deeper, map, contents, unknown)?,
                 other => {
-                    return Err(mismatch(
+                    return Err(type_mismatch_error(
                         other,
                         &deeper,
                         "embed.securityConfig",
@@ -306,20 +306,20 @@ fn to_flag_text(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<
             | FlagKind::SignedSize,
             _,
         ) => {
-            return Err(mismatch(value, name, go_type_of(flag), &expected(flag.kind)));
+            return Err(type_mismatch_error(value, name, go_type_of(flag), &expected_syntax(flag.kind)));
         }
         (_, Yaml::String(text)) => text.clone(),
         (_, Yaml::Array(items)) => {
             let word = |item: &Yaml| match item {
                 Yaml::String(word) | Yaml::Number { written: word, .. } => Ok(word.clone()),
-                other => Err(mismatch(other, name, "string", &expected(flag.kind))),
+                other => Err(type_mismatch_error(other, name, "string", &expected_syntax(flag.kind))),
             };
             items.iter().map(word).collect::<Result<Vec<String>, String>>()?.join(",")
         }
         (_, Yaml::Number { json: number, .. }) if name == "auto-compaction-retention" => number.clone(),
         // A name or token may be all digits. Keep its spelling, since `007` and `7` are different tokens.
         (_, Yaml::Number { written, .. }) => written.clone(),
-        (_, _) => return Err(mismatch(value, name, "string", &expected(flag.kind))),
+        (_, _) => return Err(type_mismatch_error(value, name, "string", &expected_syntax(flag.kind))),
     };
     Ok(Some(text))
 }
@@ -341,7 +341,7 @@ fn go_type_of(flag: &Flag) -> &'static str {
 const UNMARSHAL: &str = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
 
 /// Describes the syntax that a file must use for this kind of value.
-fn expected(kind: FlagKind) -> String {
+fn expected_syntax(kind: FlagKind) -> String {
     match kind {
         FlagKind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
         FlagKind::Bool | FlagKind::Int | FlagKind::Uint | FlagKind::Uint32 => {
@@ -353,15 +353,15 @@ fn expected(kind: FlagKind) -> String {
 }
 
 /// Go's error message for a `value` that is not of the Go type `wanted`, followed by the `expected` syntax.
-fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
-    let found = found(value, wanted);
+fn type_mismatch_error(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
+    let found = describe_for_type_error(value, wanted);
     format!(
         "{UNMARSHAL} {found} into Go struct field configYAML.Config.{name} of type {wanted} (expected {expected})"
     )
 }
 
 /// Describes `value` as Go's type errors do. A number is shown only if the Go type `wanted` is numeric too.
-fn found(value: &Yaml, wanted: &str) -> String {
+fn describe_for_type_error(value: &Yaml, wanted: &str) -> String {
     match value {
         Yaml::Boolean(_) => "bool".to_owned(),
         Yaml::Number { json: number, .. } if !["string", "bool", "struct"].contains(&wanted) => {

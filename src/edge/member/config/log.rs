@@ -55,7 +55,7 @@ pub(super) fn read(options: &FlagOptions, found: &mut ConfigFindings) -> LogConf
         found.reject(text);
         Vec::new()
     });
-    let rotation = options.bool("enable-log-rotation").then(|| rotation(options, &outputs)).transpose();
+    let rotation = options.bool("enable-log-rotation").then(|| read_rotation(options, &outputs)).transpose();
     let rotation = rotation.unwrap_or_else(|ConfigError(text)| {
         found.reject(text);
         None
@@ -64,7 +64,7 @@ pub(super) fn read(options: &FlagOptions, found: &mut ConfigFindings) -> LogConf
 }
 
 /// Parses the rotation settings. Fails unless exactly one output is a file.
-fn rotation(options: &FlagOptions, outputs: &[LogOutput]) -> Result<LogRotation, ConfigError> {
+fn read_rotation(options: &FlagOptions, outputs: &[LogOutput]) -> Result<LogRotation, ConfigError> {
     if outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
         let text = "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError(text.to_owned()));

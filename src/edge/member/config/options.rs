@@ -265,7 +265,7 @@ impl FlagOptions {
 
     /// A flag's value as JSON for display, with any password removed. Durations are numbers of nanoseconds, and
     /// lists are joined with commas.
-    pub fn shown(&self, name: &str) -> serde_json::Value {
+    pub fn display_value(&self, name: &str) -> serde_json::Value {
         match self.value(name) {
             FlagValue::Text(text) if is_password(name, &text) => {
                 text.split_once(':').filter(|_| name == "discovery-user").map_or("", |(user, _)| user).into()
@@ -578,7 +578,7 @@ fn read_environment(
         match read(flag, value) {
             Ok(read) => {
                 options.set.insert(flag.name, read);
-                let value = if is_password(flag.name, value) { "(hidden)" } else { without_key(flag, value) };
+                let value = if is_password(flag.name, value) { "(hidden)" } else { redact_private_key(flag, value) };
                 notices
                     .push(ConfigNotice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }
@@ -650,7 +650,7 @@ fn check_flag_support(
             },
             (FlagSupport::Gone(harmless), _) => {
                 if !equals_any(flag, value, &[flag.default]) && !equals_any(flag, value, harmless) {
-                    errors.push(rejection(flag));
+                    errors.push(removed_flag_error(flag));
                 }
             }
         }
@@ -705,7 +705,7 @@ fn error_for_ignored(flag: &Flag, value: &FlagValue) -> Option<String> {
 }
 
 /// The error for using a flag that etcd has removed.
-fn rejection(flag: &Flag) -> String {
+fn removed_flag_error(flag: &Flag) -> String {
     let default = if flag.default.is_empty() { "''" } else { flag.default };
     format!("--{} no longer exists in etcd 3.7: remove it or set it to its default, {default}", flag.name)
 }
@@ -723,7 +723,7 @@ pub(crate) fn is_password(flag: &str, value: &str) -> bool {
 
 /// Redacts a private key that was given instead of its file name, so that no message can leak it. As in etcd,
 /// startup fails only if the file is needed.
-fn without_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
+fn redact_private_key<'a>(flag: &Flag, text: &'a str) -> &'a str {
     let names_key = flag.name.ends_with("key-file") || flag.name == "discovery-key";
     if names_key && looks_like_private_key(text.as_ref()) {
         "(key contents instead of a file name)"
@@ -739,7 +739,7 @@ fn read_as_kind(flag: &Flag, text: &str) -> Result<FlagValue, ValueError> {
         return Ok(FlagValue::Bool(true));
     }
     Ok(match flag.kind {
-        FlagKind::Text | FlagKind::Path => FlagValue::Text(without_key(flag, text).to_owned()),
+        FlagKind::Text | FlagKind::Path => FlagValue::Text(redact_private_key(flag, text).to_owned()),
         FlagKind::Bool => FlagValue::Bool(parse_bool(text)?),
         FlagKind::Int => FlagValue::Int(parse_int(text)?),
         FlagKind::Uint => FlagValue::Uint(parse_uint(text)?),

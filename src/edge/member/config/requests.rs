@@ -102,9 +102,9 @@ impl RequestConfig {
                 request_bytes_max: saturating_usize(request_bytes).min(REQUEST_BYTES_MAX),
                 concurrent_streams_max: access::concurrent_streams_max(options, &mut found.notices),
             },
-            keepalive: keepalive(options),
+            keepalive: read_keepalive(options),
             has_gateway: options.bool("enable-grpc-gateway"),
-            access: Arc::new(access::access(options)),
+            access: Arc::new(access::http_access_policy(options)),
             extensive_metrics: options.text("metrics") == "extensive",
             metrics_expose_names: options.bool("metrics-expose-names"),
             monitoring_role: Some(options.text("monitoring-role"))
@@ -180,7 +180,7 @@ impl RequestConfig {
 }
 
 /// Reads the keepalive flags. Unless both the interval and the timeout are positive, both get gRPC's defaults.
-fn keepalive(options: &FlagOptions) -> KeepaliveConfig {
+fn read_keepalive(options: &FlagOptions) -> KeepaliveConfig {
     let pings = options
         .positive_duration("grpc-keepalive-interval")
         .zip(options.positive_duration("grpc-keepalive-timeout"));

@@ -71,8 +71,8 @@ impl SecurityConfig {
         data_dir: &Path,
         notices: &mut Vec<ConfigNotice>,
     ) -> Result<SecurityConfig, ConfigError> {
-        let version_min = version(options, "tls-min-version")?.unwrap_or(TlsVersion::Tls12);
-        let version_max = version(options, "tls-max-version")?;
+        let version_min = read_tls_version(options, "tls-min-version")?.unwrap_or(TlsVersion::Tls12);
+        let version_max = read_tls_version(options, "tls-max-version")?;
         if version_max.is_some_and(|max| version_min > max) {
             return Err(ConfigError(format!(
                 "min version ({}) is greater than max version ({})",
@@ -231,7 +231,7 @@ pub fn security_of_scheme(scheme: UrlScheme) -> tls::ListenerSecurity {
 }
 
 /// Parses a TLS version flag. `None` if it is empty.
-fn version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersion>, ConfigError> {
+fn read_tls_version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersion>, ConfigError> {
     match options.text(flag).as_str() {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::Tls12)),

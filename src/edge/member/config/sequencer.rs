@@ -70,7 +70,7 @@ pub struct SequencerSettings {
 impl SequencerSettings {
     /// Reads the flags.
     pub(super) fn new(options: &FlagOptions, found: &mut ConfigFindings) -> SequencerSettings {
-        let (heartbeat_ms, election_ms) = timing(options, found);
+        let (heartbeat_ms, election_ms) = read_heartbeat_and_election_ms(options, found);
         let auto_compaction = found.accept(auto_compaction(options)).unwrap_or(AutoCompaction::Off);
         SequencerSettings {
             heartbeat: Duration::from_millis(heartbeat_ms),
@@ -176,7 +176,7 @@ impl SequencerSettings {
 }
 
 /// The heartbeat interval and the election timeout in milliseconds. Rejects values outside etcd's bounds.
-fn timing(options: &FlagOptions, found: &mut ConfigFindings) -> (u64, u64) {
+fn read_heartbeat_and_election_ms(options: &FlagOptions, found: &mut ConfigFindings) -> (u64, u64) {
     let heartbeat = options.uint("heartbeat-interval");
     let election = options.uint("election-timeout");
     if heartbeat == 0 {

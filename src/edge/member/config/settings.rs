@@ -20,7 +20,7 @@ impl ServerConfig {
         let is_current = |group| !matches!(group, HelpGroup::Deprecated);
         let flags = FLAGS.iter().filter(|flag| is_current(flag.group) && !LEFT_OUT.contains(&flag.name));
         let mut all: Map<String, Json> =
-            flags.map(|flag| (flag.name.to_owned(), options.shown(flag.name))).collect();
+            flags.map(|flag| (flag.name.to_owned(), options.display_value(flag.name))).collect();
         let nanoseconds = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX).into();
         let retention = match self.sequencer.auto_compaction {
             AutoCompaction::Off => 0.into(),
@@ -58,11 +58,11 @@ impl ServerConfig {
 }
 
 /// The flags that were given, as a command line. Passwords are left out.
-pub fn given(options: &FlagOptions) -> String {
+pub fn explicit_flags_as_command_line(options: &FlagOptions) -> String {
     let is_shown = |name: &str| options.is_set(name) && !LEFT_OUT.contains(&name);
     let flags =
         FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, FlagSupport::Alias(_)));
-    let texts = flags.map(|flag| match options.shown(flag.name) {
+    let texts = flags.map(|flag| match options.display_value(flag.name) {
         Json::String(text) => format!("--{}={text}", flag.name),
         other => format!("--{}={other}", flag.name),
     });

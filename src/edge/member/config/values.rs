@@ -162,7 +162,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ValueError> {
         let (number, tail) = rest.split_at(number_length);
         let unit_length = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_length);
-        total += piece(number, unit).ok_or_else(ValueError::syntax)?;
+        total += duration_part_nanoseconds(number, unit).ok_or_else(ValueError::syntax)?;
         if total > i128::from(i64::MAX) {
             return Err(ValueError::syntax());
         }
@@ -172,7 +172,7 @@ pub fn parse_duration(text: &str) -> Result<i64, ValueError> {
 }
 
 /// Converts one number and unit of a duration to nanoseconds.
-fn piece(number: &str, unit: &str) -> Option<i128> {
+fn duration_part_nanoseconds(number: &str, unit: &str) -> Option<i128> {
     let scale: i128 = match unit {
         "ns" => 1,
         "us" | "µs" | "μs" => 1_000,

@@ -71,7 +71,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<YamlDocument, String> {
     parser.set_input_string(&mut input);
     let mut loader = YamlLoader::default();
     loop {
-        let Event { data, end_mark, .. } = parser.parse().map_err(|error| text_of(&error))?;
+        let Event { data, end_mark, .. } = parser.parse().map_err(|error| describe_error(&error))?;
         match data {
             EventData::StreamEnd => return Ok(YamlDocument { root: Yaml::Null, is_followed: false }),
             EventData::DocumentEnd { .. } => break,
@@ -127,7 +127,7 @@ fn check_tags(text: &str) -> Result<(), String> {
     scanner.set_input(spaced.as_bytes());
     loop {
         // The scanner reads ahead, so an error can hide such a tag before it.
-        let Token { data, end_mark, .. } = Scanner::scan(&mut scanner).map_err(|error| text_of(&error))?;
+        let Token { data, end_mark, .. } = Scanner::scan(&mut scanner).map_err(|error| describe_error(&error))?;
         let rest = spaced.get(end_mark.index as usize..).unwrap_or_default();
         match data {
             TokenData::StreamEnd => return Ok(()),
@@ -143,7 +143,7 @@ fn check_tags(text: &str) -> Result<(), String> {
 }
 
 /// The cause of an error, with its line. go-yaml counts some lines from zero.
-fn text_of(error: &Error) -> String {
+fn describe_error(error: &Error) -> String {
     match error.problem_mark() {
         Some(mark) => format!("line {}: {}", mark.line + 1, error.problem()),
         None => error.problem().to_owned(),
@@ -213,7 +213,7 @@ impl YamlLoader {
                     return Ok(());
                 }
                 let size = size_of(&text);
-                let value = scalar(text, plain_implicit, tag)?;
+                let value = typed_scalar(text, plain_implicit, tag)?;
                 self.add(YamlNode { value, size, is_alias: false }, anchor)
             }
             EventData::Alias { anchor } => {
@@ -329,7 +329,7 @@ const CORE_TAGS: &str = "tag:yaml.org,2002:";
 
 /// The typed value of a scalar. `is_plain` is true if it is unquoted. Quoted text is a string, unless `tag` says
 /// otherwise.
-fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, String> {
+fn typed_scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, String> {
     let value = match tag {
         None if !is_plain => return Ok(Yaml::String(text)),
         Some("binary") => return Err("!!binary values can't be used here".to_owned()),

@@ -43,7 +43,7 @@ pub(super) fn join(service: &DiscoveryService, own: &BootstrapConfig) -> Result<
             RegistrationState::Full => return Err(cluster_full_error()),
             RegistrationState::Ambiguous(name) => {
                 let advice = "give each member a unique --name, and use a new --discovery-token".to_owned();
-                return Err(rejected(&format!("two members are named {name:?}"), advice));
+                return Err(join_error(&format!("two members are named {name:?}"), advice));
             }
             RegistrationState::Waiting(found) => found,
         };
@@ -65,7 +65,7 @@ pub(super) fn join(service: &DiscoveryService, own: &BootstrapConfig) -> Result<
 }
 
 /// The startup error for a failure to join through the discovery service.
-fn rejected(why: &str, advice: String) -> StartError {
+fn join_error(why: &str, advice: String) -> StartError {
     StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
 }
 
@@ -79,11 +79,11 @@ fn size_error(registry: &DiscoveryRegistry, error: SizeError) -> StartError {
         "set the expected cluster size in the discovery service: etcdctl put {} 3",
         registry.size_key()
     );
-    rejected(why, advice)
+    join_error(why, advice)
 }
 
 fn cluster_full_error() -> StartError {
-    rejected(
+    join_error(
         "discovery: cluster is full",
         "do not reuse a --discovery-token: each new cluster needs its own; to add a member to an existing cluster, use \
          `etcdctl member add`"
@@ -110,7 +110,7 @@ struct DiscoveryClient<'a> {
 impl DiscoveryClient<'_> {
     fn new(service: &DiscoveryService) -> Result<DiscoveryClient<'_>, StartError> {
         let tls = tls::TlsClient::new(&service.access.security).map_err(|why| {
-            rejected(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
+            join_error(&why, "check --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
         })?;
         Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
     }
@@ -175,7 +175,7 @@ fn classify_open_error(error: OpenError) -> RequestError {
         OpenError::Failed(why) | OpenError::Tls(_, why) => RequestError::Transient(why),
         OpenError::LoginRejected(why) => {
             let advice = "check --discovery-user and --discovery-password".to_owned();
-            RequestError::Permanent(rejected(&why, advice))
+            RequestError::Permanent(join_error(&why, advice))
         }
     }
 }

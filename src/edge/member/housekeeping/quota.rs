@@ -18,7 +18,7 @@ pub(crate) struct QuotaNote {
 }
 
 /// The previous run's quota flag and effective quota, in bytes. If `file` is missing or invalid, both are the default.
-fn read(file: &NoteFile) -> (u64, u64) {
+fn read_recorded_quotas(file: &NoteFile) -> (u64, u64) {
     let found = file.read().ok().flatten().and_then(|text| parse_two_numbers(&text));
     found.unwrap_or((QUOTA_BYTES_DEFAULT, QUOTA_BYTES_DEFAULT))
 }
@@ -30,7 +30,7 @@ fn decode_quota(bytes: u64) -> Option<u64> {
 
 /// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
 pub fn of_last_start(data_dir: &Path) -> Option<u64> {
-    decode_quota(read(&NoteKind::Quota.file(data_dir)).0)
+    decode_quota(read_recorded_quotas(&NoteKind::Quota.file(data_dir)).0)
 }
 
 impl QuotaNote {
@@ -41,14 +41,14 @@ impl QuotaNote {
 
     /// The quota to start with, or `None` if unlimited. A quota raised at runtime is kept while the flag is unchanged.
     pub(crate) fn at_start(&self) -> Option<u64> {
-        let (of_flag, in_effect) = read(&self.file);
+        let (of_flag, in_effect) = read_recorded_quotas(&self.file);
         decode_quota(if of_flag == self.of_flag { in_effect.max(of_flag) } else { self.of_flag })
     }
 
     /// Chooses and records the quota to serve with, given the data size after WAL replay. A quota raised at runtime
     /// is kept if the data fills at least 90% of the flag's value, because the next few writes could otherwise
     /// raise the alarm. `None` means unlimited.
-    pub(crate) fn settle(&self, data_bytes: u64) -> Option<u64> {
+    pub(crate) fn choose_after_replay(&self, data_bytes: u64) -> Option<u64> {
         let is_needed = data_bytes >= self.of_flag / 10 * 9;
         let quota = if is_needed { self.at_start() } else { decode_quota(self.of_flag) };
         if quota != decode_quota(self.of_flag) {
@@ -68,7 +68,7 @@ impl QuotaNote {
     /// recorded as the flag's.
     pub(super) fn record(&self, quota: Option<u64>) {
         let (of_flag, raised) = (self.of_flag, quota.unwrap_or(UNLIMITED).max(self.of_flag));
-        if read(&self.file) != (of_flag, raised)
+        if read_recorded_quotas(&self.file) != (of_flag, raised)
             && let Err(error) = self.file.write(&format!("{of_flag} {raised}\n"))
         {
             tracing::warn!(%error, file = %self.file.path().display(), "failed to record the quota");
@@ -96,7 +96,7 @@ mod tests {
             (Some(50), 100, 95, Some(100)),
         ] {
             with_flag(100).record(set);
-            assert_eq!(with_flag(flag).settle(data_bytes), expected);
+            assert_eq!(with_flag(flag).choose_after_replay(data_bytes), expected);
             assert_eq!((with_flag(flag).at_start(), of_last_start(&scratch.0)), (expected, Some(flag)));
         }
     }

@@ -10,7 +10,7 @@ use super::received::{LockedFiles, begin_snapshot_import, check_records};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{RecoveryDirectory, recover_error};
-use etchd_platform::disk::{DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, while_loading};
+use etchd_platform::disk::{DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, with_huge_pages_if_large};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
 use etchd_sequencer::etcd::import::EtcdImport;
@@ -67,7 +67,7 @@ impl SnapshotInstaller {
         // Nothing can be resumed without the database.
         let segments = if keeps_images { SegmentPolicy::Kept } else { SegmentPolicy::Dropped };
         let (imported, loaded) =
-            while_loading(bytes, || copy(import, directory, &writer, segments, release, load))?;
+            with_huge_pages_if_large(bytes, || copy(import, directory, &writer, segments, release, load))?;
         drop(database);
         steps::write_checkpoint(&writer, &imported).map_err(disk_failed)?;
         loaded
@@ -111,7 +111,7 @@ impl SnapshotInstall for SnapshotInstaller {
     /// Commits to a snapshot that Raft has accepted: writes its install marker, and replaces the WAL. Stores the new
     /// WAL writer in `outputs`.
     fn accept(&self, mark: &str) -> io::Result<()> {
-        let writer = accept_received(&self.files(&JobThrottle::default()), parse(mark)?)?;
+        let writer = accept_received(&self.files(&JobThrottle::default()), parse_mark(mark)?)?;
         self.outputs.lock().wal = Some(writer);
         Ok(())
     }
@@ -148,14 +148,14 @@ fn has_working_memory() -> bool {
     memory.used.saturating_add(WORKING_BYTES) <= memory.hard_limit
 }
 
-fn parse(mark: &str) -> io::Result<InstallMark> {
+fn parse_mark(mark: &str) -> io::Result<InstallMark> {
     InstallMark::parse(mark).ok_or_else(|| io::Error::other("its member list is invalid"))
 }
 
 /// Parses the text of a snapshot's install marker. Fails if the database is ahead of the marker's Raft index.
 fn checked_mark(database: &[u8], mark: &str) -> io::Result<InstallMark> {
-    let source = EtcdSource::of_database(database).map_err(|error| io::Error::other(error.to_string()))?;
-    let mark = parse(mark)?;
+    let source = EtcdSource::from_database(database).map_err(|error| io::Error::other(error.to_string()))?;
+    let mark = parse_mark(mark)?;
     mark.check_position(&source).map_err(io::Error::other)?;
     Ok(mark)
 }

@@ -97,7 +97,7 @@ pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(),
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
     log::set_up_early();
-    let result = carry_out(&options::parse(line)?);
+    let result = run_import(&options::parse(line)?);
     match &result {
         Ok(report) => _ = etchd_tool::output::print(&format!("{report}\n")),
         Err(ImportFailure { what, advice, .. }) if advice.is_empty() => eprintln!("etchd import: {what}"),
@@ -158,7 +158,7 @@ const CORRUPTION_ADVICE: &str = "Nothing was changed. Try another member's data 
 
 /// Imports the source into an unused data directory, and returns the report. Fails if a target directory is inside
 /// the source.
-fn carry_out(request: &ImportRequest) -> Result<String, ImportFailure> {
+fn run_import(request: &ImportRequest) -> Result<String, ImportFailure> {
     let target = target::ImportTarget::prepare(&request.data_dir, request.wal_dir.clone())?;
     let opened = source::open(&request.source, request.log.as_deref())?;
     for (flag, place) in [("--data-dir", Some(&request.data_dir)), ("--wal-dir", request.wal_dir.as_ref())] {
@@ -219,7 +219,7 @@ fn begin_import<'a>(
     let source = match opened {
         OpenedSource::Member(member) => EtcdSource::of_member(&member.files()).map_err(failed)?,
         OpenedSource::Database(file) if request.skips_hash_check => {
-            EtcdSource::of_database(file).map_err(failed)?
+            EtcdSource::from_database(file).map_err(failed)?
         }
         OpenedSource::Database(file) => {
             let database = check_snapshot(file).map_err(|error| {
@@ -231,7 +231,7 @@ fn begin_import<'a>(
                 };
                 ImportFailure::new(format!("{}: {error}", request.source.display()), advice)
             })?;
-            EtcdSource::of_database(database).map_err(failed)?
+            EtcdSource::from_database(database).map_err(failed)?
         }
     };
     if let Some((segment, offset)) = source.torn {

@@ -105,17 +105,17 @@ pub(super) fn begin_snapshot_import(
     mark: InstallMark,
     pages: PageSource,
 ) -> Result<EtcdImport<'_>, ImportFailure> {
-    mark.import(EtcdSource::of_database(database).map_err(corrupt)?, pages).map_err(corrupt)
+    mark.import(EtcdSource::from_database(database).map_err(unusable_snapshot)?, pages).map_err(unusable_snapshot)
 }
 
 /// Validates a received database by converting all its records and discarding the result.
 pub(super) fn check_records(database: &[u8], mark: InstallMark) -> Result<(), ImportFailure> {
     let mut import = begin_snapshot_import(database, mark, system::PAGES)?;
-    while import.next_segment().map_err(corrupt)?.is_some() {}
+    while import.next_segment().map_err(unusable_snapshot)?.is_some() {}
     Ok(())
 }
 
-fn corrupt(error: impl std::fmt::Display) -> ImportFailure {
+fn unusable_snapshot(error: impl std::fmt::Display) -> ImportFailure {
     ImportFailure::corrupt_snapshot(format!("the snapshot received from a peer is unusable: {error}"))
 }
 

@@ -13,7 +13,7 @@ use etchd_platform::disk::{default_wal_dir, has_placeholder, own_directory, snap
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
-use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, hex16};
+use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, parse_hex16};
 use etchd_stdx::types::LogIndex;
 use etchd_tool::output::quoted;
 
@@ -59,7 +59,7 @@ impl MemberFiles {
 
 /// Returns a fingerprint of the source's state, which differs whenever the content does.
 pub(super) fn fingerprint(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
-    let file = if path.is_file() { path.to_owned() } else { database_of(path) };
+    let file = if path.is_file() { path.to_owned() } else { database_path(path) };
     let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
     let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
     let TransactionId { transaction, checksum } = transaction_id;
@@ -71,12 +71,12 @@ pub(super) fn fingerprint(path: &Path, transaction_id: TransactionId) -> Result<
 
 /// Returns the current [`fingerprint`] of a data directory.
 pub(super) fn fingerprint_of_member(data_dir: &Path) -> Result<String, ImportFailure> {
-    let file = map(&database_of(data_dir))?;
+    let file = map(&database_path(data_dir))?;
     let database = BoltDatabase::open(&file).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
     fingerprint(data_dir, database.transaction_id())
 }
 
-fn database_of(data_dir: &Path) -> PathBuf {
+fn database_path(data_dir: &Path) -> PathBuf {
     snap_dir(data_dir).join("db")
 }
 
@@ -94,7 +94,7 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<OpenedSource, Impo
         let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
         return Err(ImportFailure::new(what, "Save the snapshot to a file and import the file."));
     }
-    let database = database_of(path);
+    let database = database_path(path);
     let is_there = database.try_exists().map_err(|error| {
         ImportFailure::new(
             format!("{}: {error}", path.display()),
@@ -121,11 +121,11 @@ pub(super) fn open_member(snap: &Path, log: &Path) -> Result<MemberFiles, Import
         let what = format!("{}: in use by a running etcd", database.display());
         return Err(ImportFailure::new(what, "Stop etcd, or import a snapshot: etcdctl snapshot save FILE"));
     }
-    let names = names(snap)?;
+    let names = sorted_file_names(snap)?;
     // The newest snapshots come first, because their names begin with the term.
     let snapshots: Vec<(u64, &String)> =
         names.iter().rev().filter_map(|name| Some((snapshot_index_of(name)?, name))).collect();
-    let received = names.iter().filter_map(|name| Some((hex16(name.strip_suffix(".snap.db")?)?, name)));
+    let received = names.iter().filter_map(|name| Some((parse_hex16(name.strip_suffix(".snap.db")?)?, name)));
     let received = received.map(|(index, name)| Ok((LogIndex(index), map(&snap.join(name))?)));
     let read = |name: &String| fs::read(snap.join(name)).map_err(failed("read", &snap.join(name)));
     let oldest = snapshots.iter().map(|(index, _)| *index).min().unwrap_or(0);
@@ -158,7 +158,7 @@ fn packer_of(file: &[u8]) -> Option<&'static str> {
 /// Returns the index in the name of a Raft snapshot, `TERM-INDEX.snap`.
 fn snapshot_index_of(name: &str) -> Option<u64> {
     let (term, index) = name.strip_suffix(".snap")?.split_once('-')?;
-    hex16(term).and(hex16(index))
+    parse_hex16(term).and(parse_hex16(index))
 }
 
 /// Returns the segments in the WAL directory `log` that may have entries after the index `oldest`. Fails if there are
@@ -168,7 +168,7 @@ fn required_wal_segments(
     log: &Path,
     oldest: u64,
 ) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
-    let segments = if log.exists() { segments(log, oldest)? } else { Vec::new() };
+    let segments = if log.exists() { wal_segments_after(log, oldest)? } else { Vec::new() };
     if !segments.is_empty() {
         return Ok(segments);
     }
@@ -189,8 +189,8 @@ fn required_wal_segments(
 }
 
 /// Returns the WAL segments that may have entries after this index.
-fn segments(path: &Path, after: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
-    let names: Vec<SegmentName> = names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
+fn wal_segments_after(path: &Path, after: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
+    let names: Vec<SegmentName> = sorted_file_names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
     let first = names.iter().rposition(|name| name.index <= after).unwrap_or(0);
     let segment = |name: &SegmentName| {
         let file = map(&path.join(name.to_string()))?;
@@ -200,7 +200,7 @@ fn segments(path: &Path, after: u64) -> Result<Vec<EtcdWalSegment>, ImportFailur
 }
 
 /// Returns the names in a directory, sorted.
-fn names(path: &Path) -> Result<Vec<String>, ImportFailure> {
+fn sorted_file_names(path: &Path) -> Result<Vec<String>, ImportFailure> {
     let list = || {
         let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
         Ok(entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>())

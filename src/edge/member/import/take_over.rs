@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use super::options::ImportRequest;
 use super::source::{self, OpenedSource};
-use super::target::{ImportTarget, imported_state};
+use super::target::{ImportTarget, recorded_source_fingerprint};
 use super::{CORRUPTION_ADVICE, ImportFailure, begin_import, failed, import_to, rejected};
 use crate::config::ServerConfig;
 use crate::listeners::{self, while_unready};
@@ -42,14 +42,14 @@ use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_tool::output::quoted;
 
 /// Where a takeover stages the data once it is complete.
-fn staged(data_dir: &Path) -> PathBuf {
+fn staged_data_path(data_dir: &Path) -> PathBuf {
     home(data_dir).join(UNFINISHED_TAKEOVER).join(OWN)
 }
 
 /// True if a takeover stopped midway: etcd's database has been moved away, but the imported data has not been renamed
 /// into place.
 pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
-    staged(data_dir).exists() && !has_database_of_etcd(data_dir)
+    staged_data_path(data_dir).exists() && !has_database_of_etcd(data_dir)
 }
 
 /// True if startup would import etcd's data.
@@ -69,7 +69,7 @@ pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
     }
     let has_work = || has_data_of_etcd(data_dir) || is_interrupted(data_dir);
     let _lock = has_work().then(|| lock_for_take_over(data_dir));
-    if let Some(ImportFailure { what, advice, .. }) = conflict(layout) {
+    if let Some(ImportFailure { what, advice, .. }) = detect_conflicting_files(layout) {
         return Err(StartError::Preflight { what, advice });
     }
     if !has_work() {
@@ -81,7 +81,7 @@ pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
         let kept =
             retire_etcd_files(layout, is_expendable).map_err(failed("move etcd's files in", data_dir))?;
         let own = own_directory(data_dir);
-        move_directory(&staged(data_dir), &own)
+        move_directory(&staged_data_path(data_dir), &own)
             .and_then(|()| sync_parent(&own))
             .map_err(failed("name", &own))?;
         Ok(kept)
@@ -91,12 +91,12 @@ pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
         // addresses in use. The lock is held until the database has been moved.
         let opened = open(layout)?;
         while_unready(config, "the etcd data is being imported", || {
-            check(&opened, StartFlags::of(config))?;
+            check_memory_and_flags(&opened, StartFlags::of(config))?;
             check_peers(config, &opened)?;
             let kept = import_to_staging(config, &opened).and_then(|()| finish());
             if kept.is_err() && has_database_of_etcd(data_dir) {
                 // etcd can still start, and may need the space.
-                drop(remove_if_there(&staged(data_dir)));
+                drop(remove_if_there(&staged_data_path(data_dir)));
             }
             Ok::<_, StartError>(kept?)
         })??
@@ -184,12 +184,12 @@ pub(super) fn rejection(layout: &DataDirLayout, flags: StartFlags) -> Option<Imp
     }
     let read_all = || {
         let opened = open(layout)?;
-        check(&opened, flags)?;
+        check_memory_and_flags(&opened, flags)?;
         let mut import = begin_import(&flags.import_request(data_dir), &opened)?;
         while import.next_segment().map_err(rejected(data_dir))?.is_some() {}
         Ok(())
     };
-    conflict(layout).or_else(|| is_takeover_due(data_dir).then(read_all)?.err())
+    detect_conflicting_files(layout).or_else(|| is_takeover_due(data_dir).then(read_all)?.err())
 }
 
 /// Reads a stopped etcd's files, and returns their cluster version if it is decided.
@@ -214,7 +214,7 @@ pub(crate) fn has_v2_keys(snap: &Path, wal: &Path) -> Result<bool, String> {
 
 /// Opens etcd's data, unless its layout cannot be taken over.
 fn open(layout: &DataDirLayout) -> Result<OpenedSource, ImportFailure> {
-    if let Some(database) = layout.detached_database() {
+    if let Some(database) = layout.symlinked_or_mounted_database() {
         return Err(ImportFailure::new(
             format!("{} is a symlink or a mount point, so etchd cannot replace it", database.display()),
             "Nothing was changed, so etcd can start here again. Link or mount the whole directory member/snap instead",
@@ -256,7 +256,7 @@ pub(super) fn check_memory(
 
 /// Detects missing data, and files that were copied next to etchd's or over them. Returns why startup must fail,
 /// which includes an unfinished rollback.
-fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
+fn detect_conflicting_files(layout: &DataDirLayout) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
     let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
     if is_rolling_back(data_dir) {
@@ -276,7 +276,7 @@ fn conflict(layout: &DataDirLayout) -> Option<ImportFailure> {
     }
     // A release that imported into the old layout was killed before it had moved all of etcd's files.
     let is_partly_moved = has_placeholder(data_dir) || !snap_dir(data_dir).exists();
-    if let Some(imported) = imported_state(data_dir)
+    if let Some(imported) = recorded_source_fingerprint(data_dir)
         && has_former_layout(data_dir)
         && (Some(imported) == source::fingerprint_of_member(data_dir).ok() || is_partly_moved)
     {
@@ -371,7 +371,7 @@ fn belongs_to_voter(source: &EtcdSource<'_>) -> bool {
 }
 
 /// Rejects importable data that does not suit the available memory or the flags.
-fn check(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> {
+fn check_memory_and_flags(opened: &OpenedSource, flags: StartFlags) -> Result<(), ImportFailure> {
     let before = memory::measure();
     let Some(source) = read(opened) else { return Ok(()) };
     check_memory(&source, opened.bytes(), before)?;
@@ -402,7 +402,7 @@ fn import_to_staging(config: &ServerConfig, opened: &OpenedSource) -> Result<(),
     }
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
     // etcd may have run since an earlier attempt staged its data.
-    remove_if_there(&staged(data_dir)).map_err(failed("remove", &staged(data_dir)))?;
+    remove_if_there(&staged_data_path(data_dir)).map_err(failed("remove", &staged_data_path(data_dir)))?;
     let target = ImportTarget::in_place(&config.storage.layout);
     let report = import_to(&target, &flags.import_request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");

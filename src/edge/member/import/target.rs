@@ -20,7 +20,7 @@ use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirLayout, DataDirectory, DiskError, DiskOptions, IMPORTED, MEMBER, OWN, SyncPolicy,
-    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_own_link,
+    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_legacy_etchd_symlink,
     is_there, move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
@@ -128,13 +128,13 @@ impl ImportTarget {
         let is_restore = import.is_restore();
         let imported = self.copy(import, origin, data)?;
         if is_restore {
-            data.note_restored().map_err(disk_failed)?;
+            data.mark_restored().map_err(disk_failed)?;
         }
         let filled = steps::create_log(wal::WalConfig::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
         steps::write_checkpoint(&ImportWriter::unthrottled(data), &imported).map_err(disk_failed)?;
         if self.wal_dir.is_some() {
-            data.note_imported_log().map_err(disk_failed)?;
+            data.record_imported_wal_path().map_err(disk_failed)?;
         }
         data.note_checked_members().map_err(disk_failed)?;
         self.rename_into_place()?;
@@ -217,7 +217,7 @@ impl ImportTarget {
     /// only after this.
     fn rename_into_place(&self) -> Result<(), ImportFailure> {
         let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
-        if is_own_link(&name) {
+        if is_legacy_etchd_symlink(&name) {
             fs::remove_file(&name).map_err(failed("remove", &name))?;
         }
         move_directory(&made, &name).map_err(failed("name", &name))?;
@@ -238,7 +238,7 @@ fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         let is_ignored = [UNFINISHED_IMPORT, "lost+found"].contains(&&*name)
             || name.split('.').next() == Some(IMPORTED)
-            || is_own_link(&path)
+            || is_legacy_etchd_symlink(&path)
             || wal_dir.is_some_and(|wal_dir| is_inside(&path, wal_dir) && is_inside(wal_dir, &path));
         if is_ignored {
             continue;
@@ -252,7 +252,7 @@ fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf
 }
 
 /// The source fingerprint that an import left in its staging directory under `path`, if it is still there.
-pub(super) fn imported_state(path: &Path) -> Option<String> {
+pub(super) fn recorded_source_fingerprint(path: &Path) -> Option<String> {
     fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
 }
 

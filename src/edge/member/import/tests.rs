@@ -61,7 +61,7 @@ fn request_for(source: &str, scratch: &ScratchDir, flags: &[&str]) -> ImportRequ
 }
 
 fn failure(request: &ImportRequest) -> String {
-    carry_out(request).expect_err("it is refused").what
+    run_import(request).expect_err("it is refused").what
 }
 
 fn open(path: &Path) -> Result<DataDirectory, DiskError> {
@@ -72,7 +72,7 @@ fn open(path: &Path) -> Result<DataDirectory, DiskError> {
 fn a_server_finds_what_was_imported() {
     let scratch = ScratchDir::new("import");
     let request = request(&scratch, &[]);
-    let report = carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let report = run_import(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
     let end = "cluster 1c45a069f3a1d796 now: all up to revision 32, leases 0, and 4 WAL entries to apply at the first \
                startup";
     assert!(report.ends_with(end), "{report}");
@@ -126,7 +126,7 @@ fn a_killed_import_goes_on() {
     let source = scratch.0.join("db");
     fs::write(&source, long_database(1)).expect("writes");
     let request = request_for(&source.display().to_string(), &scratch, &["--skip-hash-check"]);
-    let import = || carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let import = || run_import(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
     let (report, new) = (import(), &request.data_dir);
     let whole = records(new);
     assert!(whole.len() > 4, "{whole:?}");
@@ -190,7 +190,7 @@ fn a_failed_import_leaves_nothing() {
         .expect("makes a folder");
     let error = open(&request.data_dir).expect_err("half an import is none").to_string();
     assert!(error.contains("did not finish"), "{error}");
-    assert!(carry_out(&request).is_ok(), "another one takes its place");
+    assert!(run_import(&request).is_ok(), "another one takes its place");
     assert_eq!(names(&request.data_dir), ["member"]);
 }
 
@@ -434,7 +434,7 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
         let wal_dir = scratch.0.join("wal");
         let flag = format!("--wal-dir={}", wal_dir.display());
         let request = request(&scratch, &[flag.as_str()][..usize::from(is_given)]);
-        carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+        run_import(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
         assert_eq!((wal_dir.exists(), &request.import_as), (is_given, &ImportAs::Itself));
         let first = |data: DataDirectory| {
             let (number, _) = *data.log().segments().ok()?.first()?;
@@ -470,7 +470,7 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
         syncs: SyncPolicy::On,
     };
     let import_and_start = || {
-        carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+        run_import(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
         DataDirectory::open(&options)
     };
     import_and_start().expect("the first log moves");
@@ -482,7 +482,7 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
         wal_dir: Some(scratch.0.join("new")),
         ..self::request(&scratch, &[])
     };
-    carry_out(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
+    run_import(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
     let rejection = DataDirectory::open(&DiskOptions { data_dir: elsewhere.data_dir, ..options.clone() });
     assert!(matches!(rejection, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
     fs::remove_dir_all(&wal_dir).expect("removes");

@@ -47,7 +47,7 @@ pub(crate) struct ClientListeners {
     reason: UnreadyReason,
 }
 
-fn is_monitoring(serves: ListenerRole) -> bool {
+fn is_metrics_only(serves: ListenerRole) -> bool {
     serves == ListenerRole::Metrics
 }
 
@@ -65,7 +65,7 @@ impl ClientListeners {
         let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
         let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
         let members = load_peer_tls(config)?;
-        let (server, jwt) = (tls_server(config)?, jwt(config)?);
+        let (server, jwt) = (tls_server(config)?, load_jwt_keys(config)?);
         let mut listener_set = ClientListeners {
             listeners,
             server,
@@ -78,7 +78,7 @@ impl ClientListeners {
         };
         match rejection {
             Some(reason) => listener_set.reject_all(config, UnreadyReason::Starting(reason))?,
-            None => listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_monitoring)?,
+            None => listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_metrics_only)?,
         }
         Ok(listener_set)
     }
@@ -92,8 +92,8 @@ impl ClientListeners {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // Stop the old threads first, because they reset the shared sockets to blocking mode on exit.
             (self.monitoring, self.rejecting) = (None, None);
-            self.monitoring = StandIn::start(self, config, reason, is_monitoring)?;
-            self.rejecting = StandIn::start(self, config, reason, |serves| !is_monitoring(serves))?;
+            self.monitoring = StandIn::start(self, config, reason, is_metrics_only)?;
+            self.rejecting = StandIn::start(self, config, reason, |serves| !is_metrics_only(serves))?;
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ fn generate_certificate(tls: &TlsConfig) -> Result<(), StartError> {
 }
 
 /// Loads the JWT keys, if JWTs are configured.
-fn jwt(config: &ServerConfig) -> Result<Option<Arc<Jwt>>, StartError> {
+fn load_jwt_keys(config: &ServerConfig) -> Result<Option<Arc<Jwt>>, StartError> {
     let Some(signed) = &config.credentials.signed else { return Ok(None) };
     let unusable = |what: String| StartError::Other {
         what: format!("--auth-token: {what}"),
@@ -260,7 +260,7 @@ pub(crate) fn check_files(config: &ServerConfig, report: &mut dyn FnMut(Result<S
     if is_there(&config.security.peers) {
         check("the peer certificate", load_peer_tls(config).map(|used| used.is_some()));
     }
-    check("the JWT key", jwt(config).map(|used| used.is_some()));
+    check("the JWT key", load_jwt_keys(config).map(|used| used.is_some()));
 }
 
 /// Checks whether startup could bind its addresses, and reports the result for each.

@@ -177,7 +177,7 @@ impl RepairStore for DataDirectory {
 
     /// Says what is corrupt, and gives the name of the affected file, if any.
     fn describe(&self, error: &RecoverError<DiskError>) -> (String, Option<String>) {
-        let (what, path) = corruption(error, self);
+        let (what, path) = describe_corruption(error, self);
         (what, path.and_then(|path| Some(path.file_name()?.to_str()?.to_owned())))
     }
 
@@ -258,7 +258,7 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
 
 /// Converts a recovery error to an error for the operator.
 pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> StartError {
-    let unchanged = format!("{}; nothing was changed", corruption(&error, data).0);
+    let unchanged = format!("{}; nothing was changed", describe_corruption(&error, data).0);
     match error {
         RecoverError::Store(error) => data_error(error),
         RecoverError::UnderRepair => under_repair(data),
@@ -280,7 +280,7 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
 }
 
 /// Says what is corrupt, and in which file.
-fn corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String, Option<PathBuf>) {
+fn describe_corruption(error: &RecoverError<DiskError>, data: &DataDirectory) -> (String, Option<PathBuf>) {
     let in_file = |path: PathBuf, text: &dyn Fn(Display<'_>) -> String| (text(path.display()), Some(path));
     match error {
         RecoverError::Store(error @ DiskError::Failed { path, .. }) => {

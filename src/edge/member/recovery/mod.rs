@@ -227,7 +227,7 @@ pub fn read<S: RecoveryDirectory>(
     on_progress: OnProgress<'_>,
 ) -> Result<(RestoredState, RecoveryOutcome), RecoverError<S::Error>> {
     reject_repair(store)?;
-    read_with(config, store, None, hash_seed, on_progress)
+    read_checkpoint_and_wal(config, store, None, hash_seed, on_progress)
 }
 
 /// Fails if a repair from the peers is unfinished, because the data may lack acknowledged writes. Only a server may use
@@ -248,12 +248,12 @@ pub fn read_within_memory<S: RecoveryDirectory>(
     on_progress: OnProgress<'_>,
 ) -> Result<(RestoredState, RecoveryOutcome), RecoverError<S::Error>> {
     reject_repair(store)?;
-    read_with(config, store, store.memory(), hash_seed, on_progress)
+    read_checkpoint_and_wal(config, store, store.memory(), hash_seed, on_progress)
 }
 
 /// Reads the newest checkpoint and the WAL after it, and checks that they match. If `memory` may not fit both the
 /// checkpoint and the WAL, entries that the checkpoint covers are dropped.
-fn read_with<S: RecoveryDirectory>(
+fn read_checkpoint_and_wal<S: RecoveryDirectory>(
     config: wal::WalConfig,
     store: &S,
     memory: Option<MemoryUse>,
@@ -338,7 +338,7 @@ fn read_log<S: RecoveryDirectory>(
         read += image.len() as u64;
         recovery.handle_segment(number, image.into()).map_err(RecoverError::Rejected)?;
         if let Some(payloads) = &mut payloads {
-            payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
+            payloads.drop_or_spill(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
         }
     }
     let rejection = |rejected| {
@@ -430,7 +430,7 @@ pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Opt
     // The WAL's commit index can lag, because a commit alone triggers no write. Everything in a checkpoint was
     // committed.
     let commit = recovered.hard_state.commit.max(applied);
-    let (before, entries) = after_checkpoint(restored, std::mem::take(&mut recovered.entries));
+    let (before, entries) = raft_log_from_entries(restored, std::mem::take(&mut recovered.entries));
     (recovered.last.1 != LogIndex(0)).then(|| raft::StartState {
         conf_state: conf_state(&restored.replicated.members),
         hard_state: raft::HardState { commit, ..recovered.hard_state },
@@ -443,7 +443,7 @@ pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Opt
 /// Builds Raft's log from the WAL's `entries`. Returns the term and index before its first entry, and its entries. All
 /// are kept if they begin where the checkpoint says that the WAL does. Otherwise early entries were overwritten or
 /// dropped, and only those after the checkpoint are kept.
-fn after_checkpoint(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
+fn raft_log_from_entries(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
         return (before, entries);
@@ -493,7 +493,7 @@ fn load<S: RecoveryDirectory>(
     let (total, mut done) = (restore.bytes(), 0);
     on_progress("reading the checkpoint", 0, total);
     let step = store.memory().and_then(|memory| memory.startup_read_batch_bytes(total, restore.keys()));
-    step.into_iter().for_each(|bytes| restore.leave_in_files(bytes));
+    step.into_iter().for_each(|bytes| restore.use_memory_maps(bytes));
     while let next @ [_, ..] = &restore.next_segments()[..] {
         let segments = store
             .read_segments(&restore, &mut |read| on_progress("reading the checkpoint", done + read, total));

@@ -34,7 +34,7 @@ impl PayloadPolicy {
 
     /// Drops the unwanted payloads, and spills new ones beyond the budget to files. If no file can be created,
     /// they stay in memory.
-    pub(super) fn place<'a>(
+    pub(super) fn drop_or_spill<'a>(
         &mut self,
         payloads: impl Iterator<Item = (LogIndex, &'a mut Bytes)>,
         copy_to_file: impl Fn(&[u8]) -> Option<Bytes>,
@@ -86,10 +86,10 @@ mod tests {
             files.borrow().last().cloned()
         };
         let mut payloads = PayloadPolicy::after(LogIndex(1), 3 * HALF as u64 + 1);
-        payloads.place(numbered(&mut read[..4]), copy);
+        payloads.drop_or_spill(numbered(&mut read[..4]), copy);
         assert!(files.borrow().is_empty());
-        payloads.place(numbered(&mut read[..6]), copy);
-        payloads.place(numbered(&mut read), copy);
+        payloads.drop_or_spill(numbered(&mut read[..6]), copy);
+        payloads.drop_or_spill(numbered(&mut read), copy);
         assert!(read[0].is_empty() && read[1..] == written[1..]);
         let is_in_file = |payload: &Bytes| {
             files.borrow().iter().any(|file| file.as_ptr_range().contains(&payload.as_ptr()))
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn payloads_stay_if_no_file_can_be_made() {
         let mut read = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-        PayloadPolicy::after(LogIndex(0), 1).place(numbered(&mut read), |_| None);
+        PayloadPolicy::after(LogIndex(0), 1).drop_or_spill(numbered(&mut read), |_| None);
         assert_eq!(read, ["one", "two"]);
     }
 }

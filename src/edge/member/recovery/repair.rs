@@ -9,7 +9,7 @@
 
 use super::payloads::PayloadPolicy;
 use super::{
-    DataDirContent, OnProgress, RecoverError, RecoveryDirectory, create, read_log, read_with, resume,
+    DataDirContent, OnProgress, RecoverError, RecoveryDirectory, create, read_log, read_checkpoint_and_wal, resume,
 };
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::VoteFloor;
@@ -78,7 +78,7 @@ pub fn recover_or_repair<S: RepairStore>(
             Some(marker) if marker.stage == RepairStage::MovingData => Err(RecoverError::UnderRepair),
             None if !copies.is_empty() => Err(RecoverError::CorruptMarker),
             _ if store.has_corrupt_install() => Err(RecoverError::CorruptInstall),
-            _ => read_with(config, store, store.memory(), hash_seed, on_progress),
+            _ => read_checkpoint_and_wal(config, store, store.memory(), hash_seed, on_progress),
         };
         let error = match (read, marker.clone()) {
             (Ok((restored, outcome)), None) => {
@@ -96,7 +96,7 @@ pub fn recover_or_repair<S: RepairStore>(
                         RepairDecision::Stop => return Err(RecoverError::UnderRepair),
                     }
                 }
-                return rebuild(config, store, read, marker, &copies, seeds.next_u64());
+                return resume_repair(config, store, read, marker, &copies, seeds.next_u64());
             }
             // On shared storage, all members can see the same transient error.
             (Err(RecoverError::Store(error)), _) if S::is_unreadable(&error) && !has_reread => {
@@ -126,7 +126,7 @@ fn set_data_aside<S: RepairStore>(store: &S, marker: RepairMarker) -> Result<(),
 
 /// Resumes with the data that the repair has received so far. It creates the WAL if there is none, and rewrites the
 /// marker unless both of its `copies` on disk are current.
-fn rebuild<S: RepairStore>(
+fn resume_repair<S: RepairStore>(
     config: wal::WalConfig,
     store: &S,
     (restored, outcome): (RestoredState, RecoveryOutcome),

@@ -26,9 +26,9 @@ pub(crate) fn start(config: &ServerConfig) {
         shards_reason = config.threads.shards_reason,
         snapshot_count = config.sequencer.snapshot_count,
         snapshot_catchup_entries = config.sequencer.snapshot_catchup_entries,
-        listen_client_urls = ?urls(config, &[ListenerRole::Clients, ListenerRole::Grpc]),
-        listen_client_http_urls = ?urls(config, &[ListenerRole::Http]),
-        listen_metrics_urls = ?urls(config, &[ListenerRole::Metrics]),
+        listen_client_urls = ?listen_urls(config, &[ListenerRole::Clients, ListenerRole::Grpc]),
+        listen_client_http_urls = ?listen_urls(config, &[ListenerRole::Http]),
+        listen_metrics_urls = ?listen_urls(config, &[ListenerRole::Metrics]),
         advertise_client_urls = ?config.addresses.advertise_client_urls,
         v2_deprecation = "write-only",
         "starting etchd"
@@ -36,7 +36,7 @@ pub(crate) fn start(config: &ServerConfig) {
 }
 
 /// The URLs of the client addresses that serve one of these kinds of clients.
-fn urls<'a>(config: &'a ServerConfig, serves: &[ListenerRole]) -> Vec<&'a str> {
+fn listen_urls<'a>(config: &'a ServerConfig, serves: &[ListenerRole]) -> Vec<&'a str> {
     let listens = config.addresses.listen_client.iter().filter(|listen| serves.contains(&listen.serves));
     listens.map(|listen| listen.url.as_str()).collect()
 }
@@ -56,7 +56,7 @@ pub(crate) fn listening(config: &ServerConfig, member_id: u64, monitoring: &[Str
         local_member_id = %format_args!("{member_id:x}"),
         initial_advertise_peer_urls = ?config.addresses.advertise_peer_urls,
         advertise_client_urls = ?config.addresses.advertise_client_urls,
-        listen_metrics_urls = ?urls(config, &[ListenerRole::Metrics]),
+        listen_metrics_urls = ?listen_urls(config, &[ListenerRole::Metrics]),
         "now serving peer/client/metrics"
     );
 }

@@ -60,9 +60,9 @@ impl CheckReport {
 pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFormat) -> ProcessExit {
     let report = run_checks(config);
     let text = match form {
-        CheckFormat::Json => json_of(options, config, &report),
-        CheckFormat::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
-        CheckFormat::Text => text_of(options, &report),
+        CheckFormat::Json => format_json_report(options, config, &report),
+        CheckFormat::Text if std::io::stdout().is_terminal() => wrapped(&format_text_report(options, &report), 13),
+        CheckFormat::Text => format_text_report(options, &report),
     };
     match print(&text) {
         ProcessExit::Code(0) if !report.problems.is_empty() => ProcessExit::Code(1),
@@ -105,15 +105,15 @@ fn run_checks(config: &ServerConfig) -> CheckReport {
     });
     for output in &config.log.outputs {
         let LogOutput::File(path) = output else { continue };
-        let result = system::may_write(if path.exists() { path } else { dir_of(path) });
+        let result = system::may_write(if path.exists() { path } else { parent_or_current_dir(path) });
         let error = |error| format!("cannot write the log to {}: {error}", path.display());
         report.add_result("log", result.map(|()| path.display().to_string()).map_err(error));
     }
     report
 }
 
-fn text_of(options: &FlagOptions, report: &CheckReport) -> String {
-    let mut lines = vec![("flags", settings::given(options))];
+fn format_text_report(options: &FlagOptions, report: &CheckReport) -> String {
+    let mut lines = vec![("flags", settings::explicit_flags_as_command_line(options))];
     lines.extend(report.lines.iter().cloned());
     lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
     let verdict = match report.problems.len() {
@@ -125,7 +125,7 @@ fn text_of(options: &FlagOptions, report: &CheckReport) -> String {
     lines.iter().map(|(subject, text)| format!("{subject:<12} {text}\n")).collect()
 }
 
-fn json_of(options: &FlagOptions, config: &ServerConfig, report: &CheckReport) -> String {
+fn format_json_report(options: &FlagOptions, config: &ServerConfig, report: &CheckReport) -> String {
     let mut findings = Map::new();
     for (subject, text) in &report.lines {
         if let Json::Array(texts) = findings.entry(*subject).or_insert_with(|| json!([])) {
@@ -277,7 +277,7 @@ fn check_members(config: &ServerConfig, report: &mut CheckReport) {
     }
 }
 
-fn dir_of(path: &Path) -> &Path {
+fn parent_or_current_dir(path: &Path) -> &Path {
     path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -32,7 +32,7 @@ pub(super) fn check_upgrade(
 
 /// Removes the file that records a start with `--force-new-cluster`. A start without the flag calls this early, so the
 /// file goes even if the member never becomes ready.
-pub(super) fn forget(config: &ServerConfig) -> Result<(), StartError> {
+pub(super) fn clear_record(config: &ServerConfig) -> Result<(), StartError> {
     let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
@@ -50,7 +50,7 @@ pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirector
     // A member on a full disk has to start, so that data can be deleted.
     if config.cluster.force_new_cluster
         && !is_recorded
-        && let Err(error) = data.note_restored()
+        && let Err(error) = data.mark_restored()
     {
         let what_to_do = "stop the old members before you start this one without --force-new-cluster";
         tracing::error!(%error, what_to_do, "failed to record that the data comes from a forced start");

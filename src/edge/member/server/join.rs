@@ -42,7 +42,7 @@ pub(super) fn check_etcd_members(config: &ServerConfig, secure: Option<&PeerTls>
     }
     let find = |url: &String| {
         let (_, members) = request_members(url, secure, SHORT_TIMEOUT).ok()?;
-        Some((find_own(bootstrap, &members).ok()?, members))
+        Some((find_own_id(bootstrap, &members).ok()?, members))
     };
     // The join itself reports a cluster that cannot be found.
     let found = urls_of_others(bootstrap).into_iter().find_map(find);
@@ -148,7 +148,7 @@ fn has_started(member_id: u64, members: &[Member]) -> bool {
 }
 
 fn already_bootstrapped_error(member_id: u64, advice: &str) -> StartError {
-    rejected(&format!("member {member_id:x} has already been bootstrapped"), advice)
+    join_error(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 
 /// The peer URLs of all other initial members, sorted.
@@ -180,16 +180,16 @@ fn find_cluster(bootstrap: BootstrapConfig, secure: Option<&PeerTls>) -> Result<
                 continue;
             }
         };
-        match find_own(&bootstrap, &members) {
+        match find_own_id(&bootstrap, &members) {
             Ok(member_id) => {
                 check_compatible(member_id, &members, secure)?;
                 return Ok(BootstrapConfig { cluster_id, member_id, members, ..bootstrap });
             }
-            Err(what) => mismatch = Some(rejected(what, ADVICE)),
+            Err(what) => mismatch = Some(join_error(what, ADVICE)),
         }
     }
     Err(mismatch.unwrap_or_else(|| {
-        rejected(
+        join_error(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
             advice.as_deref().unwrap_or("check that the members in --initial-cluster are reachable from this host"),
         )
@@ -217,12 +217,12 @@ fn check_compatible(member_id: u64, members: &[Member], secure: Option<&PeerTls>
         checked => checked,
     };
     checked
-        .map_err(|why| rejected(&format!("incompatible with current running cluster: {why}"), why.advice()))
+        .map_err(|why| join_error(&format!("incompatible with current running cluster: {why}"), why.advice()))
 }
 
 /// Finds this member's ID in `members`, the running cluster's list. Fails unless that list has the same peer URLs as
 /// `named`, which comes from `--initial-cluster`.
-fn find_own(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static str> {
+fn find_own_id(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static str> {
     let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
     if members.len() != named.members.len() {
         return Err("error validating peerURLs: member count is unequal");
@@ -236,7 +236,7 @@ fn find_own(named: &BootstrapConfig, members: &[Member]) -> Result<u64, &'static
 const ADVICE: &str = "add this member with `etcdctl member add` first, and start it with the --initial-cluster value \
                       that the command prints";
 
-fn rejected(what: &str, advice: &str) -> StartError {
+fn join_error(what: &str, advice: &str) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 

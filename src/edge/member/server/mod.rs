@@ -99,7 +99,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     let connections_max = connections_max(&config)?;
     set_up_memory(&config);
     // This must run before the thread is pinned to a CPU.
-    let cpus = cpus(&config);
+    let cpus = cpus_to_pin(&config);
     if config.sequencer.self_repair {
         restart::enable();
     }
@@ -121,7 +121,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
         tracing::warn!("{warning}");
     }
     if config.addresses.shares_ports {
-        await_predecessor(&config);
+        wait_for_data_dir_lock(&config);
     }
     crate::tls_preflight::check_start(&config)?;
     // Finishing an install is slow, so report the reason to clients meanwhile.
@@ -136,7 +136,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
 
 /// Waits, as etcd does, until no other server holds the data directory. With `--socket-reuse-port`, a successor is
 /// deliberately started before its predecessor stops.
-fn await_predecessor(config: &ServerConfig) {
+fn wait_for_data_dir_lock(config: &ServerConfig) {
     const WHAT: &str = "waiting for the server that is using the data directory to exit";
     if is_in_use(&config.storage.layout.data_dir) {
         tracing::warn!(data_dir = %config.storage.layout.data_dir.display(), "{WHAT}");
@@ -204,9 +204,9 @@ fn serve_with_backend<I: HostIo>(
     let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
     let (log, marker) = repair::open(&config, &data, opened, &mut early)?;
     forced::check_upgrade(&config, &log, opened.members.as_ref())?;
-    note_generation(&config);
+    advance_generation_stamp(&config);
     if !config.cluster.force_new_cluster {
-        forced::forget(&config)?;
+        forced::clear_record(&config)?;
     } else if forced::is_left_over(&config, &log, opened.members.as_ref()) {
         config.cluster.force_new_cluster = false;
     }
@@ -244,7 +244,7 @@ fn serve_with_backend<I: HostIo>(
 }
 
 /// The CPUs to pin the threads to. Empty without `--pin`, or if there are fewer CPUs than shards.
-fn cpus(config: &ServerConfig) -> Vec<usize> {
+fn cpus_to_pin(config: &ServerConfig) -> Vec<usize> {
     if !config.threads.pin {
         return Vec::new();
     }
@@ -287,7 +287,7 @@ fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
 
 /// Advances the generation stamp in the data directory, so that every earlier copy is recognizable as outdated. A
 /// failure is only logged.
-fn note_generation(config: &ServerConfig) {
+fn advance_generation_stamp(config: &ServerConfig) {
     if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
         tracing::warn!(%error, "failed to update the generation of the data directory");
     }
@@ -472,7 +472,7 @@ fn run_member<I: HostIo>(
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
     core.sequencer().directories = (&unlocked_data_dir(&config)).into();
     core.sequencer().housekeeping = Some(housekeeping);
-    let peer_addresses = addresses(&peer_listeners);
+    let peer_addresses = bound_addresses(&peer_listeners);
     core.io().listen(peer_listeners);
     // As in etcd, monitoring is served from now on. Clients are served once the member has replayed its WAL and
     // published itself.
@@ -480,11 +480,11 @@ fn run_member<I: HostIo>(
     let client_listeners =
         listeners.split_off(config.addresses.listen_client.iter().filter(is_monitoring).count());
     drop(monitoring);
-    let monitored = addresses(&listeners);
+    let monitored = bound_addresses(&listeners);
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
     if let Some(stopped) = become_ready(&config, identity, &mut core)? {
-        return Ok(ended(&config, stopped, core));
+        return Ok(finish_serving(&config, stopped, core));
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
@@ -495,11 +495,11 @@ fn run_member<I: HostIo>(
         forced::record(&config);
     }
     let node = &mut core.sequencer().node;
-    node.set_quota(quota.settle(node.status().data_bytes()));
+    node.set_quota(quota.choose_after_replay(node.status().data_bytes()));
     announce::published(&config, &identity);
     // Reading and replaying the data needed more memory than serving does.
     system::return_freed_memory();
-    let client_addresses = addresses(&client_listeners);
+    let client_addresses = bound_addresses(&client_listeners);
     drop(rejecting);
     core.io().listen(client_listeners);
     let failed = |error: std::io::Error| StartError::Other {
@@ -525,7 +525,7 @@ fn run_member<I: HostIo>(
     let stopped = core.run();
     if matches!(stopped, LoopExit::Requested) {
         // This covers the copies that were made while the member ran.
-        note_generation(&config);
+        advance_generation_stamp(&config);
     }
     if matches!(stopped, LoopExit::Requested)
         && core.sequencer().keeps_listeners
@@ -534,7 +534,7 @@ fn run_member<I: HostIo>(
         // Skip the peer listeners, which come first.
         listeners::held::pass_to_systemd(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
-    Ok(ended(&config, stopped, core))
+    Ok(finish_serving(&config, stopped, core))
 }
 
 /// Runs the member until it has replayed its WAL and published its client URLs. Returns the reason if the event
@@ -618,7 +618,7 @@ fn used_certificates(config: &ServerConfig) -> impl Iterator<Item = tls::Certifi
 
 /// The addresses that are bound, such as `127.0.0.1:2379` or the path of a socket file. A port of 0 is
 /// replaced by the port that the kernel has chosen.
-fn addresses(listeners: &[Listener]) -> Vec<String> {
+fn bound_addresses(listeners: &[Listener]) -> Vec<String> {
     let address = |listener: &Listener| match listener.address() {
         ListenAddress::Tcp(address) => address.to_string(),
         ListenAddress::Unix(path) => path.display().to_string(),
@@ -634,7 +634,7 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
 
 /// Converts the exit of the first core's event loop to the server's stop reason. If the data is corrupt, it first
 /// prepares a repair and restarts the process, where possible.
-fn ended<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
+fn finish_serving<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(config, &unlocked_data_dir(config), &marker) {
             return StopReason::Failed { what: error.to_string(), advice: error.advice() };

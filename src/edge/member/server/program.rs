@@ -61,7 +61,7 @@ pub fn run(
     log::flush();
     match exit {
         ProcessExit::Code(code) => code,
-        ProcessExit::Signal(signal) => signals::end_by(signal),
+        ProcessExit::Signal(signal) => signals::exit_by_signal(signal),
     }
 }
 
@@ -73,7 +73,7 @@ pub fn run_with(
     serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
 ) -> ProcessExit {
     // Take the held sockets first, so that clients do not wait on a server whose flags are invalid.
-    let held = systemd::take_held();
+    let held = systemd::take_from_fd_store();
     NAME.get_or_init(|| {
         arguments.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     });

@@ -90,7 +90,7 @@ pub fn assemble<S: Send>(
             front.hub.seed = seeds.next_u64();
         }
         let (slot, slots) = (slots[core].clone(), Arc::clone(&slots));
-        let serving = (0..cores).filter(|core| placement::serves(*core, cores)).count();
+        let serving = (0..cores).filter(|core| placement::serves_clients(*core, cores)).count();
         front.shards = serving;
         front.connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX) / serving;
         let (front, http) = (ClientFrontend::new(front), HttpRequests::default());
@@ -132,7 +132,7 @@ pub fn assemble<S: Send>(
     let roles =
         std::iter::once(CoreRole::First(Box::new(first))).chain(channels.into_iter().map(CoreRole::Other));
     let parts = |(core, (shard, role))| {
-        let shard = placement::serves(core, cores).then_some(shard);
+        let shard = placement::serves_clients(core, cores).then_some(shard);
         CoreParts {
             core,
             shard,

@@ -140,7 +140,7 @@ impl PeerLinks {
                     }
                     self.accepted.recycle(plain);
                 }
-                TlsEvent::Ended(key, _) if self.names.contains_key(&key) => self.fail(io, ConnId(key), now),
+                TlsEvent::Ended(key, _) if self.names.contains_key(&key) => self.close_and_report(io, ConnId(key), now),
                 TlsEvent::Sent(key) => {
                     if let Some(connection) = self.names.get(&key) {
                         self.peers.handle_written(now, *connection);
@@ -189,7 +189,7 @@ impl PeerLinks {
                     self.peers.handle_bytes(now, connection, &plain);
                 }
                 if is_over {
-                    self.fail(io, conn, now);
+                    self.close_and_report(io, conn, now);
                 }
             }
             Err(TlsFailure { error, advice }) => {
@@ -202,7 +202,7 @@ impl PeerLinks {
                 }
                 // If there is a TLS alert, send it before closing, so that the peer can log the reason.
                 match tunnel.records(false) {
-                    None => self.fail(io, conn, now),
+                    None => self.close_and_report(io, conn, now),
                     reason => {
                         self.rejected.insert(conn.0);
                         send(&mut self.pieces, io, conn, reason);
@@ -220,7 +220,7 @@ impl PeerLinks {
             return self.handle_incoming_tls_events(io, now);
         }
         if self.rejected.contains(&conn.0) {
-            return self.fail(io, conn, now);
+            return self.close_and_report(io, conn, now);
         }
         let mut is_written = true;
         if let Some(tunnel) = self.tunnels.get_mut(&conn.0) {
@@ -245,14 +245,14 @@ impl PeerLinks {
         if !self.accepted.has(conn.0)
             || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)
         {
-            self.fail(io, conn, now);
+            self.close_and_report(io, conn, now);
         }
         self.handle_incoming_tls_events(io, now);
     }
 
     /// Closes a socket, and notifies `peers`: of a failed dial if the TLS handshake was unfinished, and otherwise
     /// of a closed connection.
-    fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
+    fn close_and_report(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         let connection = self.close(io, conn);
         let error = "the peer closed the connection without a response; its log may say why";
         self.reachability.ended(connection, error, &self.members, now);
@@ -335,7 +335,7 @@ impl PeerLinks {
                     }
                     Err(error) => {
                         self.reachability.ended(connection, &error, &self.members, now);
-                        self.fail(io, conn, now);
+                        self.close_and_report(io, conn, now);
                     }
                 }
             }
@@ -428,7 +428,7 @@ impl PeerLinks {
         }
         let bytes = self.peers.forwarding_budget(leader);
         node.handle_event(NodeEvent::ForwardingBudget(bytes), now);
-        bytes > 0 && node.status().holds_proposals()
+        bytes > 0 && node.status().has_deferred_proposals()
     }
 
     /// Starts connecting to new members, and disconnects from removed ones after [`LEAVING`].
@@ -591,7 +591,7 @@ impl PeerLinks {
                         error,
                         "reconnecting to a peer because the TLS session can no longer encrypt data"
                     );
-                    self.fail(io, conn, now);
+                    self.close_and_report(io, conn, now);
                 }
             },
             None => send(&mut self.pieces, io, conn, plain),

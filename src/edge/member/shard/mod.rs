@@ -222,7 +222,7 @@ impl<I: Io> EventLoop<I> {
     /// The text of the metrics with the counters of this core only. Only for the first core.
     #[cfg(any(test, feature = "testing"))]
     pub fn metrics(&mut self) -> String {
-        let counts = counts(self.shard.as_ref(), &self.turn_seconds);
+        let counts = core_counts(self.shard.as_ref(), &self.turn_seconds);
         crate::status::metrics::render(&self.role.first().metric_sources(counts), None)
     }
 
@@ -270,7 +270,7 @@ impl<I: Io> EventLoop<I> {
             first.report_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
         }
         for completion in completions.drain(..) {
-            self.feed(completion, now)?;
+            self.dispatch_completion(completion, now)?;
         }
         self.completions = completions;
         if self.load.is_due(now) {
@@ -330,7 +330,7 @@ impl<I: Io> EventLoop<I> {
         self.gather_metrics(now);
         let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.needs_metrics_round());
         self.forward_requests();
-        if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
+        if self.shard.as_mut().is_some_and(|shard| shard.front.should_skip_long_reads()) {
             busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
             busy |= self.has_long_reads();
         } else {
@@ -378,7 +378,7 @@ impl<I: Io> EventLoop<I> {
 
     /// Passes a completion to the peer links, the TLS layer, the shard or the sequencer. A wakeup begins the
     /// shutdown if one was requested. Fails if a WAL write, a file job or a snapshot install has failed.
-    fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
+    fn dispatch_completion(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
         match completion {
             Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
             Completion::Received { conn, mut bytes } if self.is_peer_connection(conn) => {
@@ -524,7 +524,7 @@ impl<I: Io> EventLoop<I> {
                 None => return,
                 Some(ToOther::Connection { socket, listener }) => self.adopt(socket, listener, now),
                 Some(ToOther::Report) => {
-                    let counts = counts(self.shard.as_ref(), &self.turn_seconds);
+                    let counts = core_counts(self.shard.as_ref(), &self.turn_seconds);
                     self.send_to_first(ToFirst::Counts(Box::new(counts)));
                 }
                 Some(ToOther::Metrics(sources)) => self.serving_shard().http.render(sources, now),
@@ -620,7 +620,7 @@ impl<I: Io> EventLoop<I> {
         if wants {
             first.gathering.queue_request(FIRST);
         }
-        let own = || counts(self.shard.as_ref(), &self.turn_seconds);
+        let own = || core_counts(self.shard.as_ref(), &self.turn_seconds);
         if let Some(sources) = first.gather_metrics(own, &mut self.to_wake) {
             self.serving_shard().http.render(sources, now);
         }
@@ -702,7 +702,7 @@ impl<I: Io> EventLoop<I> {
                 }
             }
             CoreRole::Other(_) => {
-                let last = counts(self.shard.as_ref(), &self.turn_seconds);
+                let last = core_counts(self.shard.as_ref(), &self.turn_seconds);
                 self.send_to_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
                 // This submits the wakeup for the first core.
@@ -789,7 +789,7 @@ fn busy_poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Co
 }
 
 /// The counters of a core, which may have no clients.
-fn counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
+fn core_counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
     let of_clients = shard.map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
     ShardCounts {
         turn_seconds: turn_seconds.clone(),

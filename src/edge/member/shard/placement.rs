@@ -16,7 +16,7 @@ const TURNED_AWAY_WARNING_SECONDS: u64 = 60;
 pub(crate) const FIRST: usize = 0;
 
 /// True if this core serves clients. With many cores, the first one only runs the sequencer.
-pub(crate) fn serves(core: usize, cores: usize) -> bool {
+pub(crate) fn serves_clients(core: usize, cores: usize) -> bool {
     core != FIRST || cores <= SERVING_FIRST_CORES_MAX
 }
 
@@ -51,7 +51,7 @@ impl ShardPicker {
         let load = |slot: &ShardSlot| ShardLoad { slot: slot.clone(), given: 0 };
         let cores = slots.len();
         let shards =
-            slots.iter().enumerate().map(|(core, slot)| serves(core, cores).then(|| load(slot))).collect();
+            slots.iter().enumerate().map(|(core, slot)| serves_clients(core, cores).then(|| load(slot))).collect();
         ShardPicker { shards, connections_max, warned: None }
     }
 

@@ -100,7 +100,7 @@ impl From<&DataDirectory> for DiskDirectories {
 }
 
 /// Logs the result of comparing `own`, the hash of a `--shadow` member's data, with the voters' hashes.
-fn log_finding(own: &HistoryHash, finding: ShadowFinding) {
+fn log_shadow_comparison(own: &HistoryHash, finding: ShadowFinding) {
     let HistoryHash { revision, compact_revision, hash } = *own;
     match finding {
         ShadowFinding::Equal { members: 1 } => {
@@ -272,7 +272,7 @@ pub(super) fn log_node_report(
             peer_hash = theirs.hash,
             "found different hash values from remote peer"
         ),
-        NodeReport::ShadowCompared { own, finding } => log_finding(own, *finding),
+        NodeReport::ShadowCompared { own, finding } => log_shadow_comparison(own, *finding),
         NodeReport::OtherList { reporter, member } => tracing::warn!(
             peer_id = %format_args!("{:x}", reporter.0),
             about_id = %format_args!("{:x}", member.0),
@@ -404,7 +404,7 @@ pub(super) fn log_node_report(
             ),
             _ => tracing::info!(
                 revision,
-                compact_period = %period(*kept),
+                compact_period = %format_compaction_period(*kept),
                 "starting auto periodic compaction"
             ),
         },
@@ -417,7 +417,7 @@ pub(super) fn log_node_report(
             ),
             _ => tracing::info!(
                 revision,
-                compact_period = %period(*kept),
+                compact_period = %format_compaction_period(*kept),
                 took = %go_duration(*took),
                 "completed auto periodic compaction"
             ),
@@ -433,7 +433,7 @@ pub(super) fn log_node_report(
                 ),
                 _ => tracing::warn!(
                     revision,
-                    compact_period = %period(*kept),
+                    compact_period = %format_compaction_period(*kept),
                     %error,
                     "failed auto periodic compaction"
                 ),
@@ -560,7 +560,7 @@ impl UnexpectedTlsWarning {
 
 /// The period of automatic compactions as Go prints a duration, such as `1h0m0s`, `5m0s` or `1.5s`. It is empty for
 /// other modes.
-fn period(kept: AutoCompaction) -> String {
+fn format_compaction_period(kept: AutoCompaction) -> String {
     let AutoCompaction::Periodic(period) = kept else { return String::new() };
     go_duration(period)
 }
@@ -575,7 +575,7 @@ impl LeaderlessSince {
     const LEADER_TRANSFER: Duration = Duration::from_millis(100);
 
     /// If `report` is a leader change, starts or stops timing the period without a leader.
-    pub(super) fn note(&mut self, report: &NodeReport, now: Monotonic) {
+    pub(super) fn track_leader_change(&mut self, report: &NodeReport, now: Monotonic) {
         if let NodeReport::LeaderChanged { leader, term } = report {
             self.0 = leader.is_none().then_some((now, *term));
         }
@@ -604,11 +604,11 @@ mod tests {
         let changed =
             |leader: Option<u64>| NodeReport::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
         let mut leaderless = LeaderlessSince::default();
-        leaderless.note(&changed(None), at(0));
+        leaderless.track_leader_change(&changed(None), at(0));
         assert!(!leaderless.warn_if_overdue(at(3)));
-        leaderless.note(&changed(Some(1)), at(3));
+        leaderless.track_leader_change(&changed(Some(1)), at(3));
         assert!(!leaderless.warn_if_overdue(at(1_000)), "the next one leads");
-        leaderless.note(&changed(None), at(2_000));
+        leaderless.track_leader_change(&changed(None), at(2_000));
         assert!(leaderless.warn_if_overdue(at(2_100)), "nobody does");
         assert!(!leaderless.warn_if_overdue(at(2_200)), "once");
     }

@@ -161,7 +161,7 @@ impl SequencerDriver {
         if may_clean {
             self.next_slice = None;
         }
-        if may_clean && self.node.wants_cleaning(None) && self.publisher.has_passed(self.compacted.1) {
+        if may_clean && self.node.wants_cleaning(None) && self.publisher.have_readers_reached(self.compacted.1) {
             // Every revision that a shard pinned before leaving the epoch is now visible.
             let sent = self.links.as_ref().and_then(|links| links.snapshots.oldest_pinned());
             let oldest_pinned = slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min();
@@ -288,7 +288,7 @@ impl SequencerDriver {
                         }
                         _ => {}
                     }
-                    self.leaderless.note(&report, io.now());
+                    self.leaderless.track_leader_change(&report, io.now());
                     reports::log_node_report(&report, &self.node.identity(), &self.directories, compacting);
                 }
                 NodeEffect::Send(message) => self.links().send(message),
@@ -336,10 +336,10 @@ impl SequencerDriver {
         self.links.as_mut().expect("a member with others has links to them")
     }
 
-    /// At shutdown, records on disk that the WAL is complete; see [`SequencerNode::prove_end`]. Returns true until
+    /// At shutdown, records on disk that the WAL is complete; see [`SequencerNode::mark_wal_end_durable`]. Returns true until
     /// that is durable.
     pub(super) fn write_end_proof(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
-        let is_writing = self.node.prove_end();
+        let is_writing = self.node.mark_wal_end_durable();
         self.run_node_effects(io, to_wake);
         self.begin_write(io, now);
         is_writing
@@ -421,7 +421,7 @@ impl SequencerDriver {
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
         let waits_for_epoch = self.publisher.retired_count() > 0
-            || wants_cleaning && !self.publisher.has_passed(self.compacted.1);
+            || wants_cleaning && !self.publisher.have_readers_reached(self.compacted.1);
         let retry = match (waits_for_epoch, wants_cleaning) {
             (true, _) => Some(now + EPOCH_RETRY),
             (false, true) => Some(now + PINNED_RETRY),

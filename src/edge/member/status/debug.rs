@@ -68,7 +68,7 @@ pub(super) fn route_debug(method: &str, path: &str, query: &str) -> Option<HttpS
             seconds => Some(HttpStep::NeedsProfile(Duration::from_secs(seconds))),
         },
         // As in Go, the arguments are separated by NUL bytes.
-        "cmdline" => text(200, arguments().join("\0")),
+        "cmdline" => text(200, redacted_arguments().join("\0")),
         // This server's profiles are already symbolized.
         "symbol" => text(200, "num_symbols: 0\n".to_owned()),
         name if PROFILES_OF_GO.contains(&name) => text(
@@ -113,7 +113,7 @@ pub fn vars_response(text: String) -> EndpointResponse {
 /// The text of `/debug/vars` in the form of Go's package `expvar`, with the names that etcd has there.
 /// `process` is `None` if `/proc` cannot be read.
 pub fn render(process: Option<&ProcessStats>, raft: &RaftStatus) -> String {
-    let mut vars = vec![("cmdline", json!(arguments()))];
+    let mut vars = vec![("cmdline", json!(redacted_arguments()))];
     if let Some(process) = process {
         vars.push(("file_descriptor_limit", json!(process.descriptors_max)));
         // The resident memory, and its anonymous part as the heap. There is no garbage collector.
@@ -148,7 +148,7 @@ fn raft_status(raft: &RaftStatus) -> Value {
 }
 
 /// The arguments of this process, with secrets redacted.
-fn arguments() -> Vec<String> {
+fn redacted_arguments() -> Vec<String> {
     let all = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
     without_secrets(all)
 }

@@ -170,7 +170,7 @@ fn handle_path(method: &str, target: &str, status: &MemberStatus) -> HttpStep {
     let (kind, check) = match path {
         "/metrics" => return HttpStep::NeedsMetrics,
         "/version" => return only_get(method, || HttpStep::Response(version_response(status))),
-        "/health" => return only_get(method, || health(query, status)),
+        "/health" => return only_get(method, || handle_health(query, status)),
         _ => match path.strip_prefix('/').map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
             Some(parts) => parts,
             None => return not_found(),
@@ -273,7 +273,7 @@ fn version_response(status: &MemberStatus) -> EndpointResponse {
 
 /// Handles `/health`: checks the alarms that `exclude` does not name, then the leader, and then a linearizable read.
 /// With `serializable=true`, only the alarms are checked. A repair or a split brain fails like a missing leader.
-fn health(query: &str, status: &MemberStatus) -> HttpStep {
+fn handle_health(query: &str, status: &MemberStatus) -> HttpStep {
     let excluded = parameter_values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
     if let Some(alarm) = alarm {

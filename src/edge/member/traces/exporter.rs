@@ -105,7 +105,7 @@ impl SpanExporter {
             let count = batch.len();
             let sent = self.send(&otlp::request(&self.settings.resource, batch));
             self.log_outcome(&sent);
-            if let Some(pause) = self.settle(queue, count, &sent, Clock.now()) {
+            if let Some(pause) = self.apply_outcome(queue, count, &sent, Clock.now()) {
                 // Add up to 25 % of jitter, so that members that failed together do not retry together.
                 return pause + pause * u32::from(Clock.entropy_u64() as u8) / 1_024;
             }
@@ -116,7 +116,7 @@ impl SpanExporter {
     /// Applies the outcome of exporting the first `count` spans. They are kept for a retry if the collector is
     /// unreachable, or has had a transient error for less than [`RETRY_MAX`]. Otherwise they are removed, and
     /// rejected ones count as dropped. Returns the backoff before the next export, if any.
-    fn settle(
+    fn apply_outcome(
         &mut self,
         queue: &SpanQueue,
         count: usize,
@@ -253,7 +253,7 @@ mod tests {
             queue.push(vec![span()]);
             exporter.pending.extend(spans.try_iter().flatten());
             let pause =
-                exporter.settle(&queue, exporter.encode_batch().len(), &sent, now).unwrap_or_default();
+                exporter.apply_outcome(&queue, exporter.encode_batch().len(), &sent, now).unwrap_or_default();
             now = now + pause;
             (pause.as_secs(), queue.dropped.load(Ordering::Relaxed))
         };

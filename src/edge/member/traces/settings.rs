@@ -46,9 +46,9 @@ impl ExporterSettings {
                 .or_else(|| set(format!("OTEL_EXPORTER_OTLP_{end}")))
         };
 
-        let headers = pairs(of_exporter("HEADERS"), header, &mut ignored);
+        let headers = parse_pairs(of_exporter("HEADERS"), encode_header, &mut ignored);
         let attribute = |key: &str, value: &str| Some((key.to_owned(), decode_status_text(value.as_bytes())));
-        let mut attributes = pairs(set("OTEL_RESOURCE_ATTRIBUTES".to_owned()), attribute, &mut ignored);
+        let mut attributes = parse_pairs(set("OTEL_RESOURCE_ATTRIBUTES".to_owned()), attribute, &mut ignored);
         attributes.insert("service.name".to_owned(), config.service_name.clone());
         if !config.instance_id.is_empty() {
             attributes.insert("service.instance.id".to_owned(), config.instance_id.clone());
@@ -72,7 +72,7 @@ impl ExporterSettings {
             ClientSettings { identity: identity.unwrap_or_default().into(), ca_file, trusts_all: !is_secure };
         let settings = ExporterSettings {
             address: config.address.clone(),
-            url: url(&config.address, is_secure),
+            url: url_of_grpc_target(&config.address, is_secure),
             access: ClientOptions {
                 dial_timeout: timeout,
                 request_timeout: timeout,
@@ -110,7 +110,7 @@ impl ExporterSettings {
 
 /// Parses a list such as `a=1,b=2` from `variable`, a name and value. `read` converts each entry, and the last
 /// duplicate key wins. A rejected entry is added to `ignored` only by position, because any part of it may be secret.
-fn pairs(
+fn parse_pairs(
     variable: Option<(String, String)>,
     read: impl Fn(&str, &str) -> Option<(String, String)>,
     ignored: &mut Vec<String>,
@@ -128,7 +128,7 @@ fn pairs(
 }
 
 /// Encodes a header as gRPC metadata, or returns `None` if gRPC or HTTP/2 does not allow it.
-fn header(name: &str, value: &str) -> Option<(String, String)> {
+fn encode_header(name: &str, value: &str) -> Option<(String, String)> {
     const RESERVED: [&str; 9] = [
         "connection",
         "content-length",
@@ -153,7 +153,7 @@ fn header(name: &str, value: &str) -> Option<(String, String)> {
 }
 
 /// Converts a gRPC target, such as `host:4317`, `dns:///host:4317` or `unix:///run/collector`, to a URL.
-fn url(target: &str, is_secure: bool) -> String {
+fn url_of_grpc_target(target: &str, is_secure: bool) -> String {
     let secure = if is_secure { "s" } else { "" };
     let address = match target.split_once(':') {
         Some(("unix", path)) => return format!("unix{secure}://{}", path.strip_prefix("//").unwrap_or(path)),
@@ -243,7 +243,7 @@ pub(super) mod tests {
             ("unix:///run/c", "unix:///run/c"),
             ("unix:c", "unix://c"),
         ] {
-            assert_eq!(url(target, false), expected);
+            assert_eq!(url_of_grpc_target(target, false), expected);
         }
     }
 }

@@ -186,7 +186,7 @@ impl Error for DiskError {
 /// starting) was deleted since. The operator may have meant to delete the data, as deleting `snap` and `wal` does with
 /// etcd.
 pub fn is_placeholder_deleted_after_serving(data_dir: &Path) -> bool {
-    placeholder::is_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
+    placeholder::was_placeholder_deleted(data_dir) && is_there(&own_directory(data_dir).join(LOG_NOTE))
 }
 
 /// Returns true if the directory has etcd or etchd data, or cannot be read. A failed join leaves no data.
@@ -320,7 +320,7 @@ impl DataDirectory {
     ///
     /// # Errors
     /// The disk is full or has failed.
-    pub fn note_imported_log(&self) -> Result<(), DiskError> {
+    pub fn record_imported_wal_path(&self) -> Result<(), DiskError> {
         self.write_log_path(&self.log_note.with_file_name(IMPORTED_LOG_NOTE))
     }
 
@@ -420,7 +420,7 @@ impl DataDirectory {
 
     /// Creates the marker file [`DataDirectory::restored_note`]: this data comes from a restore, a recovery or a forced
     /// start.
-    pub fn note_restored(&self) -> Result<(), DiskError> {
+    pub fn mark_restored(&self) -> Result<(), DiskError> {
         let NoteFile(path) = self.restored_note();
         write_file(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
@@ -566,7 +566,7 @@ pub fn write_file(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
 
 /// Reads the path that is stored in the file `note`, or returns `None` if that file does not exist.
 fn read_path(note: &Path) -> Result<Option<PathBuf>, DiskError> {
-    let text = read_note(note).map_err(|error| DiskError::Failed {
+    let text = read_text_if_exists(note).map_err(|error| DiskError::Failed {
         action: "read",
         path: note.to_owned(),
         error,
@@ -575,7 +575,7 @@ fn read_path(note: &Path) -> Result<Option<PathBuf>, DiskError> {
 }
 
 /// Reads a text file, or returns `None` if it does not exist.
-pub(super) fn read_note(path: &Path) -> io::Result<Option<String>> {
+pub(super) fn read_text_if_exists(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             Ok(None)
@@ -771,7 +771,7 @@ mod tests {
     fn no_space_is_distinguished_and_leaves_nothing() {
         let scratch = ScratchDir::new("room");
         let data = DataDirectory::open(&scratch.options()).expect("opens");
-        let result = data.log().make_segment(1, 8 << 40, &Default::default());
+        let result = data.log().create_segment_throttled(1, 8 << 40, &Default::default());
         assert!(matches!(result, Err(FileError::NoSpace)), "{result:?}");
         let error = data.log().create_segment(1, 8 << 40).expect_err("8 TiB").to_string();
         assert!(error.contains("Free space on that file system"), "{error}");

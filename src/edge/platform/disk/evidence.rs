@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::directory::{is_unreadable, sync_directory, sync_parent, write_file};
 use super::layout::{CHECKPOINTS, MEMBER, OWN, RECEIVED};
-use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there};
+use super::paths::{create_directory, entries, is_stored_separately, is_there, remove_if_there};
 use super::segments::segment_number;
 use crate::os::system;
 use etchd_consensus::repair::RepairMarker;
@@ -49,7 +49,7 @@ fn is_data(name: &str) -> bool {
 }
 
 /// The checkpoint directory and WAL directory inside one `corrupt.N`.
-fn parts(evidence: &Path) -> [PathBuf; 2] {
+fn checkpoint_and_wal_dirs(evidence: &Path) -> [PathBuf; 2] {
     [CHECKPOINTS, "log"].map(|name| evidence.join(MEMBER).join(OWN).join(name))
 }
 
@@ -74,12 +74,12 @@ fn intact_files(evidence: &Path) -> Vec<PathBuf> {
     let is_small =
         |name: &str| matches!(FileName::parse(name), Some(FileName::Manifest(_) | FileName::State(_)));
     let is_intact = |name: &str| !is_small(name) && !kept.iter().any(|kept| kept == name);
-    parts(evidence).iter().flat_map(|part| entries(part, is_intact)).collect()
+    checkpoint_and_wal_dirs(evidence).iter().flat_map(|part| entries(part, is_intact)).collect()
 }
 
 /// Deletes an evidence directory, including its parts on other file systems.
 fn remove(evidence: &Path) -> io::Result<()> {
-    let elsewhere = parts(evidence).into_iter().filter_map(|part| fs::read_link(part).ok());
+    let elsewhere = checkpoint_and_wal_dirs(evidence).into_iter().filter_map(|part| fs::read_link(part).ok());
     elsewhere.chain([evidence.to_owned()]).try_for_each(|path| remove_if_there(&path))
 }
 
@@ -122,11 +122,11 @@ impl CorruptionEvidence {
 
     /// The `corrupt.N` directories, oldest first.
     pub fn directories(&self) -> Vec<PathBuf> {
-        self.numbered().into_iter().map(|(_, path)| path).collect()
+        self.numbered_directories().into_iter().map(|(_, path)| path).collect()
     }
 
     /// The `corrupt.N` directories, each with its N, in ascending order.
-    fn numbered(&self) -> Vec<(u64, PathBuf)> {
+    fn numbered_directories(&self) -> Vec<(u64, PathBuf)> {
         let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok();
         let all = entries(&self.home, |name| name.starts_with(PREFIX)).into_iter();
         let mut numbered: Vec<_> = all.filter_map(|path| Some((number(&path)?, path))).collect();
@@ -137,15 +137,15 @@ impl CorruptionEvidence {
     /// Creates the next `corrupt.N` directory and returns its path. If a crash left the last one without a report,
     /// that one is reused.
     fn create_next_directory(&self) -> io::Result<PathBuf> {
-        let number = match self.numbered().pop() {
+        let number = match self.numbered_directories().pop() {
             Some((number, path)) => number.saturating_add(u64::from(is_there(&path.join(REPORT)))),
             None => 1,
         };
         let name = format!("{PREFIX}{number}");
         let evidence = self.home.join(&name);
         create_directory(&evidence.join(MEMBER).join(OWN))?;
-        for (source, part) in self.sources.iter().zip(parts(&evidence)) {
-            if !is_apart(source, &self.home) {
+        for (source, part) in self.sources.iter().zip(checkpoint_and_wal_dirs(&evidence)) {
+            if !is_stored_separately(source, &self.home) {
                 create_directory(&part)?;
             } else if !is_there(&part) {
                 create_directory(&source.join(&name))?;
@@ -170,7 +170,7 @@ impl CorruptionEvidence {
             fs::rename(&received, evidence.join(RECEIVED))?;
             sync_directory(&evidence).and_then(|()| sync_directory(&self.home))?;
         }
-        for ((source, part), files) in self.sources.iter().zip(parts(&evidence)).zip(files) {
+        for ((source, part), files) in self.sources.iter().zip(checkpoint_and_wal_dirs(&evidence)).zip(files) {
             for file in files {
                 let target = part.join(file.file_name().expect("it is an entry"));
                 // Renaming does nothing if both names are links to one file.
@@ -188,11 +188,11 @@ impl CorruptionEvidence {
     }
 
     /// Hard-links a corrupt file, which the running member is about to replace, into a new evidence directory.
-    pub(super) fn keep(&self, file: StoredFile, reason: &str) -> io::Result<()> {
+    pub(super) fn preserve_corrupt_file(&self, file: StoredFile, reason: &str) -> io::Result<()> {
         let (evidence, name) = (self.create_next_directory()?, file.to_string());
         let which = usize::from(matches!(file, StoredFile::Wal(_)));
         write_file(&evidence.join(REPORT), format!("reason: {reason:?}\n{KEEP}{name}\n"))?;
-        fs::hard_link(self.sources[which].join(&name), parts(&evidence)[which].join(name))
+        fs::hard_link(self.sources[which].join(&name), checkpoint_and_wal_dirs(&evidence)[which].join(name))
     }
 
     /// Deletes expired evidence, all but the newest directory, and the intact files in the newest. Evidence of a
@@ -282,7 +282,7 @@ mod tests {
             let files_after = |later| {
                 evidence.prune(Clock.unix_time() + later).expect("prunes");
                 let count =
-                    |path: PathBuf| parts(&path).iter().map(|part| entries(part, is_data).len()).sum();
+                    |path: PathBuf| checkpoint_and_wal_dirs(&path).iter().map(|part| entries(part, is_data).len()).sum();
                 evidence.directories().into_iter().map(count).collect::<Vec<usize>>()
             };
             [true, false, false].into_iter().for_each(repair);

@@ -93,7 +93,7 @@ impl DataFiles {
             }
             let (mut scan, mut buffer) = (restore.scan(nth), buffers().pop().unwrap_or_default());
             let segment = self
-                .load_segment(name, bytes, restore.leaves_in_files().then_some(&mut buffer), &mut scan)
+                .load_segment(name, bytes, restore.uses_memory_maps().then_some(&mut buffer), &mut scan)
                 .map(|image| scan.finish(image));
             buffers().push(buffer);
             if !matches!(segment, Ok(Ok(_))) {

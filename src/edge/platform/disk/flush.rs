@@ -137,13 +137,13 @@ impl FlushSelector {
     }
 
     /// True while it is unknown whether `RWF_DSYNC` works on the WAL's file system.
-    pub(super) fn is_untried(&self) -> bool {
+    pub(super) fn is_dsync_support_unknown(&self) -> bool {
         self.flag_works.is_none()
     }
 
     /// Records whether `RWF_DSYNC` works. This is probed before any other write.
     pub(super) fn record_dsync_support(&mut self, works: bool) {
-        assert!(self.is_untried(), "the flag is looked at once");
+        assert!(self.is_dsync_support_unknown(), "the flag is looked at once");
         self.flag_works = Some(works);
     }
 
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn where_the_flag_is_rejected_there_is_no_choice() {
         let mut flush = FlushSelector::new();
-        assert_eq!((flush.async_durability(false), flush.is_untried()), (DurabilityMethod::Write, true));
+        assert_eq!((flush.async_durability(false), flush.is_dsync_support_unknown()), (DurabilityMethod::Write, true));
         flush.record_dsync_support(false);
         assert_eq!(with_flag(&mut flush, 10_000, QUICK, SLOW), 0);
     }

@@ -17,7 +17,7 @@ fn is_data(name: &str) -> bool {
 
 /// True for the names of etcd's files, except its database. Temporary files count, because they can contain
 /// values.
-pub(super) fn is_of_etcd(name: &str) -> bool {
+pub(super) fn is_etcd_file_name(name: &str) -> bool {
     is_data(name.strip_suffix(".broken").unwrap_or(name))
         || name.starts_with("db.tmp")
         || name.strip_prefix("tmp").is_some_and(|number| number.parse::<u64>().is_ok())

@@ -15,10 +15,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, sync_parent};
-use super::foreign::{has_database_of_etcd, is_of_etcd};
+use super::foreign::{has_database_of_etcd, is_etcd_file_name};
 use super::layout::{DATABASE, DataDirLayout, IMPORTED, MEMBER, ROLLED_BACK, snap_dir};
 use super::notes::NoteKind;
-use super::paths::{create_directory, entries, is_apart, is_there, remove_if_there, rename_to_numbered};
+use super::paths::{create_directory, entries, is_stored_separately, is_there, remove_if_there, rename_to_numbered};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
 use crate::os::system;
 
@@ -38,13 +38,13 @@ struct MoveDestination {
 fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     let outside = data_dir.join(IMPORTED);
-    let (root, base) = if is_apart(&member, data_dir) || is_apart(&outside, data_dir) {
+    let (root, base) = if is_stored_separately(&member, data_dir) || is_stored_separately(&outside, data_dir) {
         (member.join(IMPORTED), member.join(IMPORTED))
     } else {
         (outside.clone(), outside.join(MEMBER))
     };
     let destination = |(from, name): (PathBuf, &str)| {
-        if is_apart(&from, &member) {
+        if is_stored_separately(&from, &member) {
             MoveDestination { root: from.join(IMPORTED), to: from.join(IMPORTED), from }
         } else {
             MoveDestination { root: root.clone(), to: base.join(name), from }
@@ -87,7 +87,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
     write_placeholder(&layout.data_dir, PlaceholderKind::Directory)?;
     sync_directory(&snap.from)?;
     for MoveDestination { from, root, to } in &all {
-        let files = entries(from, is_of_etcd);
+        let files = entries(from, is_etcd_file_name);
         if !files.is_empty() {
             create_directory(to)?;
             files
@@ -165,12 +165,12 @@ impl OldCopy {
 /// # Errors
 /// A file cannot be removed.
 pub fn delete_wal_of_etcd(directory: &Path) -> io::Result<()> {
-    entries(directory, is_of_etcd).iter().try_for_each(fs::remove_file)
+    entries(directory, is_etcd_file_name).iter().try_for_each(fs::remove_file)
 }
 
 /// True for a directory that is neither a symlink nor a mount point.
 fn is_plain_directory(path: &Path) -> bool {
-    path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_apart(path, parent))
+    path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_stored_separately(path, parent))
 }
 
 /// Removes a file or a directory tree. It follows no symlink, and fails at a mount point.

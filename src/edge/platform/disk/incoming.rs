@@ -20,7 +20,7 @@ use crate::io::FileError;
 use crate::os::memory;
 use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
-use etchd_sequencer::etcd::bolt::announced_bytes;
+use etchd_sequencer::etcd::bolt::declared_database_bytes;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::{SNAPSHOT_SPACE_BYTES, WORKING_BYTES};
@@ -178,7 +178,7 @@ impl ReceiveRunner {
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         match &mut self.buffer {
             ReceiveBuffer::Empty => {
-                self.buffer = self.choose_buffer(announced_bytes(parts.iter().flatten()))?;
+                self.buffer = self.choose_buffer(declared_database_bytes(parts.iter().flatten()))?;
                 self.add(parts, throttle)
             }
             ReceiveBuffer::Memory(database) if bytes <= database.capacity() - database.len() => {
@@ -258,7 +258,7 @@ impl ReceiveRunner {
     /// Rejects a database that is unreadable, or so large that every startup would be OOM-killed. A database that would
     /// only leave the member low on memory is accepted.
     fn check_fits_in_memory(&mut self, database: &[u8], memory: MemoryUse) -> io::Result<()> {
-        let source = EtcdSource::of_database(database);
+        let source = EtcdSource::from_database(database);
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         // Measure against an empty member, because a startup would not load the old state.
         let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };

@@ -34,7 +34,7 @@ pub(super) struct InlineWrites {
 impl InlineWrites {
     /// Creates a counter that allows inline writes from the start.
     #[cfg(test)]
-    pub(super) fn assumed() -> InlineWrites {
+    pub(super) fn already_allowed() -> InlineWrites {
         InlineWrites { writes: INLINE_WRITE_THRESHOLD }
     }
 

@@ -115,7 +115,7 @@ fn run_job(
     match job {
         FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
             files.check_space_if_same_device(log.path(), bytes + leaves)?;
-            log.make_segment(number, bytes, throttle)
+            log.create_segment_throttled(number, bytes, throttle)
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
@@ -133,7 +133,7 @@ fn run_job(
         FileJob::Check { file, bytes } => check_file(data, file, bytes, throttle),
         FileJob::Find { files } => check_files_exist(data, files),
         FileJob::KeepEvidence { file, reason } => {
-            if let Err(error) = data.evidence().keep(file, &reason) {
+            if let Err(error) = data.evidence().preserve_corrupt_file(file, &reason) {
                 tracing::warn!(%file, %error, "failed to keep a corrupt file");
             }
             Ok(())

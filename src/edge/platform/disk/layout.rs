@@ -21,7 +21,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use super::paths::{is_apart, is_mount_point, is_there};
+use super::paths::{is_stored_separately, is_mount_point, is_there};
 use super::segments::has_segments;
 
 /// etcd's subdirectory of its data directory.
@@ -73,9 +73,9 @@ impl DataDirLayout {
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
         let is_separate = if has_segments(&own_directory(data_dir).join("log")) {
-            is_named_outside && is_apart(&wal, &member) || wal_dir_flag.is_some() && has_segments(&wal)
+            is_named_outside && is_stored_separately(&wal, &member) || wal_dir_flag.is_some() && has_segments(&wal)
         } else {
-            is_apart(&wal, &member) || has_segments(&wal)
+            is_stored_separately(&wal, &member) || has_segments(&wal)
         };
         DataDirLayout {
             data_dir: data_dir.to_owned(),
@@ -93,7 +93,7 @@ impl DataDirLayout {
 
     /// The path of `member/snap/db` if it is a symlink or a mount point. Converting etcd's data in place could not
     /// permanently replace such a file with the placeholder that stops etcd from starting.
-    pub fn detached_database(&self) -> Option<PathBuf> {
+    pub fn symlinked_or_mounted_database(&self) -> Option<PathBuf> {
         let snap = snap_dir(&self.data_dir);
         Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))
     }
@@ -124,7 +124,7 @@ pub fn home(data_dir: &Path) -> PathBuf {
     let [snap, member] = home_candidates(data_dir);
     // A release up to 0.6 that was killed while it installed a snapshot can leave no `etchd` directory.
     let is_used = |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED));
-    if is_used(&snap) || !is_used(&member) && is_apart(&snap, &member) { snap } else { member }
+    if is_used(&snap) || !is_used(&member) && is_stored_separately(&snap, &member) { snap } else { member }
 }
 
 /// The `etchd` directory, which has the lock, the checkpoints and normally the WAL. It need not exist.
@@ -137,7 +137,7 @@ pub fn own_directory(data_dir: &Path) -> PathBuf {
 pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
     let is_data =
-        is_there(&former) && !is_own_link(&former) && !is_same_file(&former, &data_dir.join(link_target()));
+        is_there(&former) && !is_legacy_etchd_symlink(&former) && !is_same_file(&former, &data_dir.join(link_target()));
     // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {
         let directory = data_dir.join(RECEIVED);
@@ -159,7 +159,7 @@ fn link_target() -> PathBuf {
 }
 
 /// True for the `etchd` symlink of releases up to 0.6. It remains when `member` is deleted.
-pub fn is_own_link(path: &Path) -> bool {
+pub fn is_legacy_etchd_symlink(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target == link_target())
 }
 

@@ -32,6 +32,6 @@ pub fn load_workers(bytes: u64) -> Workers {
 
 /// Runs `load`, which builds about `bytes` bytes of records on this thread. If that is large enough, the store's
 /// memory comes from huge pages meanwhile.
-pub fn while_loading<T>(bytes: u64, load: impl FnOnce() -> T) -> T {
+pub fn with_huge_pages_if_large<T>(bytes: u64, load: impl FnOnce() -> T) -> T {
     if bytes < HUGE_PAGES_FROM_BYTES as u64 { load() } else { load_into_huge_pages(load) }
 }

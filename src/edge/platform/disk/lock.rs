@@ -22,14 +22,14 @@ pub(super) const LOCK: &str = "LOCK";
 pub fn is_in_use(data_dir: &Path) -> bool {
     let is_locked = |path: PathBuf| {
         let lock = File::open(path);
-        lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
+        lock.is_ok_and(|lock| take_shared_lock(&lock).is_ok_and(|is_free| !is_free))
     };
     is_locked(own_directory(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
 /// Takes a shared lock, or returns false if a server holds the lock. Retries briefly, because the lock of a server that
 /// has just exited is released a moment later.
-pub fn share_lock(lock: &File) -> io::Result<bool> {
+pub fn take_shared_lock(lock: &File) -> io::Result<bool> {
     retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
 }
 

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::DiskError;
-use super::directory::read_note;
+use super::directory::read_text_if_exists;
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal::{WalIdentity, batch_contents};
 use etchd_sequencer::etcd::wal::{EtcdWal, EtcdWalSegment, SegmentName};
@@ -45,7 +45,7 @@ pub struct WalMirror {
 
 /// True if `member/wal` holds the copy that `--mirror-wal` writes, rather than a real etcd WAL.
 pub fn is_mirrored(data_dir: &Path) -> bool {
-    let note = read_note(&data_dir.join("member").join(MIRROR_NOTE));
+    let note = read_text_if_exists(&data_dir.join("member").join(MIRROR_NOTE));
     note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
 }
 
@@ -81,7 +81,7 @@ impl WalMirror {
                 .append(true)
                 .open(&path)
                 .and_then(|file| file.set_len(log.end.offset).map(|()| (file, EtcdWalWriter::resume(&log)))),
-            None => begin(&path, identity),
+            None => create_mirror_file(&path, identity),
         }
         .map_err(failed)?;
         Ok(WalMirror { path, file, writer, records: Vec::new() })
@@ -99,7 +99,7 @@ impl WalMirror {
 }
 
 /// Creates the mirror's WAL file with its header, and the file `etchd-mirror` that marks it as a mirror.
-fn begin(path: &Path, identity: WalIdentity) -> io::Result<(File, EtcdWalWriter)> {
+fn create_mirror_file(path: &Path, identity: WalIdentity) -> io::Result<(File, EtcdWalWriter)> {
     let directory = path.parent().expect("it is in a folder");
     let member = directory.parent().expect("and that in another");
     let make = |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory);

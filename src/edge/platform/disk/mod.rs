@@ -58,10 +58,10 @@ pub use incoming::{ReceiveRunner, SnapshotInstall, TransientDatabase};
 pub(crate) use jobs::FileThreads;
 pub use layout::{
     DataDirLayout, IMPORTED, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, default_wal_dir,
-    has_former_layout, home, is_own_link, own_directory, snap_dir,
+    has_former_layout, home, is_legacy_etchd_symlink, own_directory, snap_dir,
 };
-pub use loading::{load_workers, while_loading};
-pub use lock::{is_in_use, share_lock};
+pub use loading::{load_workers, with_huge_pages_if_large};
+pub use lock::{is_in_use, take_shared_lock};
 pub use mirror::{WalMirror, is_mirrored};
 pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};

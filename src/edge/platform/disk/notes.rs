@@ -4,7 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_note, sync_parent, write_file};
+use super::directory::{read_text_if_exists, sync_parent, write_file};
 use super::layout::home;
 use super::paths::{is_there, remove_if_there};
 
@@ -57,7 +57,7 @@ impl NoteFile {
 
     /// Returns its text, or `None` if there is no such file.
     pub fn read(&self) -> io::Result<Option<String>> {
-        read_note(&self.0)
+        read_text_if_exists(&self.0)
     }
 
     /// Replaces its text durably.

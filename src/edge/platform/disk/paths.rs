@@ -39,7 +39,7 @@ fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
 
 /// True if `path` is a dangling symlink, resolves to somewhere outside `directory`, or is on another mount. One of the
 /// two may then outlive the other, and a rename between them may fail.
-pub(super) fn is_apart(path: &Path, directory: &Path) -> bool {
+pub(super) fn is_stored_separately(path: &Path, directory: &Path) -> bool {
     path.is_symlink() && !path.exists()
         || !is_inside(path, directory)
         || mount_of(path) != mount_of(directory)
@@ -165,10 +165,10 @@ mod tests {
             symlink(path(target), path(link)).expect("links");
         }
         let member = path("data/member");
-        assert!(!is_apart(&path("link/member/wal"), &member) && !is_apart(&path("link/member/new"), &member));
-        assert!(is_apart(&path("data/member/snap"), &member) && is_apart(&path("data/gone"), &path("data")));
+        assert!(!is_stored_separately(&path("link/member/wal"), &member) && !is_stored_separately(&path("link/member/new"), &member));
+        assert!(is_stored_separately(&path("data/member/snap"), &member) && is_stored_separately(&path("data/gone"), &path("data")));
         assert!(
-            is_inside(Path::new("/proc"), Path::new("/")) && is_apart(Path::new("/proc"), Path::new("/"))
+            is_inside(Path::new("/proc"), Path::new("/")) && is_stored_separately(Path::new("/proc"), Path::new("/"))
         );
     }
 

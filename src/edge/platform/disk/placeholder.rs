@@ -74,7 +74,7 @@ pub fn has_placeholder(data_dir: &Path) -> bool {
 /// True if the placeholder has the text of a release up to 0.3. Each release rewrites that text at startup, so such
 /// a release was the last to start here.
 pub(super) fn has_legacy_placeholder(data_dir: &Path) -> bool {
-    begins_with(&placeholder_path(data_dir), EARLIER)
+    file_starts_with(&placeholder_path(data_dir), EARLIER)
 }
 
 /// True if `member/etchd-mirror` has the text that releases up to 0.6.0 wrote.
@@ -85,7 +85,7 @@ pub(super) fn has_legacy_marker(data_dir: &Path) -> bool {
 
 /// True if the placeholder is gone although the marker `member/etchd-mirror` shows that it was written. Markers of
 /// releases up to 0.6.0 are ignored, because those wrote one even after failing to write the placeholder.
-pub(super) fn is_deleted(data_dir: &Path) -> bool {
+pub(super) fn was_placeholder_deleted(data_dir: &Path) -> bool {
     is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
         && !is_mirrored(data_dir)
         && !has_legacy_marker(data_dir)
@@ -96,7 +96,7 @@ pub(super) fn is_deleted(data_dir: &Path) -> bool {
 
 /// True for a placeholder of this release or an older one. Any directory counts as one.
 pub(super) fn is_placeholder(path: &Path) -> bool {
-    path.is_dir() || begins_with(path, BELONGS)
+    path.is_dir() || file_starts_with(path, BELONGS)
 }
 
 /// The files that someone else has put into a placeholder directory: all except its README.
@@ -104,7 +104,7 @@ pub(super) fn added_files(placeholder: &Path) -> Vec<PathBuf> {
     entries(placeholder, |name| !name.starts_with(README))
 }
 
-fn begins_with(path: &Path, text: &str) -> bool {
+fn file_starts_with(path: &Path, text: &str) -> bool {
     let mut beginning = Vec::new();
     let read = File::open(path).and_then(|file| file.take(text.len() as u64).read_to_end(&mut beginning));
     read.is_ok() && beginning == text.as_bytes()
@@ -205,10 +205,10 @@ mod tests {
                 let note = if kind == PlaceholderKind::File { "snap/db" } else { "snap/db/README" };
                 assert_eq!(fs::read_to_string(member.join(note)).expect("reads"), NOTE);
                 assert!(has_placeholder(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
-                assert!(!is_deleted(data_dir) && !has_legacy_marker(data_dir));
+                assert!(!was_placeholder_deleted(data_dir) && !has_legacy_marker(data_dir));
             }
             fs::remove_dir_all(member.join("snap/db")).expect("removes");
-            assert!(is_deleted(data_dir));
+            assert!(was_placeholder_deleted(data_dir));
             fs::remove_dir_all(&member).expect("removes");
         }
     }

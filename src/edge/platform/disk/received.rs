@@ -6,9 +6,9 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_note, sync_directory, sync_parent, write_file};
+use super::directory::{read_text_if_exists, sync_directory, sync_parent, write_file};
 use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home};
-use super::paths::{entries, is_apart, is_there};
+use super::paths::{entries, is_stored_separately, is_there};
 use super::{CorruptionEvidence, TrashDir};
 use crate::os::system;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
@@ -54,7 +54,7 @@ impl ReceivedFiles {
     /// last to leave the snapshot's directory, so finding it there means that the replacement is incomplete.
     pub fn replace_checkpoints(&self, manifest: FileName) -> io::Result<()> {
         let [converted, own] = [&self.directory, self.home()].map(|home| home.join(OWN).join(CHECKPOINTS));
-        if !is_apart(&own, self.home()) {
+        if !is_stored_separately(&own, self.home()) {
             self.trash().add(&own)?;
             fs::rename(&converted, &own)?;
             return sync_parent(&own).and_then(|()| sync_parent(&converted));
@@ -157,7 +157,7 @@ impl ReceivedFiles {
 
     /// The text of the marker file, or `None` if the snapshot is not marked as complete.
     pub fn mark(&self) -> io::Result<Option<String>> {
-        read_note(&self.directory.join(MARK))
+        read_text_if_exists(&self.directory.join(MARK))
     }
 
     /// Durably removes the file that marks the snapshot as complete, so that its database is ignored from then on.

@@ -28,7 +28,7 @@ use super::DiskError;
 use super::directory::sync_directory;
 use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout};
 use super::lock::{LOCK, take_lock};
-use super::paths::{is_apart, is_there, move_directory, remove_if_there, rename_to_numbered};
+use super::paths::{is_stored_separately, is_there, move_directory, remove_if_there, rename_to_numbered};
 use super::placeholder::{PlaceholderKind, has_legacy_placeholder, has_placeholder, write_placeholder};
 use crate::os::system;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
@@ -163,7 +163,7 @@ impl Relocation {
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
-            if directory.is_symlink() || is_apart(&directory, &self.data_dir) {
+            if directory.is_symlink() || is_stored_separately(&directory, &self.data_dir) {
                 return Err(io::Error::other(format!(
                     "{} is a symlink or a mount point",
                     directory.display()

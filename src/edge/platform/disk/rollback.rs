@@ -22,7 +22,7 @@ use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
     DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
-    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates, is_own_link,
+    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates, is_legacy_etchd_symlink,
     own_directory, snap_dir,
 };
 use super::lock::{LOCK, lock_member};
@@ -117,7 +117,7 @@ impl RollbackDirectory {
         self.clean_up()?;
         self.check_space(&files).map_err(failed("write etcd's files to", &self.data_dir))?;
         let staged = self.stage(files).map_err(failed("write etcd's files to", &self.data_dir));
-        let done = staged.and_then(|()| retire(&home));
+        let done = staged.and_then(|()| move_to_rolled_back(&home));
         if done.is_err() && !is_rolling_back(&self.data_dir) {
             ignore_failed_cleanup(discard_staged(&self.data_dir, Some(&self.wal)));
         }
@@ -175,7 +175,7 @@ impl RollbackDirectory {
     /// The disk has failed.
     pub fn finish(&self) -> Result<(), DiskError> {
         for home in home_candidates(&self.data_dir) {
-            retire(&home)?;
+            move_to_rolled_back(&home)?;
             sync_directory(&home).map_err(failed("sync", &home))?;
         }
         self.install_wal().map_err(failed("install the WAL in", &self.wal))?;
@@ -217,7 +217,7 @@ impl RollbackDirectory {
                 directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)),
             );
         }
-        paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_own_link(link)));
+        paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_legacy_etchd_symlink(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;
         sync_directory(&self.member)?;
         sync_directory(&self.data_dir)
@@ -232,7 +232,7 @@ impl RollbackDirectory {
 }
 
 /// Moves `etchd` to `rolled-back` inside `home`, where no server finds it, or finishes such a move.
-fn retire(home: &Path) -> Result<(), DiskError> {
+fn move_to_rolled_back(home: &Path) -> Result<(), DiskError> {
     let own = home.join(OWN);
     move_directory(&own, &home.join(ROLLED_BACK)).map_err(failed("move", &own))
 }

@@ -114,7 +114,7 @@ impl LogFiles {
 
     /// Creates a segment of `bytes` zeros. On return, both its content and its name are durable.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.make_segment(number, bytes, &JobThrottle::default()).map_err(|error| DiskError::Failed {
+        self.create_segment_throttled(number, bytes, &JobThrottle::default()).map_err(|error| DiskError::Failed {
             action: "create WAL segment",
             path: self.segment_path(number),
             error: error.into(),
@@ -152,7 +152,7 @@ impl LogFiles {
     }
 
     /// Like [`LogFiles::create_segment`], but throttled to leave the disk free for WAL writes.
-    pub(super) fn make_segment(
+    pub(super) fn create_segment_throttled(
         &self,
         number: u64,
         bytes: u64,

@@ -190,13 +190,13 @@ impl LogWrites {
         // A write may overlap others only if its durability does not depend on them.
         let overlaps = |durability| match durability {
             DurabilityMethod::None => true,
-            DurabilityMethod::Write => !self.flush.is_untried(),
+            DurabilityMethod::Write => !self.flush.is_dsync_support_unknown(),
             DurabilityMethod::Sync => false,
         };
         let mut in_flight = 0;
         for index in 0..self.writes.len() {
             let write = &self.writes[index];
-            let file = || file(&self.segments, write.segment);
+            let file = || find_open_segment(&self.segments, write.segment);
             match write.state {
                 WriteState::Done(_) => {}
                 WriteState::Waiting if self.failed => return None,
@@ -259,7 +259,7 @@ impl LogWrites {
     /// Enables inline writes, as if many fast writes had completed while nothing else arrived.
     #[cfg(test)]
     pub(crate) fn assume_inline_writes(&mut self) {
-        self.inline_writes = InlineWrites::assumed();
+        self.inline_writes = InlineWrites::already_allowed();
     }
 
     /// How long this loop iteration was blocked in a synchronous WAL write.
@@ -294,7 +294,7 @@ impl LogWrites {
         write.state = WriteState::InFlight(durability, is_alone.then(|| Clock.now()));
         WriteSubmission {
             number: self.first + index as u64,
-            file: &file(&self.segments, write.segment).file,
+            file: &find_open_segment(&self.segments, write.segment).file,
             offset: write.offset,
             buffer: &mut write.buffer,
             durability,
@@ -308,7 +308,7 @@ impl LogWrites {
         let WriteState::InFlight(durability, _) = write.state else {
             panic!("write {number} is not in flight")
         };
-        (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
+        (&find_open_segment(&self.segments, write.segment).file, &mut write.buffer, durability)
     }
 
     /// Handles a write's result: the number of bytes made durable, or an error. The write is queued again after a
@@ -334,7 +334,7 @@ impl LogWrites {
             }
             Err(error) => Err(error),
         };
-        if durability == DurabilityMethod::Write && self.flush.is_untried() {
+        if durability == DurabilityMethod::Write && self.flush.is_dsync_support_unknown() {
             // Only the very first write gets here, and no other is in flight. The kernel checks the flag before it
             // writes any byte.
             let rejected = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
@@ -434,7 +434,7 @@ impl LogWrites {
                 )
             };
             let file = log.open_segment(segment).map_err(named)?;
-            if !file.keeps_flag && self.flush.is_untried() {
+            if !file.keeps_flag && self.flush.is_dsync_support_unknown() {
                 self.flush.record_dsync_support(false);
             }
             self.segments.push_back((segment, file));
@@ -450,7 +450,7 @@ impl LogWrites {
     }
 }
 
-fn file(segments: &VecDeque<(u64, SegmentFile)>, segment: u64) -> &SegmentFile {
+fn find_open_segment(segments: &VecDeque<(u64, SegmentFile)>, segment: u64) -> &SegmentFile {
     &segments.iter().find(|(number, _)| *number == segment).expect("opened at the write").1
 }
 

@@ -143,7 +143,7 @@ impl LogOutputs {
             let lines = Arc::clone(&queue);
             let write = move || {
                 loop {
-                    lines.write_next(|line| output.write(line.priority, &line.text), report_lost);
+                    lines.write_next(|line| output.write(line.priority, &line.text), warn_about_dropped_lines);
                 }
             };
             let thread = thread::Builder::new().name("log".to_owned()).spawn(write);
@@ -154,7 +154,7 @@ impl LogOutputs {
     }
 }
 
-fn report_lost(lines: u64) {
+fn warn_about_dropped_lines(lines: u64) {
     tracing::warn!(lines, "dropped log lines because they arrived faster than they could be written");
 }
 

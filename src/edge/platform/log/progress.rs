@@ -31,7 +31,7 @@ pub enum ProgressUnit {
 }
 
 impl ProgressUnit {
-    fn show(self, count: u64) -> String {
+    fn format_count(self, count: u64) -> String {
         match self {
             ProgressUnit::Bytes => format!("{} MiB", count >> 20),
             ProgressUnit::Entries => format!("{count} entries"),
@@ -93,9 +93,9 @@ impl ProgressDisplay {
         self.shown = Some(now);
         let ProgressEstimate { percent, per_second, seconds_left } =
             estimate(now.since(self.began), self.from, done, total);
-        let per_second = self.unit.show(per_second);
+        let per_second = self.unit.format_count(per_second);
         if !self.on_terminal {
-            let (done, total) = (self.unit.show(done), self.unit.show(total));
+            let (done, total) = (self.unit.format_count(done), self.unit.format_count(total));
             tracing::info!(percent, %per_second, seconds_left, %done, %total, "{what}");
             return;
         }

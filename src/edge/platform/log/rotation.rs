@@ -128,11 +128,11 @@ fn rotated_name_affixes(path: &Path) -> (String, String) {
 
 fn rotated_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
     let (before, behind) = rotated_name_affixes(path);
-    path.with_file_name(format!("{before}{}{behind}", stamp(unix_milliseconds)))
+    path.with_file_name(format!("{before}{}{behind}", file_name_timestamp(unix_milliseconds)))
 }
 
 /// A timestamp such as `2026-12-17T14-05-04.123`. These sort chronologically.
-fn stamp(unix_milliseconds: u64) -> String {
+fn file_name_timestamp(unix_milliseconds: u64) -> String {
     timestamp(std::time::Duration::from_millis(unix_milliseconds)).strftime(STAMP_FORMAT).to_string()
 }
 
@@ -154,7 +154,7 @@ fn prune_and_compress(path: &Path, rotation: LogRotation, now: u64) -> io::Resul
     }
     // The newest file comes first.
     old.sort_unstable_by(|a, b| b.cmp(a));
-    let oldest = stamp(now.saturating_sub(rotation.days_max.saturating_mul(DAY_MILLISECONDS)));
+    let oldest = file_name_timestamp(now.saturating_sub(rotation.days_max.saturating_mul(DAY_MILLISECONDS)));
     for (position, (time, path)) in old.iter().enumerate() {
         let is_surplus = rotation.old_max > 0 && position >= rotation.old_max;
         let is_old = rotation.days_max > 0 && *time < oldest;

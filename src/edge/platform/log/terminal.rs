@@ -23,7 +23,7 @@ pub(super) struct TerminalState {
 impl TerminalState {
     /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp). A [`SUMMARY`] event
     /// also ends the startup phase.
-    pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &EventFields) -> String {
+    pub(super) fn format_event_lines(&self, time: &str, level: &str, target: &str, fields: &EventFields) -> String {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);
             // Do not wrap these lines: they contain commands to copy.
@@ -86,7 +86,7 @@ mod tests {
     fn a_start_is_brief_and_later_lines_are_whole() {
         let terminal = TerminalState::default();
         let lines = |level, target, fields: &EventFields| {
-            terminal.lines("2026-11-21T12:10:13.699000Z", level, target, fields)
+            terminal.format_event_lines("2026-11-21T12:10:13.699000Z", level, target, fields)
         };
         let added = fields("added member", &[("cluster-id", "c"), ("name", "a\x1b[2J\nerror: b")]);
         assert_eq!(lines("info", "", &added), "added member\n");

@@ -93,7 +93,7 @@ impl Acceptors {
 
     /// Ends the pauses that are over, and calls `resumed` with the index of each such listener. Returns the time
     /// until the next pause ends, or `None` if no listener is paused.
-    pub(crate) fn resume(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
+    pub(crate) fn resume_due_listeners(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
         let mut next: Option<Duration> = None;
         for (index, acceptor) in self.0.iter_mut().enumerate() {
             let Some(until) = acceptor.paused_until else { continue };
@@ -122,7 +122,7 @@ impl Acceptors {
 
     /// Stops accepting like [`Acceptors::stop`], but keeps the socket listening, for [`Acceptors::take_kept`]. New
     /// connections wait in its backlog. Returns false if the listener was already stopped.
-    pub(crate) fn keep(&mut self, index: usize) -> bool {
+    pub(crate) fn stop_but_keep_listening(&mut self, index: usize) -> bool {
         let acceptor = &mut self.0[index];
         acceptor.paused_until = None;
         acceptor.is_kept |= !acceptor.stopped;
@@ -163,9 +163,9 @@ mod tests {
             !acceptors.handle_accept_error(index, &error(libc::EMFILE), now) && acceptors.is_paused(index)
         );
         let mut resumed = Vec::new();
-        let left = acceptors.resume(now, |index| resumed.push(index)).expect("is paused");
+        let left = acceptors.resume_due_listeners(now, |index| resumed.push(index)).expect("is paused");
         assert_eq!((left, resumed.len()), (Duration::from_millis(ACCEPT_PAUSE_MILLISECONDS), 0));
-        assert_eq!(acceptors.resume(now + left, |index| resumed.push(index)), None);
+        assert_eq!(acceptors.resume_due_listeners(now + left, |index| resumed.push(index)), None);
         assert_eq!((resumed, acceptors.is_paused(index)), (vec![index], false));
         assert!(acceptors.stop(index) && !acceptors.stop(index) && acceptors.socket(index).is_some());
         acceptors.close(index);
@@ -179,7 +179,7 @@ mod tests {
         let mut acceptors = Acceptors::default();
         let index = acceptors.add(Listener::bind(&address).expect("binds"));
         let ListenAddress::Tcp(place) = *acceptors.listener(index).address() else { panic!("not TCP") };
-        assert!(acceptors.keep(index) && !acceptors.keep(index));
+        assert!(acceptors.stop_but_keep_listening(index) && !acceptors.stop_but_keep_listening(index));
         acceptors.close(index);
         let client = TcpStream::connect(place).expect("is not refused");
         let kept = acceptors.take_kept();

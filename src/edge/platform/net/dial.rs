@@ -247,7 +247,7 @@ impl DialAttempt {
     fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialError>> {
         for (address, mut stream) in std::mem::take(&mut self.connecting) {
             match stream.take_error().unwrap_or_else(Some) {
-                Some(error) => self.fail(address, &error),
+                Some(error) => self.record_address_failure(address, &error),
                 None if stream.peer_addr().is_err() => self.connecting.push((address, stream)),
                 None => {
                     let made = poll
@@ -272,7 +272,7 @@ impl DialAttempt {
             });
             match begun {
                 Ok(stream) => self.connecting.push((address, stream)),
-                Err(error) => self.fail(address, &error),
+                Err(error) => self.record_address_failure(address, &error),
             }
         }
         self.connecting
@@ -282,7 +282,7 @@ impl DialAttempt {
 
     /// Records the failure of one address, and makes the next one due at once. The attempt ends with
     /// `DialFailed::ConnectionRefused` only if all its addresses fail that way.
-    fn fail(&mut self, address: SocketAddr, error: &io::Error) {
+    fn record_address_failure(&mut self, address: SocketAddr, error: &io::Error) {
         self.next_at = Monotonic::default();
         if self.failure.as_ref().is_none_or(|earlier| earlier.kind == DialFailed::ConnectionRefused) {
             self.failure = Some(dial_error(&format!("dial tcp {address}: connect"), error));

@@ -20,7 +20,7 @@ type QueryEncoder = fn(u16, &str) -> Option<Vec<u8>>;
 /// # Errors
 /// There is no record, or no server gave a usable response. The error texts are Go's.
 pub fn services(name: &str) -> Result<Vec<SrvRecord>, String> {
-    let settings = settings();
+    let settings = read_resolv_conf();
     let mut failed = format!("lookup {name}: no such host");
     for whole in settings.names(name) {
         match query_servers_in_turn(&settings, &whole, dns::query) {
@@ -48,7 +48,7 @@ pub(crate) fn has_name(address: IpAddr, is_wanted: impl Fn(&str) -> bool) -> boo
     if names_in_hosts(&hosts, address).any(|name| name == first) {
         return names_in_hosts(&hosts, address).any(is_wanted);
     }
-    let answer = query_servers_in_turn(&settings(), &reverse_name(address), dns::query_reverse);
+    let answer = query_servers_in_turn(&read_resolv_conf(), &reverse_name(address), dns::query_reverse);
     matches!(answer, Ok(DnsOutcome::Hosts(names)) if names.iter().any(|name| is_wanted(name)))
 }
 
@@ -72,7 +72,7 @@ fn reverse_name(address: IpAddr) -> String {
     }
 }
 
-fn settings() -> ResolverSettings {
+fn read_resolv_conf() -> ResolverSettings {
     // Without this file, the name server on localhost is used.
     ResolverSettings::read(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }

@@ -50,7 +50,7 @@ impl AlignedBlock {
 
     /// Allocates a block with `mmap`, so that its pages take memory only once they are written to. This suits
     /// long-lived blocks that may never be used.
-    pub(crate) fn untouched(bytes: usize) -> AlignedBlock {
+    pub(crate) fn mmap_lazily(bytes: usize) -> AlignedBlock {
         let bytes = bytes.max(1).next_multiple_of(BLOCK_BYTES);
         let Some(address) = system::map_pages(bytes) else {
             handle_alloc_error(AlignedBlock::layout(bytes, BLOCK_BYTES))
@@ -142,7 +142,7 @@ impl BufferPool {
             Some(returned) => returned,
             None if self.made < self.count => {
                 self.made += 1;
-                (self.made - 1, AlignedBlock::untouched(self.bytes))
+                (self.made - 1, AlignedBlock::mmap_lazily(self.bytes))
             }
             None => return None,
         };

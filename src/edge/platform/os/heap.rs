@@ -90,29 +90,29 @@ fn is_index_node_block(layout: Layout) -> bool {
 #[inline(never)]
 unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     // SAFETY: the caller promises that.
-    if is_index_node_block(layout) { map(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
+    if is_index_node_block(layout) { map_index_node_block(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
 }
 
 /// Allocates a block of index nodes from the store's memory, or returns null.
 #[cold]
-fn map(layout: Layout) -> *mut u8 {
+fn map_index_node_block(layout: Layout) -> *mut u8 {
     huge_pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
 }
 
 #[inline]
-fn bytes_of(class: usize) -> usize {
+fn class_block_bytes(class: usize) -> usize {
     class * STEP + HEADER_BYTES
 }
 
 /// The layout that is passed to the system allocator for `layout`.
 #[inline]
 fn system_layout(layout: Layout) -> Layout {
-    class_of(layout).map_or(layout, layout_of)
+    class_of(layout).map_or(layout, class_layout)
 }
 
 #[inline]
-fn layout_of(class: usize) -> Layout {
-    Layout::from_size_align(bytes_of(class), STEP).expect("classes are small")
+fn class_layout(class: usize) -> Layout {
+    Layout::from_size_align(class_block_bytes(class), STEP).expect("classes are small")
 }
 
 impl ThreadFreeLists {
@@ -122,7 +122,7 @@ impl ThreadFreeLists {
         let block = Some(self.first[class].get()).filter(|block| !block.is_null())?;
         // SAFETY: a block in a list belongs to this thread, and `keep` has written the address.
         self.first[class].set(unsafe { block.cast::<*mut u8>().read() });
-        self.space.set(self.space.get() + bytes_of(class));
+        self.space.set(self.space.get() + class_block_bytes(class));
         Some(block)
     }
 
@@ -132,9 +132,9 @@ impl ThreadFreeLists {
     /// The block came from the system allocator with this class's layout, and is no longer in use.
     #[inline]
     unsafe fn keep(&self, class: usize, block: *mut u8) {
-        let Some(space) = self.space.get().checked_sub(bytes_of(class)) else {
+        let Some(space) = self.space.get().checked_sub(class_block_bytes(class)) else {
             // SAFETY: the caller promises that.
-            return unsafe { self.overflow(class, block) };
+            return unsafe { self.free_and_evict(class, block) };
         };
         self.space.set(space);
         // SAFETY: even the smallest block can hold a pointer, and all are aligned for one.
@@ -147,9 +147,9 @@ impl ThreadFreeLists {
     /// # Safety
     /// As for [`ThreadFreeLists::keep`].
     #[inline(never)]
-    unsafe fn overflow(&self, class: usize, block: *mut u8) {
+    unsafe fn free_and_evict(&self, class: usize, block: *mut u8) {
         // SAFETY: the caller promises that.
-        unsafe { System.dealloc(block, layout_of(class)) };
+        unsafe { System.dealloc(block, class_layout(class)) };
         if self.is_kept.get() {
             self.evict();
         }
@@ -169,7 +169,7 @@ impl ThreadFreeLists {
     fn free_cached(&self, class: usize, blocks_max: usize) {
         for block in std::iter::from_fn(|| self.take(class)).take(blocks_max) {
             // SAFETY: the caller of `keep` guaranteed that the block is of this class.
-            unsafe { System.dealloc(block, layout_of(class)) };
+            unsafe { System.dealloc(block, class_layout(class)) };
         }
     }
 }
@@ -202,7 +202,7 @@ unsafe impl GlobalAlloc for HeapAllocator {
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if is_index_node_block(layout) {
-            return map(layout);
+            return map_index_node_block(layout);
         }
         // SAFETY: the caller promises that the layout is not empty.
         unsafe { System.alloc_zeroed(system_layout(layout)) }
@@ -281,7 +281,7 @@ mod tests {
     }
 
     fn kept_bytes() -> usize {
-        (0..CLASSES).map(|class| kept(class) * bytes_of(class)).sum()
+        (0..CLASSES).map(|class| kept(class) * class_block_bytes(class)).sum()
     }
 
     #[test]

@@ -38,13 +38,13 @@ const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
 /// The memory of a store.
 // SAFETY: `map` returns private, zeroed, page-aligned memory. It returns each part of a region only once, in whole
 // pages, and the kernel can unmap any whole pages of a mapping. `map_small` is `map` without a region, `shorten`
-// keeps the pages that are in use, `prepare` and `populate` change no byte, and `unmap_file` unmaps the same pages
-// as `unmap`.
+// keeps the pages that are in use, `prefault_in_background` and `populate` change no byte, and `unmap_file` unmaps the
+// same pages as `unmap`.
 pub const STORE_PAGES: PageSource = unsafe {
     PageSource::new(map, unmap)
         .with_shorten(shorten)
         .with_short_lived(map_small)
-        .with_prepare(prepare, system::populate)
+        .with_prepare(prefault_in_background, system::populate)
         .with_files(unmap_file)
 };
 
@@ -123,7 +123,7 @@ impl UnusedRegion {
         let pages = PageRange(self.start.map_addr(|address| address.saturating_add(from - start)), to - from);
         let prepared_to = Arc::clone(&self.prepared_to);
         background::run(move || {
-            note_huge_fault(pages.populate());
+            pause_huge_pages_if_slow(pages.populate());
             prepared_to.fetch_max(to, Ordering::Relaxed);
         });
     }
@@ -133,13 +133,13 @@ impl UnusedRegion {
     fn take_if_prefaulted(&mut self, bytes: usize) -> Option<NonNull<u8>> {
         self.prefault_ahead();
         let end = self.start.addr().get() + bytes.min(HUGE_PAGE_BYTES);
-        let start = (end <= self.prepared_to.load(Ordering::Relaxed)).then(|| self.cut(bytes))?;
+        let start = (end <= self.prepared_to.load(Ordering::Relaxed)).then(|| self.take_front(bytes))?;
         self.prefault_ahead();
         Some(start)
     }
 
     /// Takes `bytes` bytes from the front of the region, which must have that many.
-    fn cut(&mut self, bytes: usize) -> NonNull<u8> {
+    fn take_front(&mut self, bytes: usize) -> NonNull<u8> {
         self.bytes = self.bytes.checked_sub(bytes).expect("the caller has looked at the room");
         // SAFETY: the region had at least this many bytes, so the result is inside of it or at its end.
         let rest = unsafe { self.start.add(bytes) };
@@ -162,7 +162,7 @@ thread_local! {
     static REGION: Cell<Option<UnusedRegion>> = const { Cell::new(None) };
 }
 
-fn whole_pages(bytes: usize) -> usize {
+fn round_up_to_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(system::page_bytes())
 }
 
@@ -170,7 +170,7 @@ fn whole_pages(bytes: usize) -> usize {
 /// checkpoint is loaded. Also uses them once the store is large, unless a recent huge page fault was slow or no huge
 /// page is prefaulted yet.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
-    let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
+    let (bytes, is_loading) = (round_up_to_pages(bytes), IS_LOADING.get());
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
     let is_paused = SMALL_BYTES_LEFT.try_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
     let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
@@ -181,22 +181,22 @@ pub fn map(bytes: usize) -> Option<NonNull<u8>> {
 }
 
 /// Switches to small pages for a while if faulting in a huge page took too much CPU time.
-fn note_huge_fault(took: Duration) {
+fn pause_huge_pages_if_slow(took: Duration) {
     if took > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
         SMALL_BYTES_LEFT.store(SMALL_BYTES_AFTER_SLOW_FAULT, Ordering::Relaxed);
     }
 }
 
 /// Prefaults the pages on the background thread.
-fn prepare(start: NonNull<u8>, bytes: usize) {
+fn prefault_in_background(start: NonNull<u8>, bytes: usize) {
     let pages = PageRange(start, bytes);
     background::run(move || _ = pages.populate());
 }
 
 /// Like [`map`], but without requesting huge pages.
 fn map_small(bytes: usize) -> Option<NonNull<u8>> {
-    let start = system::map_pages(whole_pages(bytes))?;
-    MAPPED_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
+    let start = system::map_pages(round_up_to_pages(bytes))?;
+    MAPPED_BYTES.fetch_add(round_up_to_pages(bytes), Ordering::Relaxed);
     Some(start)
 }
 
@@ -206,7 +206,7 @@ fn take_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<UnusedRegion>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(UnusedRegion::new)?;
         // No request waits for a load, and the loaded data is read for a long time, so take the faults here.
-        let start = if is_loading { Some(region.cut(bytes)) } else { region.take_if_prefaulted(bytes) };
+        let start = if is_loading { Some(region.take_front(bytes)) } else { region.take_if_prefaulted(bytes) };
         place.set(Some(region));
         start
     };
@@ -219,9 +219,9 @@ fn take_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
 /// # Safety
 /// The caller owns these pages, and they are never used again.
 pub(crate) unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
-    MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
-    LEAVING_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
-    let pages = PageRange(start, whole_pages(bytes));
+    MAPPED_BYTES.fetch_sub(round_up_to_pages(bytes), Ordering::Relaxed);
+    LEAVING_BYTES.fetch_add(round_up_to_pages(bytes), Ordering::Relaxed);
+    let pages = PageRange(start, round_up_to_pages(bytes));
     background::run(move || {
         // SAFETY: the caller guarantees this.
         unsafe { pages.unmap() };
@@ -231,7 +231,7 @@ pub(crate) unsafe fn unmap(start: NonNull<u8>, bytes: usize) {
 
 /// Subtracts `bytes` from the store's memory count, because a file mapping has replaced those pages.
 pub(super) fn forget(bytes: usize) {
-    MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
+    MAPPED_BYTES.fetch_sub(round_up_to_pages(bytes), Ordering::Relaxed);
 }
 
 /// Like [`unmap`], for the pages of a mapped file, which do not count as memory.
@@ -239,7 +239,7 @@ pub(super) fn forget(bytes: usize) {
 /// # Safety
 /// The caller owns these pages, and they are never used again.
 unsafe fn unmap_file(start: NonNull<u8>, bytes: usize) {
-    let pages = PageRange(start, whole_pages(bytes));
+    let pages = PageRange(start, round_up_to_pages(bytes));
     // SAFETY: the caller guarantees this.
     background::run(move || unsafe { pages.unmap() });
 }
@@ -255,7 +255,7 @@ pub(super) fn pending_unmap_bytes() -> u64 {
 /// # Safety
 /// The caller owns the mapping, and never accesses more than its first `used` bytes again.
 unsafe fn shorten(start: NonNull<u8>, bytes: usize, used: usize) -> usize {
-    let kept = whole_pages(used);
+    let kept = round_up_to_pages(used);
     if kept >= bytes {
         return bytes;
     }
@@ -325,7 +325,7 @@ mod tests {
         let is_cut_soon = || (0..20).any(|_| is_cut(SMALL_BYTES_AFTER_SLOW_FAULT));
         assert!(is_cut_soon());
         let pauses = || {
-            note_huge_fault(Duration::from_secs(1));
+            pause_huge_pages_if_slow(Duration::from_secs(1));
             !is_cut(page)
         };
         assert!((0..20).filter(|_| pauses()).count() > 10 && is_cut_soon());

@@ -90,7 +90,7 @@ impl Drop for MappedSegment {
 }
 
 /// Splits the pages that contain `bytes` into ranges of at most `run_bytes`, and yields the address and length of each.
-fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_void, usize)> {
+fn page_ranges(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_void, usize)> {
     let before = bytes.as_ptr().addr() % system::page_bytes();
     let (start, length) = (bytes.as_ptr().wrapping_sub(before), before + bytes.len());
     (0..length)
@@ -103,7 +103,7 @@ impl FileBacking for MappedSegment {
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
         *MAY_CALL_MINCORE
-            && runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
+            && page_ranges(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
                 let mut pages = [1_u8; PAGES_MAX];
                 // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it
                 // fails, all count as resident.
@@ -114,7 +114,7 @@ impl FileBacking for MappedSegment {
 
     /// Starts read-ahead of the pages that contain `bytes` (`MADV_WILLNEED`), without waiting for it.
     fn announce(&self, bytes: &[u8]) {
-        for (start, length) in runs(bytes, ANNOUNCED_BYTES_MAX) {
+        for (start, length) in page_ranges(bytes, ANNOUNCED_BYTES_MAX) {
             // SAFETY: the call changes no content.
             unsafe { libc::madvise(start, length, libc::MADV_WILLNEED) };
         }

@@ -142,7 +142,7 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
         Cgroup::V1(directory) => field(&read_or_empty(&directory.join("memory.stat")), "total_swap "),
         Cgroup::V2(directory) => read_number(&directory.join("memory.swap.current")),
     });
-    let machine_swap = kilobytes(&read_or_empty(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
+    let machine_swap = kib_field_as_bytes(&read_or_empty(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
     let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
     (others >= EMPTY_MEMBER_BYTES).then(|| available.saturating_add(free_swap))
 }
@@ -175,8 +175,8 @@ fn groups(root: &Path) -> Vec<Cgroup> {
 /// kernel OOM-kills, and `soft` also respects `memory.high`. Both include usable swap; `budget` is `soft` without swap.
 fn limits_in(root: &Path) -> MemoryLimits {
     let machine = read_or_empty(&root.join("proc/meminfo"));
-    let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
-    let (mut swap, mut both, mut high) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
+    let mut memory = kib_field_as_bytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
+    let (mut swap, mut both, mut high) = (kib_field_as_bytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
     let mut swappiness = None;
     for group in groups(root) {
         match group {
@@ -202,7 +202,7 @@ fn limits_in(root: &Path) -> MemoryLimits {
     // With a swappiness of 0, the kernel OOM-kills a process at a cgroup's limit instead of swapping.
     let shuns_swap = swappiness.or(read_number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
     let is_locked =
-        kilobytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
+        kib_field_as_bytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
     let with_swap =
         |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
     MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
@@ -211,13 +211,13 @@ fn limits_in(root: &Path) -> MemoryLimits {
 /// The bytes of this process's anonymous memory, swapped memory and page tables.
 fn used_in(root: &Path) -> u64 {
     let status = read_or_empty(&root.join("proc/self/status"));
-    ["RssAnon:", "VmSwap:", "VmPTE:"].iter().filter_map(|name| kilobytes(&status, name)).sum()
+    ["RssAnon:", "VmSwap:", "VmPTE:"].iter().filter_map(|name| kib_field_as_bytes(&status, name)).sum()
 }
 
 /// Implements [`available`], reading `proc` and `sys` below `root`.
 fn available_in(root: &Path) -> u64 {
     let of_machine =
-        kilobytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
+        kib_field_as_bytes(&read_or_empty(&root.join("proc/meminfo")), "MemAvailable:").unwrap_or(u64::MAX);
     let of_groups = groups(root).into_iter().map(|group| {
         let (directory, most, used) = match group {
             Cgroup::V1(directory) => (directory, "memory.limit_in_bytes", "total_rss "),
@@ -243,7 +243,7 @@ fn read_number(path: &Path) -> Option<u64> {
 }
 
 /// Parses a `/proc` field such as `MemTotal:`, which is in KiB, and returns it in bytes.
-fn kilobytes(text: &str, name: &str) -> Option<u64> {
+fn kib_field_as_bytes(text: &str, name: &str) -> Option<u64> {
     field(text, name)?.checked_mul(1 << 10)
 }
 

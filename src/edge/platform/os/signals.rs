@@ -103,7 +103,7 @@ impl StopSignals {
         let event = match EVENT.get() {
             Some(event) => event,
             None => {
-                let made = new_event()?;
+                let made = create_signal_eventfd()?;
                 EVENT.get_or_init(|| made)
             }
         };
@@ -149,7 +149,7 @@ impl Drop for StopSignals {
     }
 }
 
-fn new_event() -> io::Result<OwnedFd> {
+fn create_signal_eventfd() -> io::Result<OwnedFd> {
     // SAFETY: eventfd takes no pointers.
     let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) };
     if descriptor < 0 {
@@ -237,7 +237,7 @@ pub fn mark_as_server() {
 
 /// Ends the process with `signal`, so that the parent sees the cause: a shell shows 143 or 130. PID 1 cannot be
 /// killed by its own signals, so there this returns the exit code 0.
-pub fn end_by(signal: StopSignal) -> i32 {
+pub fn exit_by_signal(signal: StopSignal) -> i32 {
     if std::process::id() == 1 {
         return 0;
     }
@@ -332,7 +332,7 @@ mod tests {
             // SAFETY: as above.
             unsafe { libc::raise(libc::SIGUSR1) };
         }
-        std::process::exit(end_by(StopSignal::Terminate));
+        std::process::exit(exit_by_signal(StopSignal::Terminate));
     }
 
     /// Starts [`child`], sends it `signals` one by one, and returns the signal that ended it.

@@ -54,7 +54,7 @@ pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
         return None;
     }
     let start = NonNull::new(start.cast::<u8>())?;
-    let before = mapping.before(start.addr().get());
+    let before = mapping.leading_bytes_to_unmap(start.addr().get());
     // SAFETY: both addresses are inside the mapping.
     let (first, end) = unsafe { (start.add(before), start.add(before + mapping.bytes)) };
     for (unused, bytes) in [(start, before), (end, mapping.spare - before)] {
@@ -85,7 +85,7 @@ impl MappingSizes {
     }
 
     /// How many bytes to unmap at the front of a mapping that begins at `start`, to align the rest to a huge page.
-    fn before(&self, start: usize) -> usize {
+    fn leading_bytes_to_unmap(&self, start: usize) -> usize {
         if self.spare == 0 {
             return 0;
         }
@@ -711,7 +711,7 @@ mod tests {
                     "{mapping:?} for {bytes}"
                 );
                 for start in (HUGE_PAGE_BYTES..3 * HUGE_PAGE_BYTES).step_by(page) {
-                    let before = mapping.before(start);
+                    let before = mapping.leading_bytes_to_unmap(start);
                     let edges = [before, start + before + mapping.bytes, mapping.spare - before];
                     assert!(edges.iter().all(|edge| edge.is_multiple_of(page)), "{mapping:?} at {start:#x}");
                     let is_aligned = (start + before).is_multiple_of(HUGE_PAGE_BYTES);

@@ -87,7 +87,7 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
 
 /// Takes the sockets that the previous run left in systemd's descriptor store, and removes them from the store, so that
 /// a crash or a failed start closes them. Only the first call returns any.
-pub fn take_held() -> Vec<OwnedFd> {
+pub fn take_from_fd_store() -> Vec<OwnedFd> {
     /// The first descriptor that systemd passes on.
     const FIRST: libc::c_int = 3;
     static IS_TAKEN: AtomicBool = AtomicBool::new(false);

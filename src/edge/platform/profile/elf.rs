@@ -79,7 +79,7 @@ impl ElfFile {
         let names = &sections.get(usize::from(le_u16_at(&head, 62)?))?.1;
         let names = read(&file, names.offset, names.size)?;
         let named =
-            |(name, section): (u32, ElfSection)| ElfSection { name: text(&names, name).to_vec(), ..section };
+            |(name, section): (u32, ElfSection)| ElfSection { name: c_string_at(&names, name).to_vec(), ..section };
         let sections = sections.into_iter().map(named).collect();
         Some(ElfFile { file, sections, segments })
     }
@@ -147,7 +147,7 @@ impl FunctionSymbols {
         let next = self.all.partition_point(|(begin, _, _)| *begin <= address);
         let (begin, size, name) = self.all.get(next.checked_sub(1)?)?;
         // Functions in assembly may have no size.
-        (*size == 0 || address - begin < *size).then(|| text(&self.names, *name))
+        (*size == 0 || address - begin < *size).then(|| c_string_at(&self.names, *name))
     }
 }
 
@@ -161,24 +161,24 @@ fn read(file: &File, offset: u64, size: u64) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
 fn le_u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    field(bytes, at).map(u16::from_le_bytes)
+    array_at(bytes, at).map(u16::from_le_bytes)
 }
 
 fn le_u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    field(bytes, at).map(u32::from_le_bytes)
+    array_at(bytes, at).map(u32::from_le_bytes)
 }
 
 fn le_u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    field(bytes, at).map(u64::from_le_bytes)
+    array_at(bytes, at).map(u64::from_le_bytes)
 }
 
 /// The NUL-terminated string at this offset.
-fn text(texts: &[u8], at: u32) -> &[u8] {
+fn c_string_at(texts: &[u8], at: u32) -> &[u8] {
     let rest = usize::try_from(at).ok().and_then(|at| texts.get(at..)).unwrap_or_default();
     rest.split(|byte| *byte == 0).next().unwrap_or_default()
 }

@@ -79,7 +79,7 @@ impl Sampler {
         let own_thread = unsafe { libc::gettid() };
         let mut sampler = Sampler { period, timers: BTreeMap::new(), own_thread };
         let failed = |error: io::Error| format!("the kernel does not allow it: {error}");
-        sampler.prepare().map_err(failed)?;
+        sampler.install_sigprof_handler().map_err(failed)?;
         MISSED.store(0, Ordering::Relaxed);
         // The main thread always exists, so its timer shows whether timers are allowed at all.
         // SAFETY: the call takes no arguments.
@@ -90,7 +90,7 @@ impl Sampler {
     }
 
     /// Creates the memfd for the stacks if there is none, and installs the SIGPROF handler.
-    fn prepare(&self) -> io::Result<()> {
+    fn install_sigprof_handler(&self) -> io::Result<()> {
         if FILE.get().is_none() {
             // SAFETY: the name is NUL-terminated.
             let file = unsafe { libc::memfd_create(c"etchd-stacks".as_ptr(), libc::MFD_CLOEXEC) };

@@ -61,7 +61,7 @@ pub fn choose(
     if preference == ReactorPreference::Epoll {
         return Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: None });
     }
-    match probe().and_then(|features| features.suffice()) {
+    match probe().and_then(|features| features.check_required()) {
         Ok(()) => Ok(ReactorChoice { kind: ReactorKind::Uring, warning: None }),
         Err(error) if preference == ReactorPreference::Uring => Err(error),
         Err(error) => Ok(ReactorChoice { kind: ReactorKind::Epoll, warning: Some(fallback_warning(&error)) }),

@@ -77,7 +77,7 @@ impl LoopWake {
     }
 
     /// Records that the loop's io_uring is closed, so that other loops stop sending it `MSG_RING` wakeups.
-    pub(crate) fn ring_closed(&self) {
+    pub(crate) fn mark_ring_closed(&self) {
         self.ring.store(NO_RING, Ordering::Release);
     }
 

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 pub(super) use super::x509::MALFORMED;
 use super::x509::{Certificate, CertificateFields, CertificatePurpose, revoked_serials};
 
-fn fields(certificate: &[u8]) -> Result<CertificateFields<'_>, String> {
+fn parse_fields(certificate: &[u8]) -> Result<CertificateFields<'_>, String> {
     CertificateFields::parse(certificate).ok_or_else(|| MALFORMED.to_owned())
 }
 
@@ -20,7 +20,7 @@ fn fields(certificate: &[u8]) -> Result<CertificateFields<'_>, String> {
 /// # Errors
 /// The certificate can't be read.
 pub(super) fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, String> {
-    Ok(SubjectPublicKeyInfoDer::from(fields(certificate)?.public_key))
+    Ok(SubjectPublicKeyInfoDer::from(parse_fields(certificate)?.public_key))
 }
 
 /// A certificate's validity period, in seconds since 1970.
@@ -35,7 +35,7 @@ pub(super) struct ValidityPeriod {
 /// # Errors
 /// The certificate can't be read.
 pub(super) fn validity(certificate: &[u8]) -> Result<ValidityPeriod, String> {
-    let CertificateFields { not_before, not_after, .. } = fields(certificate)?;
+    let CertificateFields { not_before, not_after, .. } = parse_fields(certificate)?;
     let seconds = |time| u64::try_from(time).unwrap_or(0);
     Ok(ValidityPeriod { begin: seconds(not_before), end: seconds(not_after) })
 }
@@ -85,7 +85,7 @@ pub(super) fn check_revocation(
     revoked: &BTreeSet<Vec<u8>>,
 ) -> Result<(), String> {
     for certificate in chain {
-        let serial = fields(certificate)?.serial();
+        let serial = parse_fields(certificate)?.serial();
         if revoked.contains(&serial) {
             let digits: String = serial.iter().map(|byte| format!("{byte:02x}")).collect();
             return Err(format!("transport: certificate serial {digits} revoked"));

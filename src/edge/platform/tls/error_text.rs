@@ -20,7 +20,7 @@ pub struct TlsFailure {
 impl TlsFailure {
     /// Describes a TLS error on a peer connection, with advice if `--peer-cert-allowed-cn` or a similar flag may be the
     /// cause. `own` holds the certificate that this member presented.
-    pub(super) fn of_member(error: &Error, own: &ReloadingIdentity) -> TlsFailure {
+    pub(super) fn from_peer_error(error: &Error, own: &ReloadingIdentity) -> TlsFailure {
         let advice = match error {
             // The alert does not say which of the peer's checks failed. Suggest the list of allowed names, because
             // that has to change when a cluster grows.

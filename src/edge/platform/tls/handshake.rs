@@ -54,7 +54,7 @@ impl Handshake {
         let mut output = Vec::new();
         let state = match self.try_advance(server, &mut output) {
             Ok(state) => state,
-            Err(error) => HandshakeState::Failed(server.failure(&error)),
+            Err(error) => HandshakeState::Failed(server.describe_handshake_error(&error)),
         };
         HandshakeStep { output, state }
     }

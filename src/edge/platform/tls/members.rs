@@ -186,7 +186,7 @@ impl PeerTunnel {
             let state = self
                 .session
                 .process_new_packets()
-                .map_err(|error| TlsFailure::of_member(&error, &self.identity))?;
+                .map_err(|error| TlsFailure::from_peer_error(&error, &self.identity))?;
             self.is_input_closed = state.peer_has_closed();
             received.is_over = state.peer_has_closed();
             let mut reader = self.session.reader();

@@ -200,7 +200,7 @@ fn seal_record(
     plain: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), ()> {
-    with_traffic(connection, pending, out, |traffic, out| {
+    with_traffic_writer(connection, pending, out, |traffic, out| {
         let start = out.len();
         out.resize(start + plain.len() + RECORD_OVERHEAD_BYTES, 0);
         let sealed = loop {
@@ -218,7 +218,7 @@ fn seal_record(
 /// Appends a close_notify alert to `out`. `pending` is the unconsumed input, which rustls needs in every call.
 pub(super) fn close(connection: &mut UnbufferedServerConnection, pending: &mut [u8], out: &mut Vec<u8>) {
     // If the connection can no longer encrypt this message, it is closed without it.
-    let _ = with_traffic(connection, pending, out, |traffic, out| {
+    let _ = with_traffic_writer(connection, pending, out, |traffic, out| {
         append(out, |space| {
             traffic.queue_close_notify(space).map_err(|error| match error {
                 EncryptError::InsufficientSize(size) => Some(size),
@@ -234,7 +234,7 @@ type TrafficWriter<'a> = WriteTraffic<'a, ServerConnectionData>;
 /// Appends queued protocol messages to `out`, and then calls `write` with rustls's writer for application data. Fails
 /// if the connection can no longer encrypt. `pending` is the input that [`run`] left unconsumed; it holds no new
 /// record, so nothing is consumed here.
-fn with_traffic(
+fn with_traffic_writer(
     connection: &mut UnbufferedServerConnection,
     pending: &mut [u8],
     out: &mut Vec<u8>,

@@ -139,10 +139,10 @@ impl TlsServer {
     }
 
     /// Describes the error of a handshake for the log.
-    pub(super) fn failure(&self, error: &Error) -> TlsFailure {
+    pub(super) fn describe_handshake_error(&self, error: &Error) -> TlsFailure {
         match self.callers {
             ListenerKind::Clients => error_text::of(error).into(),
-            ListenerKind::Members => TlsFailure::of_member(error, &self.identity),
+            ListenerKind::Members => TlsFailure::from_peer_error(error, &self.identity),
         }
     }
 

@@ -151,7 +151,7 @@ mod tests {
 
     /// Simulates `seconds` seconds, and returns those at which a base snapshot starts. `users_at` gives the auth
     /// version at each second.
-    fn begins(seconds: u64, users_at: impl Fn(u64) -> AuthVersion) -> Vec<u64> {
+    fn base_start_seconds(seconds: u64, users_at: impl Fn(u64) -> AuthVersion) -> Vec<u64> {
         let (object, mut bases) = (catalogue("b1:1-1@1").objects()[0], BaseSnapshots::new());
         let config = RunConfig { base_interval: 100 * GAP, ..RunConfig::default() };
         let begins = |second: &u64| {
@@ -168,9 +168,9 @@ mod tests {
 
     #[test]
     fn a_base_follows_a_change_of_the_users_at_once_but_not_every_change() {
-        assert_eq!(begins(1_000, |_| AuthVersion { revision: 4, enabled: false }), [0]);
-        assert_eq!(begins(1_000, |second| AuthVersion { revision: 4, enabled: second >= 20 }), [0, 20]);
+        assert_eq!(base_start_seconds(1_000, |_| AuthVersion { revision: 4, enabled: false }), [0]);
+        assert_eq!(base_start_seconds(1_000, |second| AuthVersion { revision: 4, enabled: second >= 20 }), [0, 20]);
         let constantly = |second| AuthVersion { revision: second, enabled: true };
-        assert_eq!(begins(1_000, constantly), [0, 10, 20, 30, 310, 610, 910]);
+        assert_eq!(base_start_seconds(1_000, constantly), [0, 10, 20, 30, 310, 610, 910]);
     }
 }

@@ -108,7 +108,7 @@ impl SeenLeases {
 
     /// Completes the TTL query in flight. Returns the TTLs to add to the current chain, or none if the chain has ended
     /// since the query was sent.
-    pub(crate) fn note_response(&mut self, leases: Vec<LeaseTtl>) -> Vec<LeaseTtl> {
+    pub(crate) fn handle_response(&mut self, leases: Vec<LeaseTtl>) -> Vec<LeaseTtl> {
         let LeaseLookup { count, revision } = self.in_flight.take().expect("it was asked for");
         self.waiting.drain(..count);
         self.retry = RetryBackoff::default();
@@ -136,7 +136,7 @@ mod tests {
             leases.track_event(&pair("a", 7));
             assert_eq!(leases.next_request(2, Monotonic(0)), Some(vec![7]));
             events.iter().for_each(|&(key, lease)| leases.track_event(&pair(key, lease)));
-            assert_eq!(leases.note_response(vec![LeaseTtl::default()])[0].read_after, Some(2));
+            assert_eq!(leases.handle_response(vec![LeaseTtl::default()])[0].read_after, Some(2));
             assert_eq!(leases.next_request(4, Monotonic(0)), None);
             assert_eq!(
                 leases.next_request(4, Monotonic(0) + BATCH_PAUSE).unwrap_or_default(),

@@ -254,7 +254,7 @@ impl BackupRun {
             }
             EffectOutcome::Watched(_, Ok(response)) => self.handle_watch_response(response, now),
             EffectOutcome::Ttls(Ok(leases)) => {
-                let leases = self.leases.note_response(leases);
+                let leases = self.leases.handle_response(leases);
                 if let Some(chain) = &mut self.chain {
                     chain.add_leases(leases);
                 }

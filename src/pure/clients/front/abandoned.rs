@@ -13,7 +13,7 @@ use super::context::ShardContext;
 
 /// Notifies the sequencer of all proposals that no client is waiting for any more.
 #[cold]
-pub(super) fn give_up_proposals(
+pub(super) fn cancel_abandoned_proposals(
     ShardContext { calls, sequencer, .. }: &mut ShardContext,
     connections: &mut ConnectionTable,
 ) {
@@ -35,7 +35,7 @@ pub(super) fn give_up_proposals(
 /// Notifies the sequencer of all keepalives whose stream has ended. Retrying them would prolong a dead client's
 /// lock.
 #[cold]
-pub(super) fn give_up_renewals(
+pub(super) fn cancel_abandoned_renewals(
     ShardContext { calls, sequencer, has_abandoned_renewals, .. }: &mut ShardContext,
 ) {
     *has_abandoned_renewals = false;

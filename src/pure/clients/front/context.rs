@@ -154,12 +154,12 @@ impl ShardContext {
     /// Sends a request to the sequencer on behalf of a call.
     pub(super) fn send_request(&mut self, key: SlabKey, request: SequencerRequest) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
-        self.recorder.note_sequencer_request(call, &request);
+        self.recorder.save_proposal_key(call, &request);
         if let SequencerRequest::Propose(proposal) = &request {
             call.in_flight.payload = proposal.payload.len();
         }
         self.sequencer.send_request(key, request, call.in_flight);
-        self.scheduler.note_request(call.origin.client, call.in_flight);
+        self.scheduler.record_request(call.origin.client, call.in_flight);
     }
 
     /// Starts the ReadIndex shared by serializable reads of a revision that is not applied yet, unless one is in
@@ -180,7 +180,7 @@ impl ShardContext {
 
     /// Attributes a connection to the user of its latest request, or with `None` to its address again.
     #[cold]
-    pub(super) fn change_client(&mut self, connection: &mut ClientConnection, user: Option<&Arc<str>>) {
+    pub(super) fn attribute_to_user(&mut self, connection: &mut ClientConnection, user: Option<&Arc<str>>) {
         self.recorder.meter.collect(connection);
         let (client, totals) = self.scheduler.shares.join(
             user.map(|user| &**user),
@@ -194,7 +194,7 @@ impl ShardContext {
     }
 
     /// True if the first request in the connection's queue for long responses may start.
-    pub(super) fn may_start_first_waiting(&self, connection: &mut ClientConnection) -> bool {
+    pub(super) fn may_start_queued_long_response(&self, connection: &mut ClientConnection) -> bool {
         let first = connection.long_responses.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
         let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_RESPONSES_MAX } else { 1 };
@@ -209,7 +209,7 @@ impl ShardContext {
         connection.session.drain_limit_counts(&mut self.recorder.counters.bounds_reached);
         if connection.session.has_calls()
             || connection.can_resume_deferred()
-            || self.may_start_first_waiting(connection)
+            || self.may_start_queued_long_response(connection)
         {
             self.scheduler.queue_connection(connection);
         }
@@ -231,7 +231,7 @@ impl ShardContext {
 
     /// Ends a call that its client has cancelled or whose deadline has passed. If a sequencer reply is pending, the
     /// metrics count the end only when that reply arrives, except for a Lock or Campaign call.
-    pub(super) fn give_up_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
+    pub(super) fn end_abandoned_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
             // No client waits for the reply to a departed contender.
@@ -284,7 +284,7 @@ impl ShardContext {
     }
 
     /// Removes an ending Lock or Campaign call from the queue of clients that wait for its lock or election.
-    pub(super) fn leave_line(&mut self, contender: &mut LockContender) {
+    pub(super) fn leave_lock_queue(&mut self, contender: &mut LockContender) {
         if std::mem::take(&mut contender.has_rivals) {
             self.waiting_lines.leave(&contender.name);
         }
@@ -294,7 +294,7 @@ impl ShardContext {
     /// queue, and schedules the deletion of its key. The key stays if another call may have succeeded with it.
     pub(super) fn withdraw(&mut self, origin: CallOrigin, contender: &mut LockContender) {
         let has_waited = contender.has_rivals;
-        self.leave_line(contender);
+        self.leave_lock_queue(contender);
         let Some(admission) = contender.admission.take_if(|_| contender.created > 0) else { return };
         let withdrawal = KeyWithdrawal {
             is_as_in_etcd: has_waited && admission.caller().name.is_empty(),
@@ -339,7 +339,7 @@ impl ShardContext {
         let txn = match self.lock_bug {
             Some(LockBug::DeletesUsedKey | LockBug::LeavesSharedKey) if !withdrawal.is_creator => None,
             Some(LockBug::DeletesUsedKey) => txn.map(|txn| {
-                super::locks::contender::if_created(
+                super::locks::contender::txn_if_created_at(
                     &withdrawal.key,
                     withdrawal.created,
                     txn.success[0].clone(),

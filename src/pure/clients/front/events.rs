@@ -42,7 +42,7 @@ pub(super) fn handle_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
         }
         match scope.connection.session.poll_event() {
             Some(event) => {
-                scope.context.scheduler.work.charge(cost_of(&event));
+                scope.context.scheduler.work.charge(event_work_units(&event));
                 dispatch_event(scope, event);
             }
             None if scope.connection.session.handle_unread(now) => {}
@@ -71,13 +71,13 @@ fn handle_overtaking_events(scope: &mut ConnectionScope<'_>, now: Monotonic) {
             event,
             SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
         ));
-        scope.context.scheduler.work.charge(cost_of(&event));
+        scope.context.scheduler.work.charge(event_work_units(&event));
         dispatch_event(scope, event);
     }
 }
 
 /// The work units for scanning, and perhaps decompressing, an event's message. Its handler charges its own work.
-fn cost_of(event: &SessionEvent) -> u32 {
+fn event_work_units(event: &SessionEvent) -> u32 {
     let bytes = match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
         SessionEvent::Undone { bytes } => *bytes,
@@ -103,7 +103,7 @@ fn dispatch_event(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
         }
         SessionEvent::Message { stream, message } => {
             if let Some(call) = scope.connection.calls.get(&stream).copied() {
-                run::take_message(scope, call, message);
+                run::accept_stream_message(scope, call, message);
             }
         }
         SessionEvent::HalfClosed { stream } => {
@@ -180,7 +180,7 @@ fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
     scope.context.has_abandoned = true;
     match scope.connection.calls.remove(&stream) {
         Some(call) => {
-            scope.context.give_up_call(scope.connection, call, status);
+            scope.context.end_abandoned_call(scope.connection, call, status);
             scope.context.propose_withdrawal_now(scope.view);
         }
         // The sequencer's reply is pending, and decides whether a proposal has failed.
@@ -212,7 +212,7 @@ fn begin(
     };
     let mut request = IncomingRequest::new(scope.responder(origin), meta, message);
     request.record_arrival();
-    match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {
+    match checked.and_then(|()| count_and_limit_request(&mut request.scope(), rpc)) {
         Ok(()) => begin(&mut request),
         Err(status) => request.without_admission().end(&status),
     }
@@ -220,7 +220,7 @@ fn begin(
 
 /// Counts a request for its client, and checks it against the limits.
 #[inline]
-fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status> {
+fn count_and_limit_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status> {
     scope.connection.usage[UsageMetric::Requests as usize] += 1;
     let limits = &scope.view.settings.client_limits;
     let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();

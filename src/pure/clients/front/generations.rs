@@ -50,7 +50,7 @@ impl StoreGenerations {
     /// The last view of the previous store, if this read began there and must finish there. `None` means the
     /// current view.
     #[inline]
-    pub(super) fn view_for(&self, call: &Call) -> Option<Arc<View>> {
+    pub(super) fn previous_view_for(&self, call: &Call) -> Option<Arc<View>> {
         self.previous
             .as_ref()
             .filter(|_| reads_previous_store(call))
@@ -68,7 +68,7 @@ impl StoreGenerations {
     pub(super) fn turn(&mut self, calls: &CallTable, now: Monotonic) -> Option<Vec<SlabKey>> {
         let previous = self.previous.as_mut().filter(|previous| previous.check_at <= now)?;
         previous.check_at = now + CHECK_INTERVAL;
-        let reads = reads_of_previous_store(calls);
+        let reads = calls_reading_previous_store(calls);
         self.previous.take_if(|previous| reads.is_empty() || previous.until <= now).map(|_| reads)
     }
 
@@ -87,7 +87,7 @@ impl StoreGenerations {
         if generation == view.generation {
             return None;
         }
-        let older = reads_of_previous_store(calls);
+        let older = calls_reading_previous_store(calls);
         let keys: Vec<SlabKey> = calls.iter().map(|(key, _)| key).collect();
         for key in keys {
             if detach_from_previous_store(calls.get_mut(key).expect("it was just listed"), view) {
@@ -97,7 +97,7 @@ impl StoreGenerations {
         // A member without data needs the previous store's memory immediately.
         let frozen = frozen.filter(|_| view.install != InstallPhase::NoData);
         self.previous = frozen.map(|view| PreviousStore { view, check_at: now, until: now + GRACE });
-        Some(if self.previous.is_some() { older } else { reads_of_previous_store(calls) })
+        Some(if self.previous.is_some() { older } else { calls_reading_previous_store(calls) })
     }
 }
 
@@ -133,6 +133,6 @@ fn reads_previous_store(call: &Call) -> bool {
         )
 }
 
-fn reads_of_previous_store(calls: &CallTable) -> Vec<SlabKey> {
+fn calls_reading_previous_store(calls: &CallTable) -> Vec<SlabKey> {
     calls.iter().filter(|(_, call)| reads_previous_store(call)).map(|(key, _)| key).collect()
 }

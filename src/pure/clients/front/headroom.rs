@@ -35,7 +35,7 @@ impl HeadroomGuard {
         if now < self.safe_until {
             return Vec::new();
         }
-        let list = calls.largest_list(LARGE_RESPONSE_BYTES_MIN);
+        let list = calls.largest_running_read(LARGE_RESPONSE_BYTES_MIN);
         let for_events = hub.unfinished_revision_bytes();
         if list.is_none() && for_events < LARGE_RESPONSE_BYTES_MIN {
             return Vec::new();

@@ -86,7 +86,7 @@ impl HttpAccessPolicy {
         }
         let origin = match &self.origins {
             Allowlist::All => Some("*".to_owned()),
-            Allowlist::These(_) => Some(text("origin")).filter(|origin| self.lists_origin(origin)),
+            Allowlist::These(_) => Some(text("origin")).filter(|origin| self.is_listed_origin(origin)),
         };
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
@@ -101,7 +101,7 @@ impl HttpAccessPolicy {
         let is_own =
             origin.split_once("://").is_some_and(|(_, rest)| rest.as_bytes().eq_ignore_ascii_case(host));
         match self.origins {
-            _ if is_own || self.lists_origin(&origin) => OriginTrust::Trusted,
+            _ if is_own || self.is_listed_origin(&origin) => OriginTrust::Trusted,
             Allowlist::All => OriginTrust::Anonymous,
             Allowlist::These(_) => OriginTrust::Foreign,
         }
@@ -109,7 +109,7 @@ impl HttpAccessPolicy {
 
     /// True if `--cors` lists this origin. Each list entry needs a port, but browsers omit the default port, and
     /// lowercase the host.
-    fn lists_origin(&self, origin: &str) -> bool {
+    fn is_listed_origin(&self, origin: &str) -> bool {
         let Allowlist::These(listed) = &self.origins else { return false };
         listed
             .iter()

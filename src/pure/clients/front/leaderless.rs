@@ -59,7 +59,7 @@ impl LeaderlessState {
     ) -> Option<(Vec<SlabKey>, Status)> {
         if view.is_superseded {
             *self = LeaderlessState::No;
-            return Some((superseded::endless_calls(calls), status::NOT_HERE));
+            return Some((superseded::open_ended_calls(calls), status::NOT_HERE));
         }
         let has_leader = view.leader != 0;
         if has_leader && !view.is_left_behind {

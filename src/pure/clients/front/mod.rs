@@ -204,16 +204,16 @@ impl ClientFrontend {
         memory.update_budgets(view, config);
         sequencer.set_bytes_max(memory.budgets.proposals);
         watches.hub.set_queues_bytes_max(memory.budgets.watch_queues);
-        let request_units = self.context.scheduler.units_of_turn();
+        let request_units = self.context.scheduler.units_used_in_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.usage_stats, now);
-        for key in self.connections.take_due(now) {
+        for key in self.connections.take_expired_timers(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
             {
                 self.close(key, None);
                 continue;
             }
-            self.visit(key, |context, connection| {
+            self.serve_connection(key, |context, connection| {
                 connection.session.handle_timeout(now);
                 let scope = &mut ConnectionScope { context, connection, view };
                 run::release_overdue_exclusive_turn(scope, now);
@@ -243,12 +243,12 @@ impl ClientFrontend {
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
         while let Some(call) = self.context.take_resumable_call(view) {
-            self.visit(call.origin.connection, |context, connection| {
+            self.serve_connection(call.origin.connection, |context, connection| {
                 run::resume(&mut ConnectionScope { context, connection, view }, call);
             });
         }
         while let Some(call) = self.context.calls.take_fetched() {
-            self.visit(call.origin.connection, |context, connection| {
+            self.serve_connection(call.origin.connection, |context, connection| {
                 let work = &mut WorkBudget::fetching(limits::slice::READ_BEGIN_UNITS);
                 reads::resume(&mut ConnectionScope { context, connection, view }, call, work);
             });
@@ -256,7 +256,7 @@ impl ClientFrontend {
         self.serve_watches(view, request_units);
         for _ in 0..self.context.scheduler.waiting_connections() {
             let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
-            self.visit(key, |context, connection| {
+            self.serve_connection(key, |context, connection| {
                 connection.is_in_input = false;
                 connection.is_read_ahead = false;
                 context.memory.set_pressure(connection, &context.scheduler.shares);
@@ -264,10 +264,10 @@ impl ClientFrontend {
             });
         }
         if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
-            abandoned::give_up_proposals(&mut self.context, &mut self.connections);
+            abandoned::cancel_abandoned_proposals(&mut self.context, &mut self.connections);
         }
         if self.context.has_abandoned_renewals {
-            abandoned::give_up_renewals(&mut self.context);
+            abandoned::cancel_abandoned_renewals(&mut self.context);
         }
         if self.pinned.has_work(&self.context, view) {
             for victim in self.pinned.turn(&mut self.context, &mut self.connections, view) {
@@ -300,10 +300,10 @@ impl ClientFrontend {
         match victim {
             AbortTarget::Snapshot(_, call) => self.end_streams(vec![call], &status::SNAPSHOT_TOO_SLOW),
             // No status can follow a partial message. etcd's client resumes its watches after this reset code.
-            AbortTarget::Stream(_, stream) => self.visit(key, |context, connection| {
+            AbortTarget::Stream(_, stream) => self.serve_connection(key, |context, connection| {
                 connection.session.reset(stream, ResetCode::Internal);
                 if let Some(call) = connection.calls.remove(&stream) {
-                    context.give_up_call(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
+                    context.end_abandoned_call(connection, call, &status::NO_MEMORY_FOR_RESPONSE);
                 }
             }),
             AbortTarget::Connection(_) => self.close(key, None),
@@ -318,13 +318,13 @@ impl ClientFrontend {
             locks::election::detect_deleted_users(calls, &view.auth);
         }
         watches.turn(view, *now);
-        watches.limit_pins(calls, &mut self.connections, view, *now);
-        watches.queue_ready(calls, &mut self.connections);
+        watches.limit_pinned_history(calls, &mut self.connections, view, *now);
+        watches.queue_ready_connections(calls, &mut self.connections);
         let behind = watches.hub.revisions_behind(&view.kv);
         watches.fan_out.begin_turn(config.hub.sends_per_turn, request_units, behind, *now);
         for lane in [FanOutLane::Urgent, FanOutLane::Deferrable] {
             while let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) {
-                self.visit(key, |context, connection| {
+                self.serve_connection(key, |context, connection| {
                     while let Some(call) = connection.ready_calls.pop_front() {
                         services::deliver(&mut ConnectionScope { context, connection, view }, call);
                     }
@@ -336,14 +336,14 @@ impl ClientFrontend {
 
     /// True if a long read is ready for a slice from [`ClientFrontend::read`].
     pub fn is_reading(&self) -> bool {
-        self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
+        self.context.calls.has_runnable_read(|reader| self.context.scheduler.may_read(reader))
     }
 
     /// Returns true if long reads skip this turn, because large sends or queued requests are waiting. Call it once
     /// per turn: it counts the skipped turns, to limit them.
-    pub fn gives_way_to_bulk(&mut self) -> bool {
+    pub fn should_skip_long_reads(&mut self) -> bool {
         let (is_reading, has_bulk) = (self.is_reading(), self.has_bulk());
-        self.context.scheduler.gives_way_to_bulk(is_reading, has_bulk)
+        self.context.scheduler.should_skip_long_reads(is_reading, has_bulk)
     }
 
     /// Runs one turn of long reads. They get slices round-robin until the turn's work budget is used up.
@@ -356,7 +356,7 @@ impl ClientFrontend {
             let mut work = WorkBudget::fetching(left.min(RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
-                self.visit(call.origin.connection, |context, connection| {
+                self.serve_connection(call.origin.connection, |context, connection| {
                     reads::resume(&mut ConnectionScope { context, connection, view }, call, &mut work);
                 });
             }
@@ -401,7 +401,7 @@ impl ClientFrontend {
         self.context.is_draining = true;
         let keys: Vec<SlabKey> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
-            self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
+            self.serve_connection(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
         // Streams that do not end by themselves are ended now.
         let calls = self.context.calls.iter();
@@ -428,7 +428,7 @@ impl ClientFrontend {
         let connection = ClientConnection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
         if let Some(DrainState { timeout, .. }) = self.drain {
-            self.visit(key, |_, connection| connection.session.go_away_graceful(now, timeout));
+            self.serve_connection(key, |_, connection| connection.session.go_away_graceful(now, timeout));
         }
         while let Some(late) = self.connections.poll_handshake_to_close(now) {
             self.close(late, Some(ClientLimit::Handshakes));
@@ -440,12 +440,12 @@ impl ClientFrontend {
         self.set_time(now);
         self.follow_snapshot_install(view);
         self.context.recorder.counters.received_bytes += bytes.len() as u64;
-        self.visit(key, |context, connection| {
+        self.serve_connection(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
             connection.received_at = now;
             context.memory.set_pressure(connection, &context.scheduler.shares);
             connection.session.handle_bytes(now, bytes);
-            services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
+            services::kv::look_up_pipelined_gets(&connection.session, &view.kv, &mut context.found_ahead);
             events::handle_events(&mut ConnectionScope { context, connection, view }, now);
             context.found_ahead.clear();
         });
@@ -457,14 +457,14 @@ impl ClientFrontend {
         self.set_time(now);
         self.follow_snapshot_install(view);
         let mut close = false;
-        self.visit(key, |context, connection| {
+        self.serve_connection(key, |context, connection| {
             connection.ended = true;
             context.has_abandoned = true;
             handle_end_of_input(&mut ConnectionScope { context, connection, view }, now);
             close = at_once || connection.session.wants_close() && !connection.is_sending;
         });
         if close {
-            self.forget(key);
+            self.remove_connection(key);
         }
         close
     }
@@ -473,7 +473,7 @@ impl ClientFrontend {
     pub fn handle_sent(&mut self, key: SlabKey, view: &View, now: Monotonic) {
         self.set_time(now);
         self.follow_snapshot_install(view);
-        self.visit(key, |context, connection| {
+        self.serve_connection(key, |context, connection| {
             connection.is_sending = false;
             connection.oversized_send = 0;
             // Below this limit, memory pressure blocks no call.
@@ -495,7 +495,7 @@ impl ClientFrontend {
         let mut visited = None;
         for (message, view) in replies {
             self.follow_snapshot_install(view);
-            let Some(key) = SequencerLink::call_of(message.ticket) else {
+            let Some(key) = SequencerLink::call_of_ticket(message.ticket) else {
                 self.context.sequencer.handle_reply(&message.reply);
                 continue;
             };
@@ -505,14 +505,14 @@ impl ClientFrontend {
             if let Some(other) =
                 visited.replace(call.origin.connection).filter(|key| *key != call.origin.connection)
             {
-                // An empty visit updates the scheduling state of the previous connection.
-                self.visit(other, |_, _| {});
+                // The empty closure only updates the scheduling state of the previous connection.
+                self.serve_connection(other, |_, _| {});
             }
             let connection = self.connections.get_mut(call.origin.connection);
             run::handle_call_reply(&mut self.context, connection, view, &mut call, message);
         }
         if let Some(last) = visited {
-            self.visit(last, |_, _| {});
+            self.serve_connection(last, |_, _| {});
         }
     }
 
@@ -535,7 +535,7 @@ impl ClientFrontend {
         self.context.credential_jobs.done(job, &result);
         // The client may have abandoned the call meanwhile.
         let Some(call) = self.context.calls.remove(SlabKey::from_u64(job)) else { return };
-        self.visit(call.origin.connection, |context, connection| {
+        self.serve_connection(call.origin.connection, |context, connection| {
             run::handle_job_done(&mut ConnectionScope { context, connection, view }, call, result);
         });
     }
@@ -585,10 +585,10 @@ impl ClientFrontend {
                     connection.bulk_sent_at = Some(context.now);
                 }
                 if transmit.len() > 2 * limits::shard::SEND_BYTES_MAX {
-                    self.visit(key, |_, connection| connection.oversized_send = transmit.len());
+                    self.serve_connection(key, |_, connection| connection.oversized_send = transmit.len());
                 }
             }
-            Some(ConnectionAction::Close(key)) => self.forget(key),
+            Some(ConnectionAction::Close(key)) => self.remove_connection(key),
             Some(ConnectionAction::PauseReceive(_) | ConnectionAction::ResumeReceive(_)) | None => {}
         }
         outgoing
@@ -597,7 +597,7 @@ impl ClientFrontend {
     /// True if connections have work for the next turn: bulk sends, queued input or queued calls.
     pub fn has_bulk(&self) -> bool {
         let ShardContext { scheduler, sequencer, steps, .. } = &self.context;
-        self.output.has_bulk()
+        self.output.has_large_sends()
             || !steps.is_empty() && sequencer.has_credit()
             || scheduler.has_input(sequencer)
     }
@@ -616,7 +616,7 @@ impl ClientFrontend {
         fields: &[(&str, &str)],
         body: Bytes,
     ) {
-        self.visit(origin.connection, |_, connection| {
+        self.serve_connection(origin.connection, |_, connection| {
             connection.session.respond(now, origin.stream, code, fields, body);
         });
     }
@@ -647,7 +647,7 @@ impl ClientFrontend {
         now: Monotonic,
     ) {
         self.follow_snapshot_install(view);
-        self.visit(origin.connection, |context, connection| {
+        self.serve_connection(origin.connection, |context, connection| {
             let scope = &mut ConnectionScope { context, connection, view };
             gateway::begin(scope, origin.stream, request, fields, now);
             events::handle_events(scope, now);
@@ -739,7 +739,7 @@ impl ClientFrontend {
 
     /// Runs `serve` on a connection, and then updates its scheduling state: queued input, pending output, whether
     /// to read from it, and its timer.
-    fn visit(&mut self, key: SlabKey, serve: impl FnOnce(&mut ShardContext, &mut ClientConnection)) {
+    fn serve_connection(&mut self, key: SlabKey, serve: impl FnOnce(&mut ShardContext, &mut ClientConnection)) {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
         self.context.update_accounting(&mut connection);
@@ -752,7 +752,7 @@ impl ClientFrontend {
     fn end_streams(&mut self, streams: Vec<SlabKey>, status: &Status) {
         for key in streams {
             if let Some(call) = self.context.calls.get(key) {
-                self.visit(call.origin.connection, |context, connection| {
+                self.serve_connection(call.origin.connection, |context, connection| {
                     context.end_stream(connection, key, status);
                 });
             }
@@ -764,17 +764,17 @@ impl ClientFrontend {
         if let Some(bound) = reached {
             self.context.recorder.counters.bounds_reached[bound as usize] += 1;
         }
-        self.forget(key);
+        self.remove_connection(key);
         self.output.close(key);
     }
 
     /// Removes a connection. Only its calls that await a sequencer reply remain. The others are cancelled.
-    fn forget(&mut self, key: SlabKey) {
+    fn remove_connection(&mut self, key: SlabKey) {
         let Some(mut connection) = self.connections.remove(key) else { return };
         self.context.memory.remove(&connection);
         self.context.has_abandoned = true;
         for call in std::mem::take(&mut connection.calls).into_values() {
-            self.context.give_up_call(&mut connection, call, &status::CONTEXT_CANCELED);
+            self.context.end_abandoned_call(&mut connection, call, &status::CONTEXT_CANCELED);
         }
         self.context.recorder.closed(&mut connection, self.context.now);
         self.context.scheduler.shares.leave(connection.client);

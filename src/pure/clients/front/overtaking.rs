@@ -41,7 +41,7 @@ pub(super) fn poll(
         view.leader == 0
             && (meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max))
     };
-    while context.scheduler.shares.has_space_for_urgent(connection.client, &context.sequencer) {
+    while context.scheduler.shares.may_send_urgent(connection.client, &context.sequencer) {
         let event = connection.session.poll_overtaking(may_overtake);
         if event.is_some() || !connection.session.handle_unread(now) {
             return event;

@@ -179,12 +179,12 @@ impl WatchPermissions {
         let compact_revision = view.kv.compact_revision();
         if std::mem::replace(&mut self.compact_revision, compact_revision) != compact_revision && auth.0 {
             let holding = self.streams.keys().copied().filter(|stream| hub.held_watches(*stream) > 0);
-            holding.collect::<Vec<_>>().into_iter().for_each(|stream| self.check_again(stream));
+            holding.collect::<Vec<_>>().into_iter().for_each(|stream| self.queue_recheck(stream));
         }
         while let Some(&(_, stream)) = self.deadlines.front().filter(|(at, _)| *at <= now) {
             self.deadlines.pop_front();
             if hub.held_watches(stream) > 0 {
-                self.check_again(stream);
+                self.queue_recheck(stream);
             }
         }
         while self.is_checking() && !work.is_spent() {
@@ -194,7 +194,7 @@ impl WatchPermissions {
     }
 
     /// Queues a stream for a check, even if its access has not changed.
-    fn check_again(&mut self, stream: StreamKey) {
+    fn queue_recheck(&mut self, stream: StreamKey) {
         if let Some(access) = self.streams.get_mut(&stream) {
             access.checked = None;
             self.unchecked.push(stream);

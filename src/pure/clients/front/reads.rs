@@ -40,7 +40,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: CallState, meta: RequestMetad
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut WorkBudget) {
     scope.connection.calls.remove(&call.origin.stream);
     let unsent_bytes = scope.connection.session.unsent_bytes();
-    let former = scope.context.generations.view_for(&call);
+    let former = scope.context.generations.previous_view_for(&call);
     let mut to = scope.responder(call.origin);
     to.view = former.as_deref().unwrap_or(to.view);
     let slice = services::read(&mut to, &mut call, work);

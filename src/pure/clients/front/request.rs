@@ -130,7 +130,7 @@ impl<'a> IncomingRequest<'a> {
     }
 
     /// The request for a later message on a stream that has already authenticated as `user`.
-    pub(super) fn of_user(
+    pub(super) fn for_stream_user(
         responder: Responder<'a>,
         meta: RequestMetadata,
         message: &'a Bytes,
@@ -154,7 +154,7 @@ impl<'a> IncomingRequest<'a> {
         // A request without a user, such as a login, does not detach a connection from its user.
         let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
         if is_named && identity.user() != responder.connection.user.as_ref() {
-            responder.context.change_client(responder.connection, identity.user());
+            responder.context.attribute_to_user(responder.connection, identity.user());
             responder.origin.client = responder.connection.client;
         }
         responder.origin.has_user = identity.user().is_some();
@@ -165,7 +165,7 @@ impl<'a> IncomingRequest<'a> {
     #[inline]
     pub(super) fn record_arrival(&mut self) {
         let Responder { context, connection, view, origin } = &mut self.responder;
-        context.recorder.began(
+        context.recorder.record_begin(
             origin,
             connection,
             &mut self.meta,
@@ -426,7 +426,7 @@ impl AdmittedRequest<'_, '_> {
 
     /// Builds the log entry for an operation that the server constructs, instead of a client's message. Its storage
     /// cost is 0.
-    pub(super) fn entry_of(&mut self, operation: LogOperation) -> Proposal {
+    pub(super) fn internal_entry(&mut self, operation: LogOperation) -> Proposal {
         self.entry(0, |header| {
             let EntryHeader { id, username, auth_revision } = *header;
             log_payload::encode(&InternalRequest {

@@ -109,11 +109,11 @@ fn run(request: &mut IncomingRequest<'_>) {
     let (origin, message) = (request.origin(), request.message);
     let ConnectionScope { context, view, .. } = request.scope();
     let before =
-        context.recorder.runs(&origin, message, view, context.now).then(|| read_cost_counters(request));
+        context.recorder.before_handler(&origin, message, view, context.now).then(|| read_cost_counters(request));
     call_handler(request);
     if let Some(before) = before {
         let after = read_cost_counters(request);
-        request.scope().context.recorder.ran(origin.rpc, message, &before, &after);
+        request.scope().context.recorder.after_sampled_handler(origin.rpc, message, &before, &after);
     }
 }
 
@@ -150,16 +150,16 @@ fn call_handler(request: &mut IncomingRequest<'_>) {
         Ok(NextAction::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
         Err(status) => to.end(&status),
     }
-    to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::key_of(rpc, message));
+    to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::peek_request_key(rpc, message));
 }
 
 /// Accepts a message on the request stream whose call is `stream`. It is handled now or after ReadIndex, in order.
-pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message: Bytes) {
+pub(super) fn accept_stream_message(scope: &mut ConnectionScope<'_>, stream: SlabKey, message: Bytes) {
     let Some(call) = scope.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
     scope.context.recorder.received(&origin, scope.connection, message.len());
     let may_wait = !scope.view.local_read_ok;
-    let mut request = stream_request(scope, stream, &message);
+    let mut request = request_for_stream_message(scope, stream, &message);
     if !(may_wait && (has_waiting || request.is_ahead())) {
         return handle_message(&mut request, stream);
     }
@@ -184,7 +184,7 @@ fn resume_with_message(
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
-    let mut request = stream_request(scope, stream, message);
+    let mut request = request_for_stream_message(scope, stream, message);
     if let (SequencerReply::Rejected(rejection), true) = (reply, request.is_ahead()) {
         return scope.context.end_stream(scope.connection, stream, &rejection.status());
     }
@@ -196,7 +196,7 @@ fn resume_with_message(
 
 /// Builds the request for one message of a stream. The sender is identified again for each message, because
 /// permissions may have changed. A keepalive stream keeps the user that it first authenticated as.
-fn stream_request<'a>(
+fn request_for_stream_message<'a>(
     scope: &'a mut ConnectionScope<'_>,
     stream: SlabKey,
     message: &'a Bytes,
@@ -209,7 +209,7 @@ fn stream_request<'a>(
     match &call.state {
         CallState::KeepAlive { user: Some(user), .. } if scope.view.auth.is_enabled() => {
             let user = Arc::clone(user);
-            IncomingRequest::of_user(scope.responder(origin), meta, message, &user)
+            IncomingRequest::for_stream_user(scope.responder(origin), meta, message, &user)
         }
         _ => IncomingRequest::new(scope.responder(origin), meta, message),
     }
@@ -268,7 +268,7 @@ pub(super) fn begin_calls_awaiting_leader(scope: &mut ConnectionScope<'_>) {
 pub(super) fn run_queued_long_requests(scope: &mut ConnectionScope<'_>) {
     while let Some(key) = scope.connection.long_responses.waiting.front().copied() {
         let may_go_on = scope.context.calls.get(key).is_none()
-            || scope.context.may_start_first_waiting(scope.connection)
+            || scope.context.may_start_queued_long_response(scope.connection)
                 && scope.context.may_work(scope.connection);
         if !may_go_on {
             return;
@@ -302,7 +302,7 @@ pub(super) fn handle_call_reply(
     call: &mut Call,
     message: FromSequencer,
 ) {
-    context.recorder.replied(call, connection.as_deref_mut(), &message, context.now);
+    context.recorder.record_sequencer_reply(call, connection.as_deref_mut(), &message, context.now);
     let FromSequencer { reply, units, .. } = message;
     context.sequencer.in_flight.remove(call.in_flight);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
@@ -319,7 +319,7 @@ pub(super) fn handle_call_reply(
     let is_lost = matches!(&reply, SequencerReply::Rejected(rejection) if rejection.is_timeout());
     let mut has_client = false;
     if let Some(connection) = connection {
-        has_client = !connection.take_given_up(call.origin.stream);
+        has_client = !connection.take_abandoned(call.origin.stream);
         handle_reply(&mut ConnectionScope { context, connection, view }, call, reply);
     }
     context.recorder.retire(call, &mut context.calls);

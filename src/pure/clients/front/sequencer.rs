@@ -139,7 +139,7 @@ impl SequencerLink {
     }
 
     /// The call that waits for the reply with this ticket, or `None` if the ticket belongs to no call.
-    pub(super) fn call_of(ticket: Ticket) -> Option<SlabKey> {
+    pub(super) fn call_of_ticket(ticket: Ticket) -> Option<SlabKey> {
         (ticket.request != OF_NO_CALL).then(|| SlabKey::from_u64(ticket.request))
     }
 

@@ -20,6 +20,6 @@ pub(super) fn check(rpc: Rpc, view: &View) -> Result<(), Status> {
 
 /// The calls that would otherwise stay open: watches, keepalive streams, lock waiters and observers.
 #[cold]
-pub(super) fn endless_calls(calls: &CallTable) -> Vec<SlabKey> {
+pub(super) fn open_ended_calls(calls: &CallTable) -> Vec<SlabKey> {
     calls.iter().filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect()
 }

@@ -46,7 +46,7 @@ impl WatchPins {
         mut unsent_bytes: impl FnMut(StreamKey) -> usize,
     ) {
         let space = FreeSpace::of(view);
-        self.most_space.raise_to(space);
+        self.most_space.update_peak(space);
         // `Duration::MAX` selects the limit for a stalled download.
         if must_abort(self.most_space, space, Duration::MAX) {
             return hub.release_compacted(&view.kv);

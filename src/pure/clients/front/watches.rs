@@ -80,7 +80,7 @@ impl ShardWatches {
 
     /// Releases the compacted history that lagging watchers keep alive, if their clients stall or space runs low.
     #[inline]
-    pub(super) fn limit_pins(
+    pub(super) fn limit_pinned_history(
         &mut self,
         calls: &CallTable,
         connections: &mut ConnectionTable,
@@ -111,7 +111,7 @@ impl ShardWatches {
     }
 
     /// Queues the connections whose watch streams have new messages for delivery.
-    pub(super) fn queue_ready(&mut self, calls: &CallTable, connections: &mut ConnectionTable) {
+    pub(super) fn queue_ready_connections(&mut self, calls: &CallTable, connections: &mut ConnectionTable) {
         while let Some(ReadyStream { stream, may_wait }) = self.hub.poll_ready() {
             if let Some(&key) = self.calls.get(&stream.to_u64())
                 && let Some(call) = calls.get(key)

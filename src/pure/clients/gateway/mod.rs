@@ -144,20 +144,20 @@ pub fn status_json(code: Code, text: &str) -> Vec<u8> {
     let mut out = b"{\"error\":".to_vec();
     write::write_string(text, &mut out);
     out.push(b',');
-    code_and_message(code, text, &mut out);
+    write_code_and_message(code, text, &mut out);
     out
 }
 
 /// The line that ends a stream with an error.
 pub fn stream_error_line(code: Code, text: &str) -> Vec<u8> {
     let mut out = b"{\"error\":{".to_vec();
-    code_and_message(code, text, &mut out);
+    write_code_and_message(code, text, &mut out);
     out.extend_from_slice(b"}\n");
     out
 }
 
 /// Writes the two status fields that etcd exposes, and closes their object.
-fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
+fn write_code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
     write!(out, "\"code\":{},\"message\":", code as u32).expect("memory takes all");
     write::write_string(text, out);
     out.push(b'}');

@@ -35,7 +35,7 @@ pub(super) fn message(schema: &Schema, name: &str, json: &[u8]) -> Result<Vec<u8
     let mut open = vec![OpenMessage::new(name)];
     while let Some(message) = open.last_mut() {
         let begun = match message.items {
-            Some((number, field)) => reader.item(message, number, field)?,
+            Some((number, field)) => reader.begin_list_item(message, number, field)?,
             None => reader.field(message)?,
         };
         match begun {
@@ -100,13 +100,13 @@ impl<'s> JsonReader<'s, '_> {
         let JsonTokenKind::Text(name) = &token.kind else { return Ok(NextInMessage::End) };
         let mut fields = self.schema.messages[message.name].iter();
         let Some((&number, field)) =
-            fields.find(|(_, field)| *name == field.name || *name == camel(&field.name))
+            fields.find(|(_, field)| *name == field.name || *name == to_camel_case(&field.name))
         else {
             self.tokens.skip_value()?;
             return Ok(NextInMessage::Next);
         };
         if message.seen.contains(&number) {
-            return Err(self.tokens.error(token.at, &format!("duplicate field {}", token.shown())));
+            return Err(self.tokens.error(token.at, &format!("duplicate field {}", token.source_text())));
         }
         message.seen.push(number);
         // Null has the same effect as a missing field.
@@ -133,7 +133,7 @@ impl<'s> JsonReader<'s, '_> {
         if let Some(union) = &field.union
             && std::mem::replace(&mut message.has_union, true)
         {
-            let (field, message) = (token.shown(), message.name);
+            let (field, message) = (token.source_text(), message.name);
             let text = format!("error parsing {field}, oneof {message}.{union} is already set");
             return Err(self.tokens.error(token.at, &text));
         }
@@ -145,7 +145,7 @@ impl<'s> JsonReader<'s, '_> {
     }
 
     /// Reads the beginning of the next message in a list, or the end of the list.
-    fn item(
+    fn begin_list_item(
         &mut self,
         message: &mut OpenMessage<'s>,
         number: u32,
@@ -208,7 +208,7 @@ impl<'s> JsonReader<'s, '_> {
             },
         };
         is_taken.ok_or_else(|| {
-            let text = format!("invalid value for {kind} field {}: {}", camel(&field.name), token.shown());
+            let text = format!("invalid value for {kind} field {}: {}", to_camel_case(&field.name), token.source_text());
             self.tokens.error(token.at, &text)
         })
     }
@@ -287,7 +287,7 @@ impl ProtobufOutput {
 }
 
 /// The name in camel case: a letter after an underscore becomes a capital.
-fn camel(name: &str) -> Cow<'_, str> {
+fn to_camel_case(name: &str) -> Cow<'_, str> {
     if !name.contains('_') {
         return Cow::Borrowed(name);
     }

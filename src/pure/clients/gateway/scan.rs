@@ -113,15 +113,15 @@ impl JsonScanner<'_> {
         match first {
             b'"' => self.string(),
             b'-' | b'0'..=b'9' => self.number(),
-            b't' => self.word("true"),
-            b'f' => self.word("false"),
-            b'n' => self.word("null"),
+            b't' => self.skip_literal("true"),
+            b'f' => self.skip_literal("false"),
+            b'n' => self.skip_literal("null"),
             other => Err(unexpected(other, "looking for beginning of value")),
         }
     }
 
     /// Consumes the literal `word`, whose first byte the caller has checked.
-    fn word(&mut self, word: &str) -> Result<(), String> {
+    fn skip_literal(&mut self, word: &str) -> Result<(), String> {
         self.at += 1;
         for expected in &word.as_bytes()[1..] {
             let next = self.next()?;
@@ -163,7 +163,7 @@ impl JsonScanner<'_> {
     fn number(&mut self) -> Result<(), String> {
         if self.json[self.at] == b'-' {
             self.at += 1;
-            self.digit("in numeric literal")?;
+            self.expect_digit("in numeric literal")?;
             // The digit is read again below, because no other digit may follow a leading zero.
             self.at -= 1;
         }
@@ -172,7 +172,7 @@ impl JsonScanner<'_> {
         }
         if self.json.get(self.at) == Some(&b'.') {
             self.at += 1;
-            self.digit("after decimal point in numeric literal")?;
+            self.expect_digit("after decimal point in numeric literal")?;
             self.digits();
         }
         if let Some(b'e' | b'E') = self.json.get(self.at) {
@@ -180,14 +180,14 @@ impl JsonScanner<'_> {
             if let Some(b'+' | b'-') = self.json.get(self.at) {
                 self.at += 1;
             }
-            self.digit("in exponent of numeric literal")?;
+            self.expect_digit("in exponent of numeric literal")?;
             self.digits();
         }
         Ok(())
     }
 
     /// Consumes one digit. `context` ends the error message if there is none.
-    fn digit(&mut self, context: &str) -> Result<(), String> {
+    fn expect_digit(&mut self, context: &str) -> Result<(), String> {
         let next = self.next()?;
         if next.is_ascii_digit() { Ok(()) } else { Err(unexpected(next, context)) }
     }

@@ -75,7 +75,7 @@ pub fn open(request: &HttpRequest, page: OriginTrust, has_certificate: bool) -> 
     if !header_includes(request, "sec-websocket-version", "13") || !is_key {
         return Err(400);
     }
-    let (rpc, cookie) = (rpc_at(&request.path), cookie(request));
+    let (rpc, cookie) = (rpc_at(&request.path), token_cookie(request));
     let is_allowed = match page {
         OriginTrust::Trusted => true,
         OriginTrust::Anonymous => {
@@ -108,7 +108,7 @@ pub fn open(request: &HttpRequest, page: OriginTrust, has_certificate: bool) -> 
 }
 
 /// The value of the cookie `token`.
-fn cookie(request: &HttpRequest) -> Option<&[u8]> {
+fn token_cookie(request: &HttpRequest) -> Option<&[u8]> {
     let fields = request.fields.iter().filter(|(name, _)| name == "cookie");
     let mut cookies = fields.flat_map(|(_, value)| value.split(|byte| *byte == b';'));
     let value = cookies.find_map(|cookie| {

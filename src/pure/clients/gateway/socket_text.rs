@@ -33,7 +33,7 @@ impl SocketText {
 
     /// Continues scanning for the end of the next JSON value. Returns true if the text is ready to parse, because
     /// the value is complete or is certainly invalid.
-    fn search(&mut self) -> bool {
+    fn scan_to_value_end(&mut self) -> bool {
         let mut is_in_string = false;
         while let Some(&byte) = self.text.get(self.searched) {
             self.searched += 1;
@@ -70,7 +70,7 @@ impl TextReader for SocketText {
 
     /// Consumes the next complete JSON request and returns it as protobuf. `None` if more text is needed.
     fn take(&mut self) -> Result<Option<Bytes>, SocketTextError> {
-        if !self.search() {
+        if !self.scan_to_value_end() {
             let is_blank = self.depth == 0;
             // As over HTTP, an empty text stands for the empty request of an RPC that has only one.
             let is_request = is_blank

@@ -33,7 +33,7 @@ impl JsonToken<'_> {
     }
 
     /// The token's source text, for messages. It is always valid UTF-8.
-    pub(super) fn shown(&self) -> Cow<'_, str> {
+    pub(super) fn source_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(self.raw)
     }
 }
@@ -107,7 +107,7 @@ impl<'a> Tokenizer<'a> {
     fn text(&mut self) -> Result<Cow<'a, str>, String> {
         let begin = self.at;
         self.at += 1;
-        let mut text = self.plain(begin)?;
+        let mut text = self.read_unescaped(begin)?;
         loop {
             self.at += 1;
             if self.json[self.at - 1] == b'"' {
@@ -124,7 +124,7 @@ impl<'a> Tokenizer<'a> {
                 b'u' => self.code_point(begin)?,
                 other => char::from(other),
             };
-            let plain = self.plain(begin)?;
+            let plain = self.read_unescaped(begin)?;
             let text = text.to_mut();
             text.push(letter);
             text.push_str(&plain);
@@ -133,7 +133,7 @@ impl<'a> Tokenizer<'a> {
 
     /// Consumes text up to the next escape or the closing quote. `begin` is the start of the string, for error
     /// messages.
-    fn plain(&mut self, begin: usize) -> Result<Cow<'a, str>, String> {
+    fn read_unescaped(&mut self, begin: usize) -> Result<Cow<'a, str>, String> {
         let rest = &self.json[self.at..];
         let length = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\')).count();
         let Ok(plain) = std::str::from_utf8(&rest[..length]) else {
@@ -170,7 +170,7 @@ impl<'a> Tokenizer<'a> {
 
     /// protojson's error message for an unexpected token.
     pub(super) fn unexpected(&self, token: &JsonToken<'_>) -> String {
-        self.syntax_error(token.at, &format!("unexpected token {}", token.shown()))
+        self.syntax_error(token.at, &format!("unexpected token {}", token.source_text()))
     }
 
     fn syntax_error(&self, at: usize, text: &str) -> String {

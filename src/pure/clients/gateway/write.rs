@@ -163,7 +163,7 @@ impl JsonMessage for MessageToJson {
     }
 
     /// The protobuf pieces that have not been fully converted to JSON yet.
-    fn pieces(&mut self) -> &mut [ResponsePiece] {
+    fn unconverted_pieces_mut(&mut self) -> &mut [ResponsePiece] {
         self.input.pieces.make_contiguous()
     }
 

@@ -36,7 +36,7 @@ const LISTED_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct EagerProgress {
     streams: BTreeMap<StreamKey, ProgressRequester>,
-    /// One entry per stream, ordered by [`ProgressRequester::due`].
+    /// One entry per stream, ordered by [`ProgressRequester::next_timer_at`].
     timers: BTreeSet<(Monotonic, StreamKey)>,
 }
 
@@ -53,7 +53,7 @@ struct ProgressRequester {
 
 impl ProgressRequester {
     /// When this stream's timer fires: at its next notification, or, if none is left, when its entry expires.
-    fn due(&self) -> Monotonic {
+    fn next_timer_at(&self) -> Monotonic {
         let spacing = match (self.read > self.reported, self.has_repeated) {
             (true, _) => SPACING_AFTER_READ,
             (false, true) => SPACING,
@@ -66,7 +66,7 @@ impl ProgressRequester {
 
 impl EagerProgress {
     /// Records a progress request, whose response will have at least this revision.
-    pub(crate) fn note_request(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
+    pub(crate) fn record_progress_request(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
         let has_repeated = self.streams.contains_key(&key);
         self.set(
             key,
@@ -132,9 +132,9 @@ impl EagerProgress {
     /// Stores a stream's entry and reschedules its timer.
     fn set(&mut self, key: StreamKey, requester: ProgressRequester) {
         if let Some(before) = self.streams.insert(key, requester) {
-            self.timers.remove(&(before.due(), key));
+            self.timers.remove(&(before.next_timer_at(), key));
         }
-        self.timers.insert((requester.due(), key));
+        self.timers.insert((requester.next_timer_at(), key));
     }
 }
 

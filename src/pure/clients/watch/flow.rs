@@ -240,7 +240,7 @@ impl WatchFlow {
             if self.skip_unwatched(registry, view, work) {
                 continue;
             }
-            match self.step(registry, view, view.revision(), work) {
+            match self.deliver_next_revision(registry, view, view.revision(), work) {
                 SliceStep::Done(()) => self.end_slice(registry),
                 stopped => return stopped,
             }
@@ -282,7 +282,7 @@ impl WatchFlow {
                 }
                 if self.next < registry.history_start {
                     self.end_slice(registry);
-                    self.cancel_one(registry, view.compact_revision());
+                    self.cancel_one_compacted(registry, view.compact_revision());
                     work.charge(1);
                     continue;
                 }
@@ -303,12 +303,12 @@ impl WatchFlow {
                 {
                     self.end_slice(registry);
                     self.remove_watcher(registry, number);
-                    registry.wait(number, self.next);
+                    registry.queue_for_catch_up(number, self.next);
                     work.charge(1);
                     continue;
                 }
             }
-            match self.step(registry, view, head.delivered(), work) {
+            match self.deliver_next_revision(registry, view, head.delivered(), work) {
                 SliceStep::Done(()) => {}
                 stopped => return stopped,
             }
@@ -360,7 +360,7 @@ impl WatchFlow {
     }
 
     /// Delivers the next existing revision, if it is at most `last`.
-    fn step(
+    fn deliver_next_revision(
         &mut self,
         registry: &mut WatcherRegistry,
         view: &KvView,
@@ -369,7 +369,7 @@ impl WatchFlow {
     ) -> SliceStep<()> {
         loop {
             match self.phase {
-                FlowPhase::Reading => match self.read(registry, view, last, work) {
+                FlowPhase::Reading => match self.read_next_revision(registry, view, last, work) {
                     SliceStep::Done(Some(revision)) => {
                         if self.place != WatcherState::Synced && !self.admit_waiting(registry, revision, work)
                         {
@@ -415,7 +415,7 @@ impl WatchFlow {
                     }
                     // Four watchers cost one unit.
                     work.charge(u32::from(at % 4 == 0));
-                    self.commit(registry, self.touched[at]);
+                    self.commit_entry(registry, self.touched[at]);
                     self.phase = FlowPhase::Committing { at: at + 1 };
                 }
             }
@@ -423,7 +423,7 @@ impl WatchFlow {
     }
 
     /// Collects the records of the next revision. `None` if there is no revision up to `last`.
-    fn read(
+    fn read_next_revision(
         &mut self,
         registry: &WatcherRegistry,
         view: &KvView,
@@ -562,7 +562,7 @@ impl WatchFlow {
     /// Completes the current revision for the watcher of `entries[at]`. The head flow queues the events at once, while
     /// a sweep reserves queue space and gathers up to `CATCH_UP_REVISIONS_MAX` revisions. If the stream's queue is
     /// full, the watcher leaves the flow and is blocked at this revision.
-    fn commit(&mut self, registry: &mut WatcherRegistry, at: u32) {
+    fn commit_entry(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
         let (number, list, committed) = (entry.watcher, entry.list, entry.committed);
@@ -573,9 +573,9 @@ impl WatchFlow {
         let watcher = &mut registry.watchers[number];
         let Some(stream) = registry.streams.get_mut(watcher.stream.0) else { return };
         let bytes_max = if self.place == WatcherState::Synced {
-            space.head_limit(stream)
+            space.synced_queue_limit(stream)
         } else {
-            space.sweep_limit(stream)
+            space.catch_up_queue_limit(stream)
         };
         let more = self.events.bytes(list) - self.events.bytes(committed)
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
@@ -590,7 +590,7 @@ impl WatchFlow {
             registry.queued_bytes += more;
             self.entries[at as usize].committed = list;
             if self.events.revisions(list) >= CATCH_UP_REVISIONS_MAX {
-                self.flush(registry, at);
+                self.flush_entry(registry, at);
             }
             return;
         }
@@ -599,13 +599,13 @@ impl WatchFlow {
             self.entries[at as usize].list = committed;
             return;
         }
-        self.flush(registry, at);
+        self.flush_entry(registry, at);
         self.remove_watcher(registry, number);
         registry.block(number, self.next);
     }
 
     /// Queues the events of complete revisions that a sweep has gathered in `entries[at]` on their watcher's stream.
-    fn flush(&mut self, registry: &mut WatcherRegistry, at: u32) {
+    fn flush_entry(&mut self, registry: &mut WatcherRegistry, at: u32) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
         entry.list = EMPTY;
@@ -616,12 +616,12 @@ impl WatchFlow {
         self.unreserve(registry, registry.watchers[number].stream, list);
         // Clients resume after the header's revision, so it must not cover an event of a later response.
         let revision =
-            self.reached(&registry.watchers[number]) + i64::from(registry.has_bug(WatchBug::HeaderAhead));
+            self.complete_revision_for(&registry.watchers[number]) + i64::from(registry.has_bug(WatchBug::HeaderAhead));
         self.queue(registry, number, list, revision);
     }
 
     /// The revision up to which this flow has found all events for one of its watchers.
-    fn reached(&self, watcher: &Watcher) -> Revision {
+    fn complete_revision_for(&self, watcher: &Watcher) -> Revision {
         self.delivered().max(watcher.last_event).max(watcher.next_revision - 1)
     }
 
@@ -629,9 +629,9 @@ impl WatchFlow {
     /// then has all events.
     pub(crate) fn flush_watcher(&mut self, registry: &mut WatcherRegistry, number: u32) -> Revision {
         if registry.watchers[number].entry != NONE {
-            self.flush(registry, registry.watchers[number].entry);
+            self.flush_entry(registry, registry.watchers[number].entry);
         }
-        self.reached(&registry.watchers[number])
+        self.complete_revision_for(&registry.watchers[number])
     }
 
     /// Gives back the queue space that the stream `key` had reserved for a message with the events of `list`.
@@ -681,7 +681,7 @@ impl WatchFlow {
             if number == NONE {
                 continue;
             }
-            self.flush(registry, at as u32);
+            self.flush_entry(registry, at as u32);
             registry.watchers[number].entry = NONE;
         }
         self.entries.clear();
@@ -703,7 +703,7 @@ impl WatchFlow {
             entry.watcher = NONE;
             if committed != EMPTY {
                 self.unreserve(registry, key, committed);
-                registry.relieve(key);
+                registry.end_congestion_if_drained(key);
             }
         }
         if self.place != WatcherState::Synced {
@@ -735,7 +735,7 @@ impl WatchFlow {
 
     /// Cancels one watcher whose events were compacted, from this sweep or else from the waiting watchers. If there is
     /// none, the sweep skips to the oldest revision that is still kept.
-    fn cancel_one(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
+    fn cancel_one_compacted(&mut self, registry: &mut WatcherRegistry, compact_revision: Revision) {
         let number = match self.members.last() {
             Some(&member) => {
                 self.remove_watcher(registry, member);
@@ -754,7 +754,7 @@ impl WatchFlow {
     fn move_one_to_head(&mut self, registry: &mut WatcherRegistry, next: Revision) {
         if let Some(&number) = self.members.last() {
             self.remove_watcher(registry, number);
-            registry.join_head(number, next);
+            registry.mark_synced(number, next);
         }
     }
 }

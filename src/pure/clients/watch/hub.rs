@@ -267,7 +267,7 @@ impl WatchHub {
         {
             let message = QueuedMessage::Progress { watch_id: -1, revision: view.revision() };
             self.registry.queued_bytes += message.cost();
-            if stream.push_first(message) {
+            if stream.push_to_front(message) {
                 self.registry.ready.push_back(key);
             }
             return;
@@ -280,12 +280,12 @@ impl WatchHub {
         }
         stream.progress = Some(view.revision());
         if self.registry.config.has_eager_progress && stream.notified_count > 0 {
-            self.eager.note_request(key, view.revision(), now);
+            self.eager.record_progress_request(key, view.revision(), now);
         }
         if self.head.is_mid_revision() {
             self.registry.mark_progress_due(key);
         } else {
-            self.registry.try_progress(key, self.head.delivered());
+            self.registry.try_send_progress(key, self.head.delivered());
         }
     }
 
@@ -354,7 +354,7 @@ impl WatchHub {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {
                     stream.is_progress_due = false;
                 }
-                self.registry.try_progress(key, self.head.delivered());
+                self.registry.try_send_progress(key, self.head.delivered());
             }
         }
         result
@@ -421,7 +421,7 @@ impl WatchHub {
         self.registry.queued_bytes -= message.cost();
         self.registry.events_pending -= message.events();
         self.registry.events_sent += message.events();
-        self.registry.relieve(key);
+        self.registry.end_congestion_if_drained(key);
         self.registry.mark_progress_due(key);
         if let QueuedMessage::Compacted { is_last: true, .. } | QueuedMessage::Denied { is_last: true, .. } =
             message
@@ -434,7 +434,7 @@ impl WatchHub {
     /// The limit in bytes on the messages that a stream's session may hold unsent, in addition to what is queued
     /// here.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
-        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().copied_limit(stream))
+        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().session_unsent_limit(stream))
     }
 
     /// The number of watch ids in use on a stream. A watch that the server has cancelled keeps its id until the
@@ -481,7 +481,7 @@ impl WatchHub {
             if time > now || work.is_spent() {
                 return;
             }
-            if !self.tick(key, work) {
+            if !self.send_periodic_progress(key, work) {
                 return;
             }
             self.ticks.pop_first();
@@ -686,7 +686,7 @@ impl WatchHub {
 
     /// Sends periodic progress notifications to a stream's watchers that got no event since the last tick. False if
     /// the slice did not reach all of them; the next call continues there.
-    fn tick(&mut self, key: StreamKey, work: &mut WorkBudget) -> bool {
+    fn send_periodic_progress(&mut self, key: StreamKey, work: &mut WorkBudget) -> bool {
         let delivered = self.head.delivered();
         let mut stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
         while let Some(&(number, serial)) = stream.notified.get(stream.tick_at) {

@@ -244,7 +244,7 @@ impl WatchIndex {
             NodeWatchers::One(_, current) => *current = class,
             NodeWatchers::Many(many) => {
                 let places = &mut self.places;
-                many.shift(position, class, |moved, position| places[moved as usize].position = position);
+                many.move_to_class(position, class, |moved, position| places[moved as usize].position = position);
             }
         }
     }
@@ -288,7 +288,7 @@ impl WatchIndex {
                 self.nodes[node].holders.collect(class, into);
             }
         }
-        self.collect_below(self.root, key, class, into);
+        self.collect_in_subtree(self.root, key, class, into);
     }
 
     /// Loads the hashed nodes for these keys into the CPU cache, and appends one watcher of each to `into`, so that
@@ -317,18 +317,18 @@ impl WatchIndex {
     }
 
     /// Appends the matching watchers in the treap's subtree at `at`, which may be [`NIL`].
-    fn collect_below(&self, at: u32, key: &[u8], class: WatcherClass, into: &mut Vec<u32>) {
+    fn collect_in_subtree(&self, at: u32, key: &[u8], class: WatcherClass, into: &mut Vec<u32>) {
         let Some(node) = self.nodes.get(at) else { return };
         let links = self.links[at as usize];
         if !self.nodes[links.greatest].ends_after(key) {
             return;
         }
-        self.collect_below(links.left, key, class, into);
+        self.collect_in_subtree(links.left, key, class, into);
         if node.start() <= key {
             if node.ends_after(key) {
                 node.holders.collect(class, into);
             }
-            self.collect_below(links.right, key, class, into);
+            self.collect_in_subtree(links.right, key, class, into);
         }
     }
 
@@ -673,7 +673,7 @@ impl SortedWatchers {
 
     /// Moves the watcher at `position` to `class`, with one swap per class boundary crossed. `placed` is called
     /// with each moved watcher and its new position.
-    fn shift(&mut self, mut position: u32, class: WatcherClass, mut placed: impl FnMut(u32, u32)) {
+    fn move_to_class(&mut self, mut position: u32, class: WatcherClass, mut placed: impl FnMut(u32, u32)) {
         let mut swap = |watchers: &mut Vec<u32>, from: u32, to: u32| {
             watchers.swap(from as usize, to as usize);
             placed(watchers[from as usize], from);

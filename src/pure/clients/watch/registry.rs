@@ -290,7 +290,7 @@ impl WatcherRegistry {
     /// Removes a watcher, which the caller must already have taken out of its delivery flow. Its stream may be closed.
     pub(crate) fn remove(&mut self, number: u32) {
         let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
-        self.leave_lists(number);
+        self.leave_suspended_sets(number);
         self.index.remove(number);
         if let Some(stream) = self.streams.get_mut(key.0) {
             match stream.ids.find_entry(self.hasher.hash_one(id), |&other| other == number) {
@@ -318,7 +318,7 @@ impl WatcherRegistry {
     }
 
     /// Removes a watcher from the waiting, blocked or held set. The caller sets its new state.
-    fn leave_lists(&mut self, number: u32) {
+    fn leave_suspended_sets(&mut self, number: u32) {
         let Watcher { stream: key, member, place, .. } = self.watchers[number];
         match (place, self.streams.get_mut(key.0)) {
             (WatcherState::Waiting, _) => self.stop_waiting(number),
@@ -358,7 +358,7 @@ impl WatcherRegistry {
     /// Suspends a watcher that has lost its permission. `revision` is the first one that it has not received. It
     /// must already have left its flow.
     pub(crate) fn hold(&mut self, number: u32, revision: Revision) {
-        self.leave_lists(number);
+        self.leave_suspended_sets(number);
         self.suspend(number, WatcherState::Held, revision);
         let watcher = &mut self.watchers[number];
         watcher.is_behind_early = true;
@@ -368,16 +368,16 @@ impl WatcherRegistry {
     /// Resumes a watcher whose permission was restored. It becomes synced if it needs nothing before `head_next`, the
     /// next revision that synced watchers get. Otherwise it waits to catch up.
     pub(crate) fn resume(&mut self, number: u32, head_next: Revision) {
-        self.leave_lists(number);
+        self.leave_suspended_sets(number);
         let Watcher { stream: key, next_revision, .. } = self.watchers[number];
         if next_revision < head_next && !self.has_bug(WatchBug::SkipsHeld) {
-            return self.wait(number, next_revision);
+            return self.queue_for_catch_up(number, next_revision);
         }
         if next_revision > head_next {
             self.watchers[number].flags.set(WatcherFlags::FUTURE, true);
             self.streams.get_mut(key.0).expect("the caller found it").future.insert((next_revision, number));
         }
-        self.join_head(number, next_revision.max(head_next));
+        self.mark_synced(number, next_revision.max(head_next));
     }
 
     /// Sets the oldest revision that must survive compaction for a stream's blocked watchers. `None` releases it.
@@ -421,15 +421,16 @@ impl WatcherRegistry {
         let is_twice = self.has_bug(WatchBug::Twice);
         let watcher = &mut self.watchers[number];
         watcher.next_revision -= i64::from(is_twice);
-        // Both values are placeholders: `wait` assigns the real ticket, and never lowers the next revision.
+        // Both values are placeholders: `queue_for_catch_up` assigns the real ticket, and never lowers the next
+        // revision.
         watcher.ticket = Some(NonZeroU64::MIN);
-        self.wait(number, Revision::MIN);
+        self.queue_for_catch_up(number, Revision::MIN);
         more
     }
 
     /// Queues a lagging watcher, which has all events below `next_revision`, for a catch-up flow (sweep). If its stream
     /// has ever been full, it also joins the end of the `resumed` queue.
-    pub(crate) fn wait(&mut self, number: u32, next_revision: Revision) {
+    pub(crate) fn queue_for_catch_up(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         watcher.next_revision = watcher.next_revision.max(next_revision);
         watcher.place = WatcherState::Waiting;
@@ -469,7 +470,7 @@ impl WatcherRegistry {
     }
 
     /// Marks a watcher that has caught up as synced: it gets events as they happen, from `next_revision` on.
-    pub(crate) fn join_head(&mut self, number: u32, next_revision: Revision) {
+    pub(crate) fn mark_synced(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
         watcher.next_revision = next_revision;
@@ -514,16 +515,16 @@ impl WatcherRegistry {
         let Watcher { stream: key, id, .. } = self.watchers[number];
         if self.watchers[number].is_synced_at(delivered)
             && let Some(stream) = self.streams.get(key.0)
-            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().head_limit(stream))
+            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.budget().synced_queue_limit(stream))
         {
             self.push(key, QueuedMessage::Progress { watch_id: id, revision: delivered });
         }
     }
 
     /// Ends a stream's congestion if its queue has drained enough, and schedules its watchers to be unblocked.
-    pub(crate) fn relieve(&mut self, key: StreamKey) {
+    pub(crate) fn end_congestion_if_drained(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
-            && stream.relieve()
+            && stream.end_congestion_if_drained()
             && !stream.blocked.is_empty()
         {
             self.released.push_back(key);
@@ -563,7 +564,7 @@ impl WatcherRegistry {
     /// Responds to the stream's progress request once no watcher is behind, `delivered` has reached the requested
     /// revision, and the queue has space. Drops the request if the stream has no watch, one that the server has
     /// cancelled, or one that starts in the future.
-    pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
+    pub(crate) fn try_send_progress(&mut self, key: StreamKey, delivered: Revision) {
         let space = self.budget();
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         let Some(requested) = stream.progress else { return };
@@ -582,7 +583,7 @@ impl WatcherRegistry {
             stream.progress = None;
             return;
         }
-        if !stream.admits(MESSAGE_OVERHEAD_BYTES, space.head_limit(stream)) {
+        if !stream.admits(MESSAGE_OVERHEAD_BYTES, space.synced_queue_limit(stream)) {
             // This is called again when a message has been taken.
             return;
         }

@@ -112,14 +112,14 @@ impl WatchQueueBudget {
     }
 
     /// The limit in bytes on the messages that a stream's session may hold unsent. It is at least 1.
-    pub(crate) fn copied_limit(&self, stream: &WatchStream) -> usize {
+    pub(crate) fn session_unsent_limit(&self, stream: &WatchStream) -> usize {
         (self.stalled_limit(stream) / 2).max(1)
     }
 
     /// The queue limit in bytes for events of synced watchers. It is `open_bytes` unless the client has stopped
     /// reading. Then it is the stalled limit, capped by a fraction of the remaining shared budget. A stalled stream
     /// with few messages may exceed that cap while more than half of the shared budget is free.
-    pub(crate) fn head_limit(&self, stream: &WatchStream) -> usize {
+    pub(crate) fn synced_queue_limit(&self, stream: &WatchStream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
         }
@@ -130,8 +130,8 @@ impl WatchQueueBudget {
 
     /// The queue limit in bytes for events of lagging watchers. Their client has been slow before, so this never
     /// exceeds the limit of a stalled stream.
-    pub(crate) fn sweep_limit(&self, stream: &WatchStream) -> usize {
-        self.stalled_limit(stream).min(self.head_limit(stream))
+    pub(crate) fn catch_up_queue_limit(&self, stream: &WatchStream) -> usize {
+        self.stalled_limit(stream).min(self.synced_queue_limit(stream))
     }
 }
 
@@ -211,7 +211,7 @@ impl WatchStream {
 
     /// Puts a message at the front of the queue, for an injected bug. Returns true if the stream has become ready.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn push_first(&mut self, message: QueuedMessage) -> bool {
+    pub(crate) fn push_to_front(&mut self, message: QueuedMessage) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_front(message);
         self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
@@ -243,7 +243,7 @@ impl WatchStream {
     }
 
     /// Ends the congestion if the queue has drained enough. True if it has ended just now.
-    pub(crate) fn relieve(&mut self) -> bool {
+    pub(crate) fn end_congestion_if_drained(&mut self) -> bool {
         let ends = self.congested && self.queued_bytes <= self.resume_bytes;
         self.congested &= !ends;
         ends

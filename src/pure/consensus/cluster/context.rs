@@ -56,8 +56,8 @@ pub fn decode_member(id: u64, parts: &[&Json]) -> Option<Member> {
             match name.as_str() {
                 "id" if value.as_u64()? != id => return None,
                 "name" => value.as_str()?.clone_into(&mut member.name),
-                "peerURLs" => member.peer_urls = urls(value)?,
-                "clientURLs" => member.client_urls = urls(value)?,
+                "peerURLs" => member.peer_urls = decode_urls(value)?,
+                "clientURLs" => member.client_urls = decode_urls(value)?,
                 "isLearner" => member.is_learner = value.as_bool()?,
                 _ => {}
             }
@@ -67,7 +67,7 @@ pub fn decode_member(id: u64, parts: &[&Json]) -> Option<Member> {
 }
 
 /// Decodes a list of URLs. Go encodes an empty list as `null`.
-fn urls(list: &Json) -> Option<Vec<String>> {
+fn decode_urls(list: &Json) -> Option<Vec<String>> {
     if list.is_null() {
         return Some(Vec::new());
     }

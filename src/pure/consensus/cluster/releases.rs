@@ -46,18 +46,18 @@ const RULES: [ReleaseChange; 5] = [
 impl ReleaseChange {
     /// True if etcd `version` lacks this change. Changes to authentication are ignored unless the cluster `has_users`.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
-        release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.matters(has_users)
+        parse_release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.is_relevant(has_users)
     }
 
     /// False if the change concerns only authentication and the cluster has no users.
-    fn matters(&self, has_users: bool) -> bool {
+    fn is_relevant(&self, has_users: bool) -> bool {
         !self.needs_users || has_users
     }
 }
 
 /// Parses an etcd version into the index of its minor version in [`MINORS`] and its patch number. `None` for any
 /// other minor version. A missing patch number could be any, so it counts as 0.
-fn release(version: &str) -> Option<(usize, u64)> {
+fn parse_release(version: &str) -> Option<(usize, u64)> {
     let minor = MINORS.iter().position(|minor| major_minor(version) == Some((3, *minor)))?;
     Some((minor, version.split(['.', '-', '+']).nth(2).and_then(|patch| patch.parse().ok()).unwrap_or(0)))
 }
@@ -66,7 +66,7 @@ fn release(version: &str) -> Option<(usize, u64)> {
 /// authentication are ignored unless the cluster `has_users`.
 pub fn first_compatible_releases(has_users: bool) -> String {
     let first = |minor: usize| {
-        let patches = RULES.iter().filter(|rule| rule.matters(has_users)).map(|rule| rule.since[minor]);
+        let patches = RULES.iter().filter(|rule| rule.is_relevant(has_users)).map(|rule| rule.since[minor]);
         format!("3.{}.{}", MINORS[minor], patches.max().unwrap_or(0))
     };
     format!("{}, {} or {}", first(0), first(1), first(2))

@@ -140,7 +140,7 @@ pub fn parse(text: &str) -> Result<Url, UrlError> {
 
 /// Parses a peer URL for the member list. Stricter than `parse`: it also checks the userinfo, the IPv6 address and the
 /// escapes as Go does, because etcd panics on a member URL that it cannot parse.
-pub fn parse_listed(text: &str) -> Option<Url> {
+pub fn parse_member_url(text: &str) -> Option<Url> {
     let url = parse(text).ok()?;
     let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
     let authority =

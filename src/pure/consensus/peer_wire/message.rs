@@ -43,7 +43,7 @@ impl ByteSink for Vec<u8> {
 pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
     let entries: usize = message.entries.iter().map(|entry| message_field_len(7, entry_len(entry))).sum();
     let snapshot = message.snapshot.as_ref();
-    numbers(message).iter().map(|(number, value)| uint_field_len(*number, *value)).sum::<usize>()
+    varint_fields(message).iter().map(|(number, value)| uint_field_len(*number, *value)).sum::<usize>()
         + entries
         + snapshot.map_or(0, |meta| message_field_len(9, snapshot_len(meta, snapshot_data)))
         + bytes_field_len(12, message.context.len())
@@ -51,7 +51,7 @@ pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
 
 /// Appends a raftpb.Message. `snapshot_data` becomes the data of its snapshot, and is ignored if it has none.
 pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl ByteSink) {
-    for (number, value) in numbers(message) {
+    for (number, value) in varint_fields(message) {
         put_uint_field(sink.buffer(), number, value);
     }
     for entry in &message.entries {
@@ -121,7 +121,7 @@ pub(super) fn check_entries(append: &Message) -> Result<(), PeerWireError> {
 }
 
 /// The message's varint fields, as pairs of field number and value.
-fn numbers(message: &Message) -> [(u32, u64); 9] {
+fn varint_fields(message: &Message) -> [(u32, u64); 9] {
     [
         (1, message.kind as u64),
         (2, message.to.0),
@@ -226,18 +226,18 @@ fn decode_meta(bytes: &[u8]) -> Result<SnapshotMeta, PeerWireError> {
 
 /// Bytes that [`encode_conf_state`] appends.
 pub fn conf_state_len(state: &ConfState) -> usize {
-    members(state).map(|(number, id)| uint_field_len(number, id.0)).sum()
+    member_fields(state).map(|(number, id)| uint_field_len(number, id.0)).sum()
 }
 
 /// Appends a raftpb.ConfState.
 pub fn encode_conf_state(state: &ConfState, out: &mut Vec<u8>) {
-    for (number, id) in members(state) {
+    for (number, id) in member_fields(state) {
         put_uint_field(out, number, id.0);
     }
 }
 
 /// The voters and learners, each with its field number in a raftpb.ConfState.
-fn members(state: &ConfState) -> impl Iterator<Item = (u32, MemberId)> + '_ {
+fn member_fields(state: &ConfState) -> impl Iterator<Item = (u32, MemberId)> + '_ {
     state.voters.iter().map(|id| (1, *id)).chain(state.learners.iter().map(|id| (2, *id)))
 }
 
@@ -265,7 +265,7 @@ pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, PeerWireError> {
     }
     state.voters.sort_unstable();
     state.learners.sort_unstable();
-    let mut all: Vec<MemberId> = members(&state).map(|(_, id)| id).collect();
+    let mut all: Vec<MemberId> = member_fields(&state).map(|(_, id)| id).collect();
     all.sort_unstable();
     if all.first() == Some(&MemberId::NONE) || all.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(PeerWireError::Value);

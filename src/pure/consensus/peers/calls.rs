@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::config::PeerConfig;
 use super::effects::ConnectionId;
-use super::http::cluster_of;
+use super::http::parse_cluster_id;
 use super::queries::QueryClass;
 use super::responses::PeerReply;
 use crate::raft::MemberId;
@@ -64,7 +64,7 @@ impl PeerCall {
         if !body.take(&mut self.input, space, |part| self.body.extend_from_slice(part))? {
             return Ok(None);
         }
-        let cluster = cluster_of(head.field("x-etcd-cluster-id"));
+        let cluster = parse_cluster_id(head.field("x-etcd-cluster-id"));
         let reply = PeerReply { status: head.status, cluster, body: std::mem::take(&mut self.body).into() };
         let keeps_connection = head.keeps_connection();
         self.response = None;

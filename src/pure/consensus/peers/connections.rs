@@ -136,7 +136,7 @@ impl PeerConnections {
         self.try_touch(id).expect("a part forgets a connection at its end")
     }
 
-    pub(super) fn select(&self, is_wanted: impl Fn(&PeerConnection) -> bool) -> Vec<ConnectionId> {
+    pub(super) fn ids_where(&self, is_wanted: impl Fn(&PeerConnection) -> bool) -> Vec<ConnectionId> {
         self.all.iter().filter(|(_, state)| is_wanted(state)).map(|(id, _)| *id).collect()
     }
 }

@@ -59,7 +59,7 @@ impl PeerState {
 
     /// Counts a send failure and tells Raft that messages to `id` were lost. Raft otherwise assumes that they arrive.
     pub(super) fn report_unreachable(&mut self, id: MemberId) {
-        self.members.count(id, |counts| counts.send_failures += 1);
+        self.members.update_counts(id, |counts| counts.send_failures += 1);
         let report = PeerEffect::Unreachable(id);
         if self.members.known.contains_key(&id) && self.effects.back() != Some(&report) {
             self.effects.push_back(report);

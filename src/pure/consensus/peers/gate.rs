@@ -3,7 +3,7 @@
 use super::connections::StreamId;
 use super::core::PeerState;
 use super::effects::PeerEffect;
-use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, cluster_of, parse_member_id};
+use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, parse_cluster_id, parse_member_id};
 use super::members::MemberContact;
 use super::queries::{PeerQuery, QueryKind};
 use crate::cluster::major_minor;
@@ -63,7 +63,7 @@ pub(super) fn admit(core: &mut PeerState, request: &Request) -> Result<PeerRoute
                 admit_stream(core, rest, request)
             } else if let Some(id) = path.strip_prefix("/members/promote/") {
                 require_method("POST", request)?;
-                promotion(id, request).map_err(|rejected| rejected.with_cluster_id(&core.config))
+                route_promotion(id, request).map_err(|rejected| rejected.with_cluster_id(&core.config))
             } else {
                 Err(PeerHttpResponse::error(404, "404 page not found"))
             }
@@ -89,9 +89,9 @@ fn admit_member(core: &mut PeerState, request: &Request) -> Result<(), PeerHttpR
     if header_text(request, "x-etcd-cluster-id") != format!("{:x}", core.config.cluster) {
         if let (Some(member), Some(cluster)) = (
             parse_member_id(header_text(request, "x-server-from")),
-            cluster_of(request.field("x-etcd-cluster-id")),
+            parse_cluster_id(request.field("x-etcd-cluster-id")),
         ) {
-            core.members.note_stranger(member, cluster);
+            core.members.report_foreign_member(member, cluster);
         }
         return Err(PeerHttpResponse::error(412, "cluster ID mismatch").with_cluster_id(&core.config));
     }
@@ -165,7 +165,7 @@ fn admit_lease_query(request: &Request, requests: QueryKind) -> Result<PeerRoute
 
 /// Routes a request to promote the learner `id`, and passes the user's token on. An id that is not a decimal number
 /// gets a 404.
-fn promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
+fn route_promotion(id: &str, request: &Request) -> Result<PeerRoute, PeerHttpResponse> {
     let is_decimal = id.bytes().all(|digit| digit.is_ascii_digit());
     if is_decimal && let Ok(member) = id.parse().map(MemberId) {
         let token = header_text(request, "authorization").to_owned();

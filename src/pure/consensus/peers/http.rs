@@ -137,6 +137,6 @@ pub(super) fn parse_member_id(text: &str) -> Option<MemberId> {
 }
 
 /// Parses the hexadecimal cluster id in a header's value. `None` if the header is missing or invalid.
-pub(super) fn cluster_of(field: Option<&[u8]>) -> Option<u64> {
+pub(super) fn parse_cluster_id(field: Option<&[u8]>) -> Option<u64> {
     std::str::from_utf8(field?).ok().and_then(parse_member_id).map(|id| id.0)
 }

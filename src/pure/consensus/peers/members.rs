@@ -146,7 +146,7 @@ impl PeerTable {
         let left: Vec<MemberId> = left.map(|(id, _)| *id).collect();
         for id in &left {
             if self.known.remove(id).is_some_and(|peer| peer.connected_since.is_some()) {
-                self.count(*id, |counts| counts.disconnections += 1);
+                self.update_counts(*id, |counts| counts.disconnections += 1);
             }
         }
         left
@@ -191,7 +191,7 @@ impl PeerTable {
     }
 
     /// Changes the counters of a member, unless it was never known.
-    pub(super) fn count(&mut self, id: MemberId, change: impl FnOnce(&mut PeerCounts)) {
+    pub(super) fn update_counts(&mut self, id: MemberId, change: impl FnOnce(&mut PeerCounts)) {
         if let Some(counts) = self.counts.get_mut(&id) {
             change(counts);
         }
@@ -199,21 +199,21 @@ impl PeerTable {
 
     /// Records whether any stream from a member is still open, after one was opened or closed. Reports an event if
     /// the member has connected or disconnected.
-    pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, has_open_stream: bool) {
+    pub(super) fn update_connected_state(&mut self, now: Monotonic, id: MemberId, has_open_stream: bool) {
         let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;
         if has_open_stream {
             peer.connected_since.get_or_insert(now);
             peer.was_reached = true;
-            self.note_event(id, PeerEvent::Heard(id));
+            self.report_event(id, PeerEvent::Heard(id));
         } else if peer.connected_since.take().is_some() {
-            self.count(id, |counts| counts.disconnections += 1);
-            self.note_event(id, PeerEvent::Silent(id));
+            self.update_counts(id, |counts| counts.disconnections += 1);
+            self.report_event(id, PeerEvent::Silent(id));
         }
     }
 
     /// Queues an event about a known peer, unless it equals the previous event about that peer.
-    pub(super) fn note_event(&mut self, member: MemberId, events: PeerEvent) {
+    pub(super) fn report_event(&mut self, member: MemberId, events: PeerEvent) {
         if let Some(peer) = self.known.get_mut(&member)
             && peer.reported.replace(events.clone()).as_ref() != Some(&events)
         {
@@ -223,7 +223,7 @@ impl PeerTable {
 
     /// Reports that a member of another cluster was rejected. Each is reported once, and at most [`REMOTES_MAX`] in
     /// all.
-    pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
+    pub(super) fn report_foreign_member(&mut self, member: MemberId, cluster: u64) {
         let events = PeerEvent::Stranger { member, cluster };
         if self.strangers.len() < REMOTES_MAX && self.strangers.insert(events.clone()) {
             self.events.push_back(events);

@@ -80,7 +80,7 @@ use pauses::PauseDetector;
 use probes::PeerProber;
 use querying::{PeerQueryClient, PoolId};
 use receiving::StreamReceiver;
-use sending::{MessageSender, keep_last_responses};
+use sending::{MessageSender, keep_last_append_responses};
 use serving::{ServedConnection, ServingPhase};
 use snapshots::SnapshotSender;
 
@@ -156,7 +156,7 @@ impl PeerTransport {
             self.receiver.forget(id);
             self.prober.forget(id);
             self.snapshots.forget(id);
-            self.close(now, self.core.connections.select(|state| state.member() == Some(id)));
+            self.close(now, self.core.connections.ids_where(|state| state.member() == Some(id)));
         }
         for member in members.iter().filter(|member| member.id != self.core.config.member) {
             if self.core.members.add_from_log(member) {
@@ -229,7 +229,7 @@ impl PeerTransport {
     /// Sends the messages of one Raft step. Messages that cannot be sent are dropped, and the loss is reported.
     /// Snapshots are sent with [`PeerTransport::send_snapshot`].
     pub fn send(&mut self, now: Monotonic, mut messages: Vec<Message>) {
-        keep_last_responses(&mut messages);
+        keep_last_append_responses(&mut messages);
         for message in messages {
             self.sender.send(&mut self.core, now, message);
         }
@@ -257,7 +257,7 @@ impl PeerTransport {
     pub fn respond(&mut self, now: Monotonic, request: PeerRequest, response: &PeerResponse) {
         let Some(serving) = self.served.get_mut(&request.connection) else { return };
         let next = serving.respond(&mut self.core, now, request.number, response);
-        self.proceed(now, request.connection, next);
+        self.apply_after_input(now, request.connection, next);
     }
 
     /// Starts sending a snapshot. `message` identifies the state of the database, and `data` is the member list as JSON
@@ -353,7 +353,7 @@ impl PeerTransport {
         let Some(state) = core.connections.try_touch(connection) else { return };
         state.heard_at = now;
         if let Some(from) = state.member() {
-            core.members.count(from, |counts| counts.received_bytes += bytes.len() as u64);
+            core.members.update_counts(from, |counts| counts.received_bytes += bytes.len() as u64);
         }
         let next = match state.role {
             ConnectionRole::Serving => {
@@ -364,7 +364,7 @@ impl PeerTransport {
             // The receiver of a stream sends no data.
             ConnectionRole::Sending(_) => AfterInput::Keep,
         };
-        self.proceed(now, connection, next);
+        self.apply_after_input(now, connection, next);
     }
 
     /// Handles a connection that the other side has closed, or that broke.
@@ -376,7 +376,7 @@ impl PeerTransport {
     pub fn poll_effect(&mut self, now: Monotonic) -> Option<PeerEffect> {
         while self.core.effects.is_empty() {
             let connection = self.core.connections.touched.pop_first()?;
-            self.settle(now, connection);
+            self.flush_and_reschedule(now, connection);
         }
         self.core.effects.pop_front()
     }
@@ -394,7 +394,7 @@ impl PeerTransport {
             return;
         }
         self.core.next_timeout = Monotonic(u64::MAX);
-        for connection in self.core.connections.select(|_| true) {
+        for connection in self.core.connections.ids_where(|_| true) {
             let Some(at) = self.due_at(connection) else { continue };
             let PeerConnection { role, output, .. } = &self.core.connections.all[&connection];
             match *role {
@@ -456,7 +456,7 @@ impl PeerTransport {
     }
 
     /// Carries out a component's decision about a connection.
-    fn proceed(&mut self, now: Monotonic, connection: ConnectionId, next: AfterInput) {
+    fn apply_after_input(&mut self, now: Monotonic, connection: ConnectionId, next: AfterInput) {
         match next {
             AfterInput::Keep => {}
             AfterInput::Close => self.close(now, [connection]),
@@ -509,7 +509,7 @@ impl PeerTransport {
 
     /// Flushes a connection's output after an event on it, and schedules its next deadline. A snapshot connection
     /// with no output left requests the next part.
-    fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
+    fn flush_and_reschedule(&mut self, now: Monotonic, connection: ConnectionId) {
         let PeerState { connections, members, effects, .. } = &mut self.core;
         let Some(state) = connections.all.get_mut(&connection) else { return };
         if let Some(pieces) = state.output.poll(now) {

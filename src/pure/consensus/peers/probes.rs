@@ -47,7 +47,7 @@ impl PeerProber {
                 core.request(connection, &PeerQuery::Clock.http_request());
                 if core.members.known[&member].reported.is_none() {
                     // Members that start together have found each other by now.
-                    core.members.note_event(member, PeerEvent::Silent(member));
+                    core.members.report_event(member, PeerEvent::Silent(member));
                 }
             }
             core.wake_by(*at);
@@ -56,7 +56,7 @@ impl PeerProber {
 
     /// Records the round trip time, reports the peer's clock, and closes the connection.
     pub(super) fn handle_reply(core: &mut PeerState, done: &CompletedCall) -> AfterInput {
-        core.members.count(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
+        core.members.update_counts(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
         if let Some(clock) = read_clock(&done.reply.body) {
             core.effects.push_back(PeerEffect::Probed(ProbeResponse {
                 member: done.to,

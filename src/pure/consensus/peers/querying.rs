@@ -71,7 +71,7 @@ impl PeerQueryClient {
             pool.waiting.push_back(WaitingQuery { id, query, given_up_at: now + core.config.call_timeout() });
             pool.send_waiting(core, now, key);
         } else {
-            fail(core, [id], CallFailed::Lost);
+            fail_queries(core, [id], CallFailed::Lost);
         }
         id
     }
@@ -135,7 +135,7 @@ impl PeerQueryClient {
             lost.extend(pool.waiting.iter().map(|waiting| waiting.id));
             self.pools.remove(&key);
         }
-        fail(
+        fail_queries(
             core,
             lost,
             if why == DialFailed::ConnectionRefused {
@@ -155,7 +155,7 @@ impl QueryPool {
         let most = if kind.is_pipelined() { PIPELINED_MAX } else { 1 };
         while let Some(first) = self.waiting.front() {
             if first.given_up_at <= now {
-                fail(core, [first.id], CallFailed::Lost);
+                fail_queries(core, [first.id], CallFailed::Lost);
                 self.waiting.pop_front();
                 continue;
             }
@@ -195,6 +195,6 @@ fn restart_timeout(
     core.connections.touch(connection).call().until = now + timeout;
 }
 
-fn fail(core: &mut PeerState, queries: impl IntoIterator<Item = QueryId>, why: CallFailed) {
+fn fail_queries(core: &mut PeerState, queries: impl IntoIterator<Item = QueryId>, why: CallFailed) {
     core.effects.extend(queries.into_iter().map(|query| PeerEffect::Responded { query, reply: Err(why) }));
 }

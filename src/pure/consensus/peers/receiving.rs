@@ -8,7 +8,7 @@ use super::connections::{AfterInput, ConnectionRole, StreamId};
 use super::core::PeerState;
 use super::effects::{ConnectionId, PeerEffect};
 use super::events::PeerEvent;
-use super::http::{HttpRequest, cluster_of};
+use super::http::{HttpRequest, parse_cluster_id};
 use super::members::{LockRules, PeerCapabilities};
 use crate::peer_wire::{StreamDecoder, StreamKind};
 use crate::raft::{MemberId, Message};
@@ -66,7 +66,7 @@ impl StreamReceiver {
         let Some(dial_at) = self.wanted.get(&id) else { return };
         core.wake_by(*dial_at);
         let mut theirs = self.streams.iter().filter(|(other, _)| other.member == id.member);
-        core.members.note_streams(now, id.member, theirs.any(|(_, stream)| stream.body.is_some()));
+        core.members.update_connected_state(now, id.member, theirs.any(|(_, stream)| stream.body.is_some()));
     }
 
     /// Takes the bytes that have arrived on a stream, and passes its messages on. The response headers come first,
@@ -85,9 +85,9 @@ impl StreamReceiver {
             let Ok(response) = take_response(&mut stream.input) else { return AfterInput::Close };
             let Some((head, body)) = response else { return AfterInput::Keep };
             core.connections.touch(stream.connection).is_outstanding = false;
-            let cluster = cluster_of(head.field("x-etcd-cluster-id"));
+            let cluster = parse_cluster_id(head.field("x-etcd-cluster-id"));
             if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
-                core.members.note_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
+                core.members.report_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
             }
             if head.status == 410 {
                 core.effects.push_back(PeerEffect::Removed);
@@ -98,7 +98,7 @@ impl StreamReceiver {
             stream.body = Some(body);
             core.members.known.get_mut(&id.member).expect("it has a connection").capabilities =
                 capabilities_of(&head);
-            core.members.note_streams(now, id.member, true);
+            core.members.update_connected_state(now, id.member, true);
         }
         while let Ok(message) = stream.next() {
             let Some(message) = message else { return AfterInput::Keep };

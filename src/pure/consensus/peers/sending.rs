@@ -188,14 +188,14 @@ impl MessageSender {
             posts.idle.remove(place);
         } else {
             let lost = std::mem::take(&mut posts.waiting).len();
-            core.members.count(to, |counts| counts.send_failures += lost as u64);
+            core.members.update_counts(to, |counts| counts.send_failures += lost as u64);
             core.report_unreachable(to);
         }
     }
 }
 
 /// Keeps only the last append response to each leader, because it supersedes the others.
-pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
+pub(super) fn keep_last_append_responses(messages: &mut Vec<Message>) {
     let mut responded = BTreeSet::new();
     messages.reverse();
     messages.retain(|message| message.kind != MessageKind::AppendResponse || responded.insert(message.to));

@@ -70,7 +70,7 @@ pub(super) enum ServingPhase {
 
 impl ServingPhase {
     /// The phase after the last response, in which input is discarded for `LINGER_SECONDS`.
-    fn over(now: Monotonic) -> ServingPhase {
+    fn lingering(now: Monotonic) -> ServingPhase {
         ServingPhase::Over { until: now + Duration::from_secs(LINGER_SECONDS) }
     }
 }
@@ -265,7 +265,7 @@ impl ServedConnection {
         if let ServingPhase::Snapshot(incoming) = &self.phase {
             incoming.end(core, now, response.status == 204);
         }
-        self.phase = if keeps_connection { ServingPhase::Head } else { ServingPhase::over(now) };
+        self.phase = if keeps_connection { ServingPhase::Head } else { ServingPhase::lingering(now) };
         let response = Some(response);
         self.pending.push_back(PendingResponse {
             response,
@@ -284,7 +284,7 @@ impl ServedConnection {
         {
             response.write(*keeps_connection, out);
             if !keeps_connection {
-                self.phase = ServingPhase::over(now);
+                self.phase = ServingPhase::lingering(now);
             }
             self.pending.pop_front();
             self.written += 1;
@@ -301,7 +301,7 @@ fn deliver_posted_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttp
         );
     };
     if let Some(envelope) = envelope {
-        core.members.count(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
+        core.members.update_counts(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
         if !core.deliver(envelope.message) {
             return Err(
                 PeerHttpResponse::error(500, "error processing raft message").with_cluster_id(&core.config)

@@ -65,7 +65,7 @@ impl SnapshotSender {
         output.put_chunk(|out| encode_snapshot_head(message, data, out));
         self.in_flight.insert(message.to, connection);
         self.ready.insert(message.to);
-        core.members.count(message.to, |counts| counts.snapshots_sent.begin());
+        core.members.update_counts(message.to, |counts| counts.snapshots_sent.begin());
         true
     }
 
@@ -112,7 +112,7 @@ impl SnapshotSender {
 
     /// Ends a transfer as failed, and reports `reason` unless the previous failure for this member had the same reason.
     fn fail(&mut self, core: &mut PeerState, to: MemberId, reason: String) {
-        core.members.count(to, |counts| counts.send_failures += 1);
+        core.members.update_counts(to, |counts| counts.send_failures += 1);
         if core.members.known.contains_key(&to) && self.failures.get(&to) != Some(&reason) {
             self.failures.insert(to, reason.clone());
             core.members.events.push_back(PeerEvent::SnapshotFailed { member: to, reason });
@@ -124,7 +124,7 @@ impl SnapshotSender {
     fn finish(&mut self, core: &mut PeerState, to: MemberId, took: Option<Duration>) {
         self.in_flight.remove(&to);
         self.ready.remove(&to);
-        core.members.count(to, |counts| counts.snapshots_sent.end(took));
+        core.members.update_counts(to, |counts| counts.snapshots_sent.end(took));
         core.effects.push_back(PeerEffect::Snapshot(SnapshotEvent::Sent { to, is_done: took.is_some() }));
     }
 }
@@ -180,7 +180,7 @@ impl IncomingSnapshot {
         let is_over = self.body.take(input, usize::MAX, |part| parts.push(Bytes::copy_from_slice(part)));
         for part in parts {
             let bytes = part.len();
-            self.take(core, part)?;
+            self.handle_body_bytes(core, part)?;
             let ReceiveStage::Parts(from) = self.stage else { continue };
             let Some(counts) = core.members.counts.get_mut(&from) else { continue };
             counts.received_bytes += bytes as u64;
@@ -204,7 +204,7 @@ impl IncomingSnapshot {
 
     /// Passes a piece of the request body to the node. The body begins with a Raft message, which must be a snapshot
     /// for this member, and the database follows it.
-    fn take(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
+    fn handle_body_bytes(&mut self, core: &mut PeerState, mut bytes: Bytes) -> Result<(), PeerHttpResponse> {
         let connection = self.connection;
         if let ReceiveStage::Head(head) = &mut self.stage {
             let rejection =
@@ -252,7 +252,7 @@ impl IncomingSnapshot {
         }
         if let Some(since) = self.counted_since {
             let took = is_accepted.then(|| now.since(since));
-            core.members.count(from, |counts| counts.snapshots_received.end(took));
+            core.members.update_counts(from, |counts| counts.snapshots_received.end(took));
         }
     }
 }

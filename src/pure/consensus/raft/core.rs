@@ -251,7 +251,7 @@ impl Raft {
         });
         raft.append_entries(entries);
         raft.engine.raft_log.committed = raft.last_index().0;
-        raft.settle();
+        raft.sync_with_engine();
         raft
     }
 
@@ -268,7 +268,7 @@ impl Raft {
         let mut raft = Raft::new(config, log);
         raft.engine.commit_apply(applied.0);
         while raft.try_evict_first() {}
-        raft.settle();
+        raft.sync_with_engine();
         raft.probe_voters();
         Ok(raft)
     }
@@ -356,7 +356,7 @@ impl Raft {
     pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRejected> {
         check::check_envelope(&message, sender, self.config.id)?;
         self.screen_for_repair(&message)?;
-        self.screen_rival(&message)?;
+        self.check_for_stale_membership(&message)?;
         let log = &self.engine.raft_log;
         let own = OwnState {
             term: self.term(),
@@ -369,7 +369,7 @@ impl Raft {
             MessageKind::Propose => return self.handle_proposals(message),
             MessageKind::ReadIndex => return self.handle_read(message),
             MessageKind::TransferLeader if !self.leads() => return Err(MessageRejected::NoLeader),
-            MessageKind::TimeoutNow if !self.may_campaign() || self.commits_change_after(self.applied()) => {
+            MessageKind::TimeoutNow if !self.may_campaign() || self.has_committed_conf_change_after(self.applied()) => {
                 return Err(MessageRejected::NotReady);
             }
             MessageKind::AppendResponse if self.handle_if_late_response(&message) => return Ok(()),
@@ -380,12 +380,12 @@ impl Raft {
             {
                 return Err(MessageRejected::Full);
             }
-            MessageKind::HeartbeatResponse => self.elections.note_response(sender),
+            MessageKind::HeartbeatResponse => self.elections.record_heartbeat_response(sender),
             _ => {}
         }
         self.handle_accepted_probe(&message);
         self.step(convert::message_to_engine(message));
-        self.settle();
+        self.sync_with_engine();
         Ok(())
     }
 
@@ -405,7 +405,7 @@ impl Raft {
         if let Some(removal) = change.filter(|change| change.kind == ConfChangeKind::RemoveNode) {
             self.send_last_probe(removal.member);
         }
-        change.into_iter().for_each(|change| self.sole_voter.note_change(change));
+        change.into_iter().for_each(|change| self.sole_voter.handle_conf_change(change));
         if let Some(change) = change.and_then(convert::conf_change_to_engine) {
             self.shared_to = self.committed();
             let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
@@ -427,7 +427,7 @@ impl Raft {
                 Some(leader) => self.handle_peer_dead(leader),
                 None => {}
             }
-            self.settle();
+            self.sync_with_engine();
         }
         Ok(self.conf_state())
     }
@@ -472,17 +472,17 @@ impl Raft {
     pub(super) fn notify_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let message = eraftpb::Message { msg_type: kind, from: about.0, reject, ..Default::default() };
         self.step(message);
-        self.settle();
+        self.sync_with_engine();
     }
 
     /// Runs after every event that may have changed the engine: stores its new entries, advances a repair, handles a
     /// change of leadership, and serves waiting reads and proposals. Then a leader sends more entries, and a sole voter
     /// that does not lead yet may campaign.
-    pub(super) fn settle(&mut self) {
-        self.take_appended();
+    pub(super) fn sync_with_engine(&mut self) {
+        self.store_unstable_entries();
         #[cfg(any(test, feature = "testing"))]
         self.commit_too_early();
-        self.settle_repair();
+        self.advance_repair();
         let leadership = LeadershipState::of(&self.engine);
         if leadership != self.leadership {
             let before = std::mem::replace(&mut self.leadership, leadership);

@@ -81,9 +81,9 @@ impl PendingWrites {
 
     /// Records a write submitted to the disk, and returns its ticket. `blocks_all_messages` is true if no message may
     /// be sent before the write is durable, as for a new term or vote.
-    pub(super) fn record_submitted(&mut self, write: PendingWrite, promises: bool) -> PersistTicket {
+    pub(super) fn record_submitted(&mut self, write: PendingWrite, blocks_all_messages: bool) -> PersistTicket {
         self.given = PersistTicket(self.given.0 + 1);
-        if promises {
+        if blocks_all_messages {
             self.promise = self.given;
         }
         self.last = self.last.max(write.last);
@@ -144,7 +144,7 @@ impl PendingWrites {
 
     /// Records that another voter has persisted the entries up to `index` by the tick `now`. `is_stuck` compares this
     /// disk with that time.
-    pub(super) fn note_copied(&mut self, index: LogIndex, now: u64) {
+    pub(super) fn record_persisted_by_peer(&mut self, index: LogIndex, now: u64) {
         for (_, write) in self.open.iter_mut().filter(|(_, write)| write.last <= index) {
             write.copied.get_or_insert(now);
         }

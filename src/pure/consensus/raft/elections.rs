@@ -93,7 +93,7 @@ impl ElectionTimer {
     }
 
     /// Records a member's heartbeat response.
-    pub(super) fn note_response(&mut self, member: MemberId) {
+    pub(super) fn record_heartbeat_response(&mut self, member: MemberId) {
         self.responded.insert(member, self.now);
     }
 
@@ -155,7 +155,7 @@ impl Raft {
                     self.were_active = active.map(|(id, _)| *id).collect();
                 }
                 self.engine.tick();
-                self.tick_disk();
+                self.track_follower_progress();
                 if self.leads() {
                     self.tick_windows();
                 }
@@ -174,7 +174,7 @@ impl Raft {
                 }
             }
         }
-        self.settle();
+        self.sync_with_engine();
     }
 
     /// After an election timeout, clears the known leader on a member that could not campaign (a learner, or a voter
@@ -203,7 +203,7 @@ impl Raft {
         if rank == 0 {
             self.campaign();
         }
-        self.settle();
+        self.sync_with_engine();
     }
 
     /// Goes back to the usual election timeout after [`Raft::handle_peer_dead`].
@@ -232,7 +232,7 @@ impl Raft {
     /// Marks this member's list of voters as correct, so that the member may campaign.
     pub fn trust_members(&mut self) {
         self.config.doubts_members = false;
-        self.settle();
+        self.sync_with_engine();
     }
 
     /// Starts an election or a pre-vote and restarts the timer, if [`Raft::may_campaign`] allows it.
@@ -249,11 +249,11 @@ impl Raft {
     }
 
     /// Records how fast the other voters' disks are, and expires old heartbeat responses.
-    fn tick_disk(&mut self) {
+    fn track_follower_progress(&mut self) {
         let ElectionTimer { now, election_ticks, .. } = self.elections;
         self.elections.responded.retain(|_, at| now - *at <= election_ticks / 2);
         if let Some(copied) = self.followers().map(|voter| voter.matched).max() {
-            self.disk.note_copied(copied, now);
+            self.disk.record_persisted_by_peer(copied, now);
         }
     }
 

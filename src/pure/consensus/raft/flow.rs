@@ -76,7 +76,7 @@ impl FlowControl {
     }
 
     /// Resets the counters that refer to the engine's outbox. Call it whenever the outbox is drained.
-    pub(super) fn collected(&mut self) {
+    pub(super) fn handle_outbox_drained(&mut self) {
         self.seen = 0;
         self.windows.values_mut().for_each(|window| window.uncollected = 0);
     }

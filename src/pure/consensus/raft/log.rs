@@ -14,7 +14,7 @@ use etchd_stdx::types::{LogIndex, Term};
 const ENTRIES_CAPACITY_KEPT: usize = 16 * 1024;
 
 /// Returns the bytes of memory that an entry takes.
-fn cost(entry: &Entry) -> usize {
+fn memory_bytes(entry: &Entry) -> usize {
     entry.payload.len() + size_of::<Entry>()
 }
 
@@ -92,7 +92,7 @@ impl RaftLog {
         if entry.kind != EntryKind::Normal {
             self.changes.push_back(entry.index);
         }
-        self.bytes += cost(&entry);
+        self.bytes += memory_bytes(&entry);
         self.entries.push_back(entry);
     }
 
@@ -101,7 +101,7 @@ impl RaftLog {
         assert!(self.applied < index, "what was applied stays");
         self.changes.retain(|change| *change < index);
         while let Some(entry) = self.entries.back().filter(|entry| index <= entry.index) {
-            self.bytes -= cost(entry);
+            self.bytes -= memory_bytes(entry);
             self.entries.pop_back();
         }
     }
@@ -134,7 +134,7 @@ impl RaftLog {
         let first = self.entries.pop_front().filter(|first| first.index <= self.applied);
         let first = first.expect("only applied entries are forgotten");
         self.before = (first.term, first.index);
-        self.bytes -= cost(&first);
+        self.bytes -= memory_bytes(&first);
     }
 
     /// Returns the number of entries in memory up to `index`.
@@ -145,7 +145,7 @@ impl RaftLog {
     /// Removes the entries up to `to` and returns them.
     pub(super) fn take(&mut self, to: LogIndex) -> Vec<Entry> {
         let taken: Vec<Entry> = self.entries.drain(..self.position(to)).collect();
-        self.bytes -= taken.iter().map(cost).sum::<usize>();
+        self.bytes -= taken.iter().map(memory_bytes).sum::<usize>();
         // Startup loads the whole log at once, and that capacity is not needed again.
         self.entries.shrink_to(ENTRIES_CAPACITY_KEPT);
         self.before = taken.last().map_or(self.before, |last| (last.term, last.index));
@@ -179,7 +179,7 @@ impl Storage for RaftLog {
         }
         let mut space = max_size.into().unwrap_or(u64::MAX);
         let fits = |(nth, entry): &(usize, &Entry)| {
-            let bytes = cost(entry) as u64;
+            let bytes = memory_bytes(entry) as u64;
             // The first entry is taken whatever its size.
             let fits = *nth == 0 || bytes <= space;
             space = space.saturating_sub(bytes);

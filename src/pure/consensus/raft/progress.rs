@@ -39,7 +39,7 @@ impl Raft {
             self.engine.on_persist_entries(to.0, term.0);
             self.notify_engine_applied();
         }
-        self.settle();
+        self.sync_with_engine();
         Ok(())
     }
 
@@ -51,7 +51,7 @@ impl Raft {
         (self.config.doubts_members, self.config.forces_sole_vote) = (false, false);
         self.engine.raft_log.store.set_applied(index);
         self.engine.commit_apply(index.0);
-        self.settle();
+        self.sync_with_engine();
     }
 
     /// Reports that entries up to `index` were applied. Evicts up to two entries from memory, and lets a sole voter
@@ -115,7 +115,7 @@ impl Raft {
     /// [`Raft::poll_effect`].
     pub fn resume(&mut self) {
         if std::mem::take(&mut self.flow.is_paused) {
-            self.settle();
+            self.sync_with_engine();
         }
         let before = self.engine.raft_log.store.bytes();
         while before - self.engine.raft_log.store.bytes() < FORGOTTEN_BYTES && self.try_evict_first() {}
@@ -152,12 +152,12 @@ impl Raft {
         }
         let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
         let is_held = are_few && log.bytes() <= self.catch_up_budget
-            || (are_few || !self.is_log_full()) && self.is_wanted(first);
+            || (are_few || !self.is_log_full()) && self.is_needed_by_follower(first);
         !is_held
     }
 
     /// True if this member leads, and a follower that it is replicating to still lacks the entry at `index`.
-    fn is_wanted(&self, index: LogIndex) -> bool {
+    fn is_needed_by_follower(&self, index: LogIndex) -> bool {
         self.leads()
             && self.engine.prs().iter().any(|(id, progress)| {
                 let is_active = progress.recent_active || self.were_active.contains(id);
@@ -196,7 +196,7 @@ impl Raft {
             progress.next_idx = progress.matched + 1;
             progress.resume();
             self.engine.send_append(response.from.0);
-            self.settle();
+            self.sync_with_engine();
         } else {
             progress.maybe_update(response.index.0);
         }
@@ -222,16 +222,16 @@ impl Raft {
     pub fn poll_effect(&mut self) -> Option<RaftEffect> {
         if self.effects.is_empty() {
             // Disk effects come first, because the others refer to their tickets.
-            self.collect_persist();
-            self.collect_messages();
+            self.emit_persist();
+            self.emit_messages();
             self.effects.append(&mut self.events);
-            self.collect_apply();
+            self.emit_apply();
         }
         self.effects.pop_front()
     }
 
     /// True if an entry after `index` is a membership change that is committed but not yet applied.
-    pub fn commits_change_after(&self, index: LogIndex) -> bool {
+    pub fn has_committed_conf_change_after(&self, index: LogIndex) -> bool {
         self.engine.raft_log.store.change_after(index).is_some_and(|change| change <= self.committed())
     }
 
@@ -246,11 +246,11 @@ impl Raft {
 
     /// Emits one write with the new entries, the hard state and any snapshot. A new commit index alone causes a
     /// write only if it commits a membership change.
-    fn collect_persist(&mut self) {
+    fn emit_persist(&mut self) {
         // After a restart, the next leader commits ordinary entries again. A membership change decides who can
         // elect that leader, so its commit needs a write of its own.
         let (_, given_commit) = self.recorded_commits();
-        let commits_change = self.commits_change_after(given_commit);
+        let commits_change = self.has_committed_conf_change_after(given_commit);
         // If the second of two voters learned of its removal first and left, a leader crash would leave no member
         // that knows of the commit. Such a cluster cannot commit without this disk anyway.
         let holds_commit = commits_change && self.leads() && self.conf_state().voters.len() <= 2;
@@ -281,7 +281,7 @@ impl Raft {
 
     /// Moves the engine's unstable entries into the in-memory log, from which they are later written to disk.
     /// Conflicting entries are truncated, and a snapshot that the engine has accepted empties the log.
-    pub(super) fn take_appended(&mut self) {
+    pub(super) fn store_unstable_entries(&mut self) {
         let log = &mut self.engine.r.raft_log;
         if let Some(snapshot) = log.unstable_snapshot() {
             let meta = convert::snapshot_from_engine(snapshot);
@@ -313,11 +313,11 @@ impl Raft {
     }
 
     /// Turns the engine's outgoing messages into effects. Each effect names the write that must be durable first.
-    fn collect_messages(&mut self) {
+    fn emit_messages(&mut self) {
         if self.engine.msgs.is_empty() {
             return;
         }
-        self.flow.collected();
+        self.flow.handle_outbox_drained();
         for message in std::mem::take(&mut self.engine.msgs) {
             let mut message = convert::message_from_engine(message);
             if message.kind == MessageKind::ReadIndexResponse {
@@ -345,7 +345,7 @@ impl Raft {
 
     /// The last index that may be applied: committed, and either durable here or covered by `allow_applying_early`.
     /// Stops before a membership change whose commit is not durable.
-    fn applicable(&self) -> LogIndex {
+    fn last_applicable_index(&self) -> LogIndex {
         let (log, persisted) = (&self.engine.raft_log.store, self.persisted());
         // A single member drops entries from memory as it hands them out.
         let to = self.committed().min(if self.is_alone() { persisted } else { persisted.max(self.early_to) });
@@ -355,8 +355,8 @@ impl Raft {
 
     /// Emits the entries that may be applied now, unless a snapshot is being installed. In a single-member cluster they
     /// are moved out of the log, and otherwise cloned.
-    fn collect_apply(&mut self) {
-        let (is_alone, to) = (self.is_alone(), self.applicable());
+    fn emit_apply(&mut self) {
+        let (is_alone, to) = (self.is_alone(), self.last_applicable_index());
         let log = &mut self.engine.raft_log;
         if self.applying < to && self.installing.is_none() {
             // Entries that were retained for a removed member are evicted first, in slices.

@@ -186,7 +186,7 @@ impl Raft {
         self.append_entries(entries);
         if before < self.last_index() {
             self.engine.bcast_append();
-            self.settle();
+            self.sync_with_engine();
         }
     }
 

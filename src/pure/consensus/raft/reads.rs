@@ -101,7 +101,7 @@ impl Raft {
             return Err(MessageRejected::Full);
         }
         self.reads.early.push(message);
-        self.settle();
+        self.sync_with_engine();
         Ok(())
     }
 

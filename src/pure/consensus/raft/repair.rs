@@ -75,7 +75,7 @@ impl RepairState {
 }
 
 /// True for the pre-vote with which a member under repair requests a peer's term.
-pub(super) fn is_probe(message: &Message) -> bool {
+pub(super) fn is_term_probe(message: &Message) -> bool {
     (message.kind, message.term, message.index) == (MessageKind::PreVote, PROBE_TERM, LogIndex(0))
 }
 
@@ -87,7 +87,7 @@ impl Raft {
 
     /// The vote floor that a repair would need if this member discarded its log now. `None` while a repair in progress
     /// is still collecting the voters' terms.
-    pub fn present_floor(&self) -> Option<VoteFloor> {
+    pub fn floor_for_new_repair(&self) -> Option<VoteFloor> {
         let own = VoteFloor { term: self.term(), last: self.engine.raft_log.store.last() };
         self.repair().map_or(Some(own), |repair| Some(repair.floor?.and(own)))
     }
@@ -109,7 +109,7 @@ impl Raft {
         let Some(RepairState { floor, .. }) = self.config.repair else { return Ok(()) };
         let is_dropped = match (message.kind, floor) {
             (PreVoteResponse, _) => {
-                self.note_term(message.from, message.term);
+                self.record_voter_term(message.from, message.term);
                 true
             }
             // Even a heartbeat response could help a deposed leader to confirm a read.
@@ -129,7 +129,7 @@ impl Raft {
                 is_below && !self.has_bug(|bugs| bugs.ignores_floor)
             }
             (Append | Heartbeat | Snapshot, Some(floor)) if message.term <= floor.term => {
-                self.end_term_of(message);
+                self.force_new_term(message);
                 true
             }
             _ => false,
@@ -139,7 +139,7 @@ impl Raft {
 
     /// Records a voter's term. If the floor is unknown and all voters have now reported, sets it above the highest
     /// term.
-    fn note_term(&mut self, voter: MemberId, term: Term) {
+    fn record_voter_term(&mut self, voter: MemberId, term: Term) {
         let settles_for_majority = self.has_bug(|bugs| bugs.trusts_majority_term);
         let Some(repair) = &mut self.config.repair else { return };
         if let Some(known) = repair.voters.get_mut(&voter) {
@@ -150,26 +150,26 @@ impl Raft {
         if repair.floor.is_none() && repair.silent_voters().count() <= silent_max {
             let highest = repair.voters.values().copied().flatten().max();
             repair.floor = highest.map(|term| VoteFloor::above_term(term.max(Term(self.engine.term))));
-            self.settle();
+            self.sync_with_engine();
         }
     }
 
     /// Forces a new term, because the sender of `leader_message` may still count the entries that this member lost, and
     /// only a new term resets a match index. Requests a leadership transfer, which takes milliseconds. If there is no
     /// successor or the transfer fails, raises its own term to force an election. This happens once per repair.
-    fn end_term_of(&mut self, leader: &Message) {
+    fn force_new_term(&mut self, leader_message: &Message) {
         let now = self.elections.now();
         let Some(repair) = &mut self.config.repair else { return };
         let since = *repair.outdated_leader_since.get_or_insert(now);
-        let mut successors = repair.voters.iter().filter(|(id, _)| **id != leader.from).peekable();
+        let mut successors = repair.voters.iter().filter(|(id, _)| **id != leader_message.from).peekable();
         if successors.peek().is_none() || now > since + u64::from(self.config.election_ticks) {
-            self.engine.become_follower(leader.term.0 + 1, 0);
-            return self.settle();
+            self.engine.become_follower(leader_message.term.0 + 1, 0);
+            return self.sync_with_engine();
         }
         if let Some((successor, _)) = successors.find(|(_, term)| term.is_some()) {
             // In this message, `from` names the transferee.
-            let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader.from);
-            let message = Message { kind, from, to, term: leader.term, ..Message::default() };
+            let (kind, from, to) = (MessageKind::TransferLeader, *successor, leader_message.from);
+            let message = Message { kind, from, to, term: leader_message.term, ..Message::default() };
             self.events.push_back(RaftEffect::Send { message, after: None });
         }
     }
@@ -188,7 +188,7 @@ impl Raft {
 
     /// Advances a repair: raises the term to the floor's, and ends the repair once a later term and a log that
     /// reaches the floor are both durable.
-    pub(super) fn settle_repair(&mut self) {
+    pub(super) fn advance_repair(&mut self) {
         let Some(floor) = self.repair().and_then(RepairState::floor) else { return };
         if self.term() < floor.term {
             self.engine.become_follower(floor.term.0, 0);

@@ -14,7 +14,7 @@ use super::check::MessageRejected;
 use super::conf::{ConfChange, ConfChangeKind};
 use super::core::Raft;
 use super::message::{Message, MessageKind};
-use super::repair::is_probe;
+use super::repair::is_term_probe;
 use super::types::MemberId;
 use etchd_stdx::types::LogIndex;
 
@@ -56,7 +56,7 @@ impl SoleVoter {
 
     /// Updates the evidence of a stale member list after `change` was applied. The changed member stops counting as an
     /// unknown peer. If the change removes the leader, a sole voter stops waiting to hear from that leader.
-    pub(super) fn note_change(&mut self, change: &ConfChange) {
+    pub(super) fn handle_conf_change(&mut self, change: &ConfChange) {
         self.unknown_peer.take_if(|peer| *peer == change.member);
         if change.kind == ConfChangeKind::RemoveNode && self.announced.1 == change.member {
             self.announced = (LogIndex(0), MemberId::NONE);
@@ -84,7 +84,7 @@ impl Raft {
     ///
     /// # Errors
     /// This member is a sole voter and has to drop the message without a response.
-    pub(super) fn screen_rival(&mut self, message: &Message) -> Result<(), MessageRejected> {
+    pub(super) fn check_for_stale_membership(&mut self, message: &Message) -> Result<(), MessageRejected> {
         use MessageKind::{Append, Heartbeat, PreVote, Snapshot, TimeoutNow, Vote};
         let is_from_leader = match message.kind {
             Append | Heartbeat | Snapshot | TimeoutNow => true,
@@ -92,7 +92,7 @@ impl Raft {
             _ => {
                 // A learner that responds with a later term may have been promoted, and have another leader.
                 if message.term > self.term() && self.conf_state().contains(message.from) {
-                    self.listen_again();
+                    self.restart_sole_voter_wait();
                 }
                 return Ok(());
             }
@@ -103,19 +103,19 @@ impl Raft {
         }
         if is_from_leader && message.term >= self.term() {
             self.sole_voter.announced = self.sole_voter.announced.max((message.commit, message.from));
-            self.listen_again();
+            self.restart_sole_voter_wait();
         } else if !is_from_leader
             && self.conf_state().learners.contains(&message.from)
             && self.engine.raft_log.is_up_to_date(message.index.0, message.log_term.0)
         {
             // The learner was promoted in entries that this member has lost, and it can win.
-            self.listen_again();
+            self.restart_sole_voter_wait();
         }
         Ok(())
     }
 
     /// Restarts the wait before a sole voter may elect itself.
-    fn listen_again(&mut self) {
+    fn restart_sole_voter_wait(&mut self) {
         (self.sole_voter.listens_since, self.sole_voter.listened_before) = (Some(self.elections.now()), 0);
     }
 
@@ -129,7 +129,7 @@ impl Raft {
         }
         // A member under repair is a sole voter only in passing, and a learner under repair needs a sole voter's
         // term.
-        if self.repair().is_some() || is_probe(message) && self.conf_state().contains(message.from) {
+        if self.repair().is_some() || is_term_probe(message) && self.conf_state().contains(message.from) {
             return false;
         }
         if self.leads() || self.config.forces_sole_vote {
@@ -169,7 +169,7 @@ impl Raft {
         let is_ready = self.is_sole() && self.leader().is_none() && self.applied() == self.committed();
         if is_ready && self.may_campaign() {
             self.campaign();
-            self.settle();
+            self.sync_with_engine();
         }
     }
 }

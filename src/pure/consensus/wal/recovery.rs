@@ -502,7 +502,7 @@ impl WalRecovery {
             self.stop = Some(self.stop_at_gap(number));
         }
         if let Some(stop) = self.stop {
-            self.scan_for_claims(&header, &image, offset);
+            self.scan_for_durable_to(&header, &image, offset);
             // There is no need to read on, unless a missing header may be the reason for the stop.
             if self.segments[self.at..].iter().all(|segment| !segment.headless) {
                 self.check_stop(stop)?;
@@ -562,7 +562,7 @@ impl WalRecovery {
             if self.salt.is_some() && self.lsn > Lsn(0) {
                 return Err(self.corruption_error(stop.segment, stop.offset, WalCorruption::Content));
             }
-            let unused = sizes_of(&self.segments, |segment| segment.used.is_none());
+            let unused = numbers_and_sizes(&self.segments, |segment| segment.used.is_none());
             return Ok(RecoveryOutcome::NoLog(NoLog { number, unused }));
         };
         if self.state.hard_state.commit > self.state.last.1 {
@@ -609,14 +609,14 @@ impl WalRecovery {
         let span =
             |s: &ScannedWalSegment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
         resume.former = self.segments.iter().filter_map(span).collect();
-        resume.unused = sizes_of(&self.segments, |segment| former(segment).is_none());
+        resume.unused = numbers_and_sizes(&self.segments, |segment| former(segment).is_none());
         if let Some((number, bytes)) = spare {
             fresh.recycled = Some(number);
             fresh.segment_bytes = bytes;
             resume.segment_bytes = bytes;
             resume.unused.retain(|(unused, _)| *unused != number);
         }
-        let in_place = self.in_place(salt, identity, highest);
+        let in_place = self.in_place_resume_point(salt, identity, highest);
         let verdict = match unreached {
             Some(_) => WalEnd::OutdatedCopy,
             None if stop.clean => WalEnd::Clean,
@@ -656,7 +656,7 @@ impl WalRecovery {
 
     /// The resume point for a writer that continues in the segment where the WAL ended, instead of in a fresh one.
     /// `highest` is the greatest segment number in the directory.
-    fn in_place(&self, salt: u64, identity: WalIdentity, highest: u64) -> ResumePoint {
+    fn in_place_resume_point(&self, salt: u64, identity: WalIdentity, highest: u64) -> ResumePoint {
         let is_last = |segment: &&ScannedWalSegment| {
             segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn)
         };
@@ -684,7 +684,7 @@ impl WalRecovery {
             last: self.state.last,
             start: last.used.unwrap_or(here),
             former: others().filter_map(span).collect(),
-            unused: sizes_of(others(), |segment| segment.used.is_none()),
+            unused: numbers_and_sizes(others(), |segment| segment.used.is_none()),
             highest,
         }
     }
@@ -746,7 +746,7 @@ impl WalRecovery {
                 && batch.salt == header.salt
                 && batch.lsn == self.lsn
                 && batch.batch_number == self.batch_number
-                && claim_is_possible(batch)
+                && has_plausible_durable_to(batch)
                 && u64::from(batch.bytes) <= end.0 - self.lsn.0
         });
         let Some(batch) = found else {
@@ -798,7 +798,7 @@ impl WalRecovery {
             }
         }
         self.durable_to = self.durable_to.max(batch.durable_to);
-        self.segment_header_is_durable |= !is_early(batch);
+        self.segment_header_is_durable |= !was_written_before_header(batch);
         self.lsn = self.lsn.plus(u64::from(batch.bytes));
         self.batch_number += 1;
         let start = usize::try_from(offset).expect("the batch was read there");
@@ -822,7 +822,7 @@ impl WalRecovery {
 
     /// Scans the blocks after the end of the WAL, from the file offset `from` on, and raises `self.durable_to` to the
     /// highest `durable_to` in any batch header there.
-    fn scan_for_claims(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
+    fn scan_for_durable_to(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         for offset in (from..image.len()).step_by(BLOCK_BYTES) {
             let lsn = header.first_lsn.plus((offset - SEGMENT_HEADER_BYTES) as u64);
@@ -830,7 +830,7 @@ impl WalRecovery {
                 batch.segment == header.number
                     && batch.salt == header.salt
                     && batch.lsn == lsn
-                    && claim_is_possible(batch)
+                    && has_plausible_durable_to(batch)
             });
             self.durable_to = self.durable_to.max(found.map_or(Lsn(0), |batch| batch.durable_to));
         }
@@ -846,7 +846,7 @@ impl WalRecovery {
                 batch.segment == number
                     && batch.lsn >= self.first_lsn
                     && self.salt.is_none_or(|salt| salt == batch.salt)
-                    && claim_is_possible(batch)
+                    && has_plausible_durable_to(batch)
             });
             let Some(batch) = found else { continue };
             self.durable_to = self.durable_to.max(batch.durable_to);
@@ -854,7 +854,7 @@ impl WalRecovery {
                 // The WAL would continue here. If it must continue, this segment is the corrupt one.
                 self.suspect = Some(number);
             }
-            if !is_early(&batch) && !self.config.injected_bugs.cuts_at_corruption() {
+            if !was_written_before_header(&batch) && !self.config.injected_bugs.cuts_at_corruption() {
                 return Err(self.corruption_error(number, 0, WalCorruption::SegmentHeader));
             }
         }
@@ -888,7 +888,7 @@ impl WalRecovery {
 }
 
 /// Returns the numbers and sizes of the segments that `which` selects.
-fn sizes_of<'a>(
+fn numbers_and_sizes<'a>(
     segments: impl IntoIterator<Item = &'a ScannedWalSegment>,
     which: impl Fn(&ScannedWalSegment) -> bool,
 ) -> Vec<(u64, u64)> {
@@ -908,14 +908,14 @@ pub(super) fn is_clean_end(number: u64, rest: &[u8]) -> bool {
 }
 
 /// True for a batch that was written before its segment's header, as the batches of a fresh segment are.
-fn is_early(batch: &BatchHeader) -> bool {
+fn was_written_before_header(batch: &BatchHeader) -> bool {
     batch.flags & BATCH_EARLY != 0
 }
 
 /// False if the batch's `durable_to` lies beyond the batch's own position, unless the batch has `BATCH_EARLY`. Recovery
 /// sets that flag on its copies of older batches, for which such a value is valid.
-fn claim_is_possible(batch: &BatchHeader) -> bool {
-    is_early(batch) || batch.durable_to <= batch.lsn
+fn has_plausible_durable_to(batch: &BatchHeader) -> bool {
+    was_written_before_header(batch) || batch.durable_to <= batch.lsn
 }
 
 impl FrameState {
@@ -958,13 +958,13 @@ impl FrameState {
             return false;
         }
         self.last = (frame.term, index);
-        let payload = self.copy(frame.payload);
+        let payload = self.copy_payload(frame.payload);
         self.entries.push_back(Entry { term: frame.term, index, kind: frame.entry_kind, payload });
         true
     }
 
     /// Copies a payload into a buffer that is shared with neighbouring payloads (see `REPLAY_BLOCK_BYTES`).
-    fn copy(&mut self, payload: &[u8]) -> Bytes {
+    fn copy_payload(&mut self, payload: &[u8]) -> Bytes {
         if self.block.capacity() < payload.len() {
             self.block = BytesMut::with_capacity(payload.len().max(self.block_bytes));
         }

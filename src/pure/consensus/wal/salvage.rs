@@ -184,7 +184,7 @@ impl BatchPosition {
         while at + FRAME_HEADER_BYTES <= used {
             let rest = self.image.slice(at..used);
             let checksum = |frame: &[u8]| frame_crc(seed, self.lsn.plus(at as u64), frame);
-            let mut whole = whole_frame(&rest, checksum);
+            let mut whole = intact_frame(&rest, checksum);
             if whole.is_none() && has_header {
                 whole = repaired_frame(&rest, checksum);
                 log.repaired += usize::from(whole.is_some());
@@ -212,7 +212,7 @@ fn payload_bytes(frame: &[u8]) -> Option<usize> {
 }
 
 /// Returns the frame at the front of `rest`, without its padding, if its checksum matches.
-fn whole_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
+fn intact_frame(rest: &Bytes, checksum: impl Fn(&[u8]) -> u32) -> Option<Bytes> {
     let end = FRAME_HEADER_BYTES + payload_bytes(rest)?;
     let stored = u32::from_le_bytes(*rest.first_chunk()?);
     (end <= rest.len() && checksum(&rest[4..end]) == stored).then(|| rest.slice(..end))

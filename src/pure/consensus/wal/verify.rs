@@ -21,7 +21,7 @@ fn header_of(number: u64, block: &[u8]) -> Option<SegmentHeader> {
 }
 
 /// True if the batch was written at this offset of the segment.
-fn is_at(batch: &BatchHeader, segment: &SegmentHeader, offset: u64) -> bool {
+fn is_batch_at_offset(batch: &BatchHeader, segment: &SegmentHeader, offset: u64) -> bool {
     let lsn = segment.first_lsn.plus(offset - SEGMENT_HEADER_BYTES as u64);
     (batch.segment, batch.salt, batch.lsn) == (segment.number, segment.salt, lsn)
 }
@@ -43,7 +43,7 @@ pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
         buffer.truncate(BLOCK_BYTES);
         file.read_exact(&mut buffer)?;
         let batch = BatchHeader::decode(&buffer)
-            .filter(|batch| is_at(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes)
+            .filter(|batch| is_batch_at_offset(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes)
             .ok_or_else(|| corrupt(WalCorruption::BatchHeader, offset))?;
         buffer.resize(batch.bytes as usize, 0);
         file.read_exact(&mut buffer[BLOCK_BYTES..])?;
@@ -79,7 +79,7 @@ impl IntactWalState {
             let is_own = |batch: &BatchHeader| {
                 segment
                     .as_ref()
-                    .map_or(batch.segment == number, |segment| is_at(batch, segment, offset as u64))
+                    .map_or(batch.segment == number, |segment| is_batch_at_offset(batch, segment, offset as u64))
             };
             let Some(batch) = BatchHeader::decode(&image[offset..]).filter(is_own) else {
                 offset += BLOCK_BYTES;

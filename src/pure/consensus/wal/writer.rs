@@ -189,7 +189,7 @@ struct BatchPlan {
 impl PendingEntries {
     /// The highest log index that no entry after the first `taken` queued entries will overwrite. `u64::MAX` if the
     /// queue has no further entries.
-    fn settled_before(&self, taken: usize) -> LogIndex {
+    fn last_final_index(&self, taken: usize) -> LogIndex {
         // Overrides are rare. Without any, the next entry has the lowest index.
         let look_at = if self.overrides == 0 { 1 } else { self.queue.len() };
         let lowest = self.queue.iter().skip(taken).take(look_at).map(|entry| entry.index.0).min();
@@ -256,7 +256,7 @@ impl WalWriter {
         let newest = self.entries.tickets.back().map_or(self.entries.ticket_formed, |(_, newest)| *newest);
         assert!(newest < ticket, "tickets ascend");
         self.entries.tickets.push_back((self.entries.appended, ticket));
-        self.want_segment();
+        self.request_segment_if_due();
         self.check_invariants();
     }
 
@@ -318,7 +318,7 @@ impl WalWriter {
     /// Makes the next batch open a new segment, from which recovery can start without any earlier entry.
     pub fn end_segment(&mut self) {
         self.segment.bytes = self.segment.offset;
-        self.want_segment();
+        self.request_segment_if_due();
     }
 
     /// The segments that a restart needs, as pairs of segment number and durable length in bytes.
@@ -342,7 +342,7 @@ impl WalWriter {
             self.spare.push((next.number, 0));
             self.next = NextSegment::Wanted(self.new_segment_request(next.number + 1));
         }
-        self.want_segment();
+        self.request_segment_if_due();
     }
 
     /// True while a restart would still have to read a corrupt segment, because no checkpoint has released it yet.
@@ -358,7 +358,7 @@ impl WalWriter {
     /// segment's header if the current segment is full or corrupt. `out` must not change until the write is done.
     pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
         // A checkpoint can start the WAL at the next segment only once that has a batch.
-        let has_next = matches!(self.next, NextSegment::Ready(next) if self.holds_next_entry(next));
+        let has_next = matches!(self.next, NextSegment::Ready(next) if self.fits_next_entry(next));
         let leaves_segment = self.is_in_corrupt_segment() && has_next;
         let lacks_batch = !self.corrupt.is_empty() && !self.segment.has_identity;
         let due = self.has_pending() || self.idle_due || leaves_segment || lacks_batch;
@@ -368,7 +368,7 @@ impl WalWriter {
         let write = match self.plan_batch().filter(|_| !leaves_segment) {
             Some(plan) => Some(self.form_batch(&plan, out)),
             None => match self.next {
-                NextSegment::Ready(next) if self.holds_next_entry(next) => Some(self.form_header(next, out)),
+                NextSegment::Ready(next) if self.fits_next_entry(next) => Some(self.form_header(next, out)),
                 NextSegment::Ready(_)
                 | NextSegment::NotNeeded
                 | NextSegment::Wanted(_)
@@ -378,7 +378,7 @@ impl WalWriter {
         };
         // The next segment's header proves the end of a full segment.
         self.idle_due = false;
-        self.want_segment();
+        self.request_segment_if_due();
         self.check_invariants();
         write
     }
@@ -423,7 +423,7 @@ impl WalWriter {
         }
         let (term, index) = flight.last;
         self.persisted = PersistedPosition { ticket: flight.ticket, term, index };
-        self.want_segment();
+        self.request_segment_if_due();
         self.check_invariants();
         Ok(self.persisted)
     }
@@ -466,20 +466,20 @@ impl WalWriter {
     }
 
     /// Marks all current spare segments for removal, to free disk space.
-    pub fn give_back_spares(&mut self) {
+    pub fn discard_spare_segments(&mut self) {
         self.spares_kept = 0;
     }
 
     /// Returns the number of an unused segment to delete: one that has the wrong size for recycling, or a spare
     /// beyond the number to keep.
-    pub fn poll_surplus(&mut self) -> Option<u64> {
+    pub fn poll_segment_to_delete(&mut self) -> Option<u64> {
         let bytes = self.config.segment_bytes;
         let of_use = |(_, size): &&(u64, u64)| *size == bytes;
         let surplus = match self.spare.iter().position(|spare| !of_use(&spare)) {
             Some(position) => position,
             None if self.spare.len() > self.spares_kept => 0,
             None => {
-                // This ends the effect of `give_back_spares`.
+                // This ends the effect of `discard_spare_segments`.
                 self.spares_kept = SPARE_SEGMENTS_MAX;
                 return None;
             }
@@ -519,7 +519,7 @@ impl WalWriter {
             }
         }
         self.has_segment_failed = false;
-        self.want_segment();
+        self.request_segment_if_due();
         self.check_invariants();
     }
 
@@ -652,7 +652,7 @@ impl WalWriter {
         }
         // A commit index never points past the entries that are on disk with it. Nor does it point to an
         // entry that another one of the same index is still going to override.
-        let commit = self.hard_state.commit.min(last.1).min(self.entries.settled_before(entries));
+        let commit = self.hard_state.commit.min(last.1).min(self.entries.last_final_index(entries));
         assert!(self.hard_state_formed.commit <= commit, "committed entries are not overridden");
         let hard_state = write_state.then_some(HardState { commit, ..self.hard_state });
         Some(BatchPlan { entries, bytes, hard_state })
@@ -773,7 +773,7 @@ impl WalWriter {
 
     /// Requests the next segment ahead of time: when an eighth of the current segment is full, or the next entry does
     /// not fit. The new segment is larger than usual if that entry needs it.
-    fn want_segment(&mut self) {
+    fn request_segment_if_due(&mut self) {
         match self.next {
             NextSegment::NotNeeded => {
                 let stuck = self.has_pending() && self.plan_batch().is_none();
@@ -784,7 +784,7 @@ impl WalWriter {
                     );
                 }
             }
-            NextSegment::Ready(next) if !self.holds_next_entry(next) => {
+            NextSegment::Ready(next) if !self.fits_next_entry(next) => {
                 self.next = NextSegment::Wanted(self.new_segment_request(next.number + 1))
             }
             NextSegment::Ready(_)
@@ -803,7 +803,7 @@ impl WalWriter {
         NeedSegment { number, bytes, recycled }
     }
 
-    fn holds_next_entry(&self, next: NeedSegment) -> bool {
+    fn fits_next_entry(&self, next: NeedSegment) -> bool {
         self.segment_bytes_for_next_entry() <= next.bytes
     }
 

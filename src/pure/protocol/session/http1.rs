@@ -136,7 +136,7 @@ impl Http1Session {
     }
 
     pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
-        self.resume(now);
+        self.start_next_request(now);
         if matches!(self.phase, Http1Phase::Closed) {
             return;
         }
@@ -148,7 +148,7 @@ impl Http1Session {
             self.phase = Http1Phase::Closed;
             return;
         }
-        self.advance(now);
+        self.parse_input(now);
     }
 
     /// Handles the end of the client's input. A pending unary response is still sent, but streaming RPCs are
@@ -167,7 +167,7 @@ impl Http1Session {
     /// rejected body took too long to arrive, or if it stayed idle during shutdown.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         self.check_deadline(now);
-        self.resume(now);
+        self.start_next_request(now);
         if self.next_timeout().is_some_and(|at| at <= now) {
             if matches!(self.phase, Http1Phase::Head { since: Some(_) }) {
                 self.bounds.note(ClientLimit::Handshake);
@@ -359,10 +359,10 @@ impl Http1Session {
     }
 
     /// Continues with the next request after a response.
-    pub(super) fn resume(&mut self, now: Monotonic) {
+    pub(super) fn start_next_request(&mut self, now: Monotonic) {
         if matches!(self.phase, Http1Phase::Responded) {
             self.phase = Http1Phase::Head { since: None };
-            self.advance(now);
+            self.parse_input(now);
         }
     }
 
@@ -372,7 +372,7 @@ impl Http1Session {
     }
 
     /// Parses input until more bytes or a response are needed.
-    fn advance(&mut self, now: Monotonic) {
+    fn parse_input(&mut self, now: Monotonic) {
         loop {
             let step = match &mut self.phase {
                 Http1Phase::Head { since } => {
@@ -501,7 +501,7 @@ impl Http1Session {
     }
 }
 
-/// The caller must call [`Http1Session::resume`] after the end of a response.
+/// The caller must call [`Http1Session::start_next_request`] after the end of a response.
 impl HttpWriter for Http1Session {
     /// Writes a complete response, unless a chunked one has begun. On a WebSocket, sends the body as the last
     /// message.
@@ -527,7 +527,7 @@ impl HttpWriter for Http1Session {
     }
 
     /// Begins a chunked response. For HTTP/1.0, closing the connection marks the end of the response.
-    fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
+    fn begin_chunked(&mut self, status: u16, fields: &[(&str, &str)]) {
         let Http1Phase::Responding(mut response) = self.phase else { return };
         if self.socket.is_some() {
             return;
@@ -544,7 +544,7 @@ impl HttpWriter for Http1Session {
 
     /// Writes a part as a chunk of its own, or as a piece of the measured `long_chunk`. HTTP/1.0 has no chunk
     /// framing, and a WebSocket gets text frames.
-    fn chunk(&mut self, chunk: &[u8]) {
+    fn write_chunk(&mut self, chunk: &[u8]) {
         let Http1Phase::Responding(response) = self.phase else { return };
         if self.socket.is_some() {
             // Only the last part of a streamed message ends with a newline.
@@ -587,7 +587,7 @@ impl HttpWriter for Http1Session {
     }
 
     /// Ends the connection, even in the middle of a response.
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         self.phase = Http1Phase::Closed;
     }
 }

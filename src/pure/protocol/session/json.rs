@@ -66,7 +66,7 @@ pub trait JsonMessage: fmt::Debug + Send {
 
     /// The protobuf pieces not yet converted to JSON. If a piece points into shared memory, the caller may swap in an
     /// owned copy.
-    fn pieces(&mut self) -> &mut [ResponsePiece];
+    fn unconverted_pieces_mut(&mut self) -> &mut [ResponsePiece];
 
     /// A second converter that will write the same JSON. The protobuf pieces are shared, not copied.
     fn duplicate(&self) -> Box<dyn JsonMessage>;
@@ -148,13 +148,13 @@ pub(super) trait HttpWriter {
     /// Writes a complete response.
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes);
     /// Writes the status and headers of a response whose length is not known yet.
-    fn begin(&mut self, status: u16, fields: &[(&str, &str)]);
-    /// Writes the next part of the body, after `begin`.
-    fn chunk(&mut self, part: &[u8]);
-    /// Ends the response that `begin` started.
+    fn begin_chunked(&mut self, status: u16, fields: &[(&str, &str)]);
+    /// Writes the next part of the body, after `begin_chunked`.
+    fn write_chunk(&mut self, part: &[u8]);
+    /// Ends the response that `begin_chunked` started.
     fn end(&mut self);
     /// Aborts a response midway, in a way that the client notices.
-    fn cut(&mut self);
+    fn abort(&mut self);
 }
 
 /// The JSON around each message of a stream.
@@ -192,7 +192,7 @@ impl JsonExchange {
     }
 
     /// The response headers: those of the call, followed by `more`.
-    fn fields<'a>(&'a self, more: &[(&'static str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    fn response_headers<'a>(&'a self, more: &[(&'static str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own = self.fields.iter().map(|(name, value)| (*name, &value[..]));
         own.chain(more.iter().copied()).collect()
     }
@@ -282,8 +282,8 @@ impl JsonExchange {
     }
 
     /// For each queued message, the protobuf pieces not yet converted to JSON.
-    pub(super) fn pieces(&mut self) -> impl Iterator<Item = &mut [ResponsePiece]> {
-        self.messages.iter_mut().map(|message| message.pieces())
+    pub(super) fn unconverted_pieces_mut(&mut self) -> impl Iterator<Item = &mut [ResponsePiece]> {
+        self.messages.iter_mut().map(|message| message.unconverted_pieces_mut())
     }
 
     /// True if the next output is a streamed message that has not begun and is too long to be written at once.
@@ -338,11 +338,11 @@ impl JsonExchange {
     fn write_unary(&mut self, to: &mut impl HttpWriter) -> bool {
         if let Some((code, text)) = self.end.as_ref().filter(|(code, _)| *code != Code::Ok) {
             if self.has_begun {
-                to.cut();
+                to.abort();
                 return true;
             }
             let (status, body) = (self.writer.status)(*code, text);
-            let mut fields = self.fields(&[CONTENT_TYPE]);
+            let mut fields = self.response_headers(&[CONTENT_TYPE]);
             // grpc-gateway puts the error text into this header.
             if status == 401 {
                 fields.push(("WWW-Authenticate", text));
@@ -356,7 +356,7 @@ impl JsonExchange {
         }
         let is_over = self.write_message(&mut out) && self.end.is_some();
         if is_over && !self.has_begun {
-            to.respond(200, &self.fields(&[CONTENT_TYPE, OF_GRPC]), Bytes::from(out));
+            to.respond(200, &self.response_headers(&[CONTENT_TYPE, OF_GRPC]), Bytes::from(out));
             return true;
         }
         self.write_part(to, &out);
@@ -380,10 +380,10 @@ impl JsonExchange {
             // A response without messages has no body, and therefore no content type.
             let (status, more): (_, &[_]) =
                 if has_failed { ((self.writer.status)(*code, text).0, &[CONTENT_TYPE]) } else { (200, &[]) };
-            to.begin(status, &self.fields(more));
+            to.begin_chunked(status, &self.response_headers(more));
         }
         if has_failed {
-            to.chunk(&(self.writer.last_line)(*code, text));
+            to.write_chunk(&(self.writer.last_line)(*code, text));
         }
         to.end();
         true
@@ -392,11 +392,11 @@ impl JsonExchange {
     /// Writes a chunk, after the headers of a 200 response if they are not written yet.
     fn write_part(&mut self, to: &mut impl HttpWriter, part: &[u8]) {
         if !std::mem::replace(&mut self.has_begun, true) {
-            let mut fields = self.fields(&[CONTENT_TYPE, OF_GRPC]);
+            let mut fields = self.response_headers(&[CONTENT_TYPE, OF_GRPC]);
             fields.extend((!self.is_unary).then_some(UNBUFFERED));
-            to.begin(200, &fields);
+            to.begin_chunked(200, &fields);
         }
-        to.chunk(part);
+        to.write_chunk(part);
     }
 }
 
@@ -428,62 +428,62 @@ impl Http1Session {
     }
 
     /// The RPC on this stream, if the application may still respond to it.
-    fn exchange(&mut self, stream: StreamId) -> Option<&mut JsonExchange> {
+    fn outstanding_exchange(&mut self, stream: StreamId) -> Option<&mut JsonExchange> {
         self.json.as_deref_mut().filter(|json| json.stream == stream && json.end.is_none())
     }
 
     /// Pauses the RPC's request events until `release_messages`.
     pub(super) fn hold_messages(&mut self, stream: StreamId) {
-        if let Some(json) = self.exchange(stream) {
+        if let Some(json) = self.outstanding_exchange(stream) {
             json.is_held = true;
         }
     }
 
     /// Resumes the events that `hold_messages` paused. Returns false if they were not paused.
     pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
-        self.exchange(stream).is_some_and(|json| std::mem::take(&mut json.is_held))
+        self.outstanding_exchange(stream).is_some_and(|json| std::mem::take(&mut json.is_held))
     }
 
     /// How many more response bytes may be queued now, or 0 if the RPC has ended.
     pub(super) fn stream_space(&mut self, stream: StreamId) -> usize {
         let space = STREAM_SEND_BYTES_MAX.saturating_sub(self.unsent_bytes());
-        if self.exchange(stream).is_some() { space } else { 0 }
+        if self.outstanding_exchange(stream).is_some() { space } else { 0 }
     }
 
     /// The response bytes that wait to be sent, or 0 if the RPC has ended.
     pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
         let unsent = self.unsent_bytes();
-        if self.exchange(stream).is_some() { unsent } else { 0 }
+        if self.outstanding_exchange(stream).is_some() { unsent } else { 0 }
     }
 
     /// Requests one `Writable` event for when the send queue has space. Returns false if the RPC has ended.
     pub(super) fn want_space(&mut self, stream: StreamId) -> bool {
-        self.exchange(stream).map(|json| json.wants_space = true).is_some()
+        self.outstanding_exchange(stream).map(|json| json.wants_space = true).is_some()
     }
 
     /// Queues the concatenation of `pieces` as one response message.
     pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
-        if let Some(json) = self.exchange(stream) {
+        if let Some(json) = self.outstanding_exchange(stream) {
             json.append(pieces);
         }
     }
 
     /// Begins a message. Its bytes follow through [`Http1Session::append_pieces`].
     pub(super) fn begin_message(&mut self, stream: StreamId, length: usize) {
-        if let Some(json) = self.exchange(stream) {
+        if let Some(json) = self.outstanding_exchange(stream) {
             json.begin_message(length);
         }
     }
 
     /// Queues the next bytes of the message that `begin_message` started.
     pub(super) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<ResponsePiece>) {
-        if let Some(json) = self.exchange(stream) {
+        if let Some(json) = self.outstanding_exchange(stream) {
             json.append_pieces(pieces);
         }
     }
 
     pub(super) fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
-        if let Some(json) = self.exchange(stream) {
+        if let Some(json) = self.outstanding_exchange(stream) {
             json.set_end(code, text);
         }
     }
@@ -524,7 +524,7 @@ impl Http1Session {
     /// Ends a response without a status. Closing the connection shows the client that the response is incomplete.
     pub(super) fn reset(&mut self, stream: StreamId) {
         if self.json.take_if(|json| json.stream == stream).is_some() {
-            self.cut();
+            self.abort();
         }
     }
 
@@ -594,7 +594,7 @@ pub(super) mod tests {
             0
         }
 
-        fn pieces(&mut self) -> &mut [ResponsePiece] {
+        fn unconverted_pieces_mut(&mut self) -> &mut [ResponsePiece] {
             &mut []
         }
 

@@ -224,7 +224,7 @@ impl Session {
     /// Handles bytes from the client.
     pub fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
         if let SessionProtocol::Sniffing { matched, deadline, drain } = self.protocol {
-            self.sniff(now, matched, deadline, bytes);
+            self.detect_protocol(now, matched, deadline, bytes);
             drain.into_iter().for_each(|(_, timeout)| self.go_away_graceful(now, timeout));
             return;
         }
@@ -575,7 +575,7 @@ impl Session {
         match &mut self.protocol {
             SessionProtocol::Http2(rpc) => rpc.visit_unsent(stream, visit),
             SessionProtocol::Http1(http1) if http1.last_stream == stream => {
-                http1.json.iter_mut().flat_map(|json| json.pieces()).for_each(visit);
+                http1.json.iter_mut().flat_map(|json| json.unconverted_pieces_mut()).for_each(visit);
             }
             SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
@@ -648,7 +648,7 @@ impl Session {
             SessionProtocol::Http2(rpc) => rpc.respond(stream, status, fields, body),
             SessionProtocol::Http1(http1) if http1.last_stream == stream => {
                 http1.respond(status, fields, body);
-                http1.resume(now);
+                http1.start_next_request(now);
             }
             SessionProtocol::Http1(_) | SessionProtocol::Sniffing { .. } | SessionProtocol::Closed => {}
         }
@@ -756,7 +756,7 @@ impl Session {
 
     /// Detects the protocol: a mismatch with the HTTP/2 preface selects HTTP/1, and a complete preface HTTP/2. The
     /// first `matched` bytes of the preface arrived earlier. The new session gets all bytes so far.
-    fn sniff(&mut self, now: Monotonic, matched: usize, deadline: Option<Monotonic>, bytes: &[u8]) {
+    fn detect_protocol(&mut self, now: Monotonic, matched: usize, deadline: Option<Monotonic>, bytes: &[u8]) {
         let expected = &PREFACE[matched..];
         let count = expected.len().min(bytes.len());
         if bytes[..count] != expected[..count] {

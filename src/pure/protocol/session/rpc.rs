@@ -165,7 +165,7 @@ impl StreamCall {
 
     /// True if the request qualifies for the unary fast path: it is gRPC without a content subtype, and has no
     /// metadata charge to release.
-    fn is_plain(&self) -> bool {
+    fn can_use_fast_path(&self) -> bool {
         let is_plain =
             |cold: &ColdFields| cold.subtype.is_empty() && cold.http.is_none() && cold.taken_meta_bytes == 0;
         self.cold.as_deref().is_none_or(is_plain)
@@ -177,7 +177,7 @@ impl StreamCall {
     }
 
     /// The admission state of the incoming message, if that is longer than the stream's window.
-    fn long(&self) -> LongMessage {
+    fn long_message_state(&self) -> LongMessage {
         self.cold.as_ref().map_or(LongMessage::None, |cold| cold.long)
     }
 
@@ -256,7 +256,7 @@ impl RpcSession {
                 H2Event::Head { stream, key, end } => self.handle_head(now, stream, key, end, &mut input),
                 H2Event::Data { key, bytes, end } => self.handle_data(key, bytes, end),
                 H2Event::End { key } => self.handle_end(key),
-                H2Event::Gone { stream, app } => self.handle_gone(stream, app),
+                H2Event::Gone { stream, app } => self.handle_stream_gone(stream, app),
             }
         }
         self.delayed_until = self.connection.delayed_until(now);
@@ -308,14 +308,14 @@ impl RpcSession {
         let unread = mem::take(&mut self.unread).iter().map(Vec::len).sum();
         self.connection.account.release(MemoryPurpose::Events, unread);
         for (stream, call) in self.connection.take_all() {
-            self.handle_gone(stream, call);
+            self.handle_stream_gone(stream, call);
         }
     }
 
     /// Ends the requests that are past their deadline, and runs the timers of long messages and of the connection.
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         while let Some(stream) = self.deadlines.pop_due(now) {
-            self.deadline_passed(stream, now);
+            self.expire_request(stream, now);
         }
         self.check_long_stall(now);
         self.connection.handle_timeout(now);
@@ -593,8 +593,8 @@ impl RpcSession {
 
     /// The name, current size and limit of each bounded resource.
     #[cfg(test)]
-    pub(super) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
-        let mut levels = self.connection.levels(now);
+    pub(super) fn resource_levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
+        let mut levels = self.connection.resource_levels(now);
         let account = &self.connection.account;
         let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Responses)];
         levels.extend(uses.map(|(name, what)| (name, account.held(what), account.bytes_max(what))));
@@ -761,7 +761,7 @@ impl RpcSession {
                     let held = self.handle_message(key, framed);
                     owed -= held as i64;
                     owed_stream += length - held;
-                    self.release_long(long);
+                    self.release_long_message(long);
                 }
                 Err(too_long) => {
                     let max = self.message_bytes_max;
@@ -830,7 +830,7 @@ impl RpcSession {
             let (purpose, bytes) = http.charged();
             self.connection.account.release(purpose, bytes);
         }
-        self.release_long(call.long());
+        self.release_long_message(call.long_message_state());
     }
 
     /// Queues the event for a complete message. Returns the bytes of flow-control window to withhold until the event
@@ -838,7 +838,7 @@ impl RpcSession {
     /// second message fails the RPC.
     fn handle_message(&mut self, key: SlabKey, framed: FramedMessage) -> usize {
         let call = self.connection.app_mut(key).expect("called for a live stream");
-        if let Err(status) = check_flag(framed.flag, call.encoding) {
+        if let Err(status) = check_compressed_flag(framed.flag, call.encoding) {
             self.fail(key, &status);
             return 0;
         }
@@ -919,7 +919,7 @@ impl RpcSession {
 
     /// Releases the memory of a stream that was reset or lost. Queues `Cancelled` if the application knows the
     /// request and has not responded.
-    fn handle_gone(&mut self, stream: StreamId, call: StreamCall) {
+    fn handle_stream_gone(&mut self, stream: StreamId, call: StreamCall) {
         self.release_memory(&call);
         if call.phase == CallPhase::Reported && call.delivered {
             self.push(stream, EventKind::Cancelled);
@@ -937,7 +937,7 @@ impl RpcSession {
         };
         self.connection.bounds.note(bound);
         if let Some(call) = self.connection.reset(key, code) {
-            self.handle_gone(stream, call);
+            self.handle_stream_gone(stream, call);
         }
         self.connection.charge_reset();
     }
@@ -953,7 +953,7 @@ impl RpcSession {
 
     /// Ends a request whose deadline has passed with `DeadlineExceeded`. The application gets an event if it knows
     /// the request and has not responded.
-    fn deadline_passed(&mut self, stream: StreamId, now: Monotonic) {
+    fn expire_request(&mut self, stream: StreamId, now: Monotonic) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
         if call.deadline > now {
@@ -1001,7 +1001,7 @@ impl RpcSession {
 }
 
 /// Validates a message's compressed flag against the call's encoding, like `checkRecvPayload` of grpc-go.
-fn check_flag(flag: u8, encoding: MessageEncoding) -> Result<(), Status> {
+fn check_compressed_flag(flag: u8, encoding: MessageEncoding) -> Result<(), Status> {
     match (flag, encoding) {
         (0, _) | (1, MessageEncoding::Gzip) => Ok(()),
         (1, MessageEncoding::Identity) => {

@@ -720,9 +720,9 @@ fn http1_responds_in_chunks() {
         let request = format!("POST /v3/watch HTTP/{version}\r\nHost: x\r\nConnection: keep-alive\r\n\r\n");
         http1.handle_bytes(now, request.as_bytes());
         assert_eq!(std::iter::from_fn(|| http1.poll_event()).count(), 1);
-        http1.begin(200, &[]);
-        http1.chunk(b"hello");
-        http1.chunk(b"!");
+        http1.begin_chunked(200, &[]);
+        http1.write_chunk(b"hello");
+        http1.write_chunk(b"!");
         http1.end();
         http1.poll_transmit(&mut transmit);
         assert_eq!(String::from_utf8(transmit.slices().collect::<Vec<_>>().concat()).unwrap(), expected);

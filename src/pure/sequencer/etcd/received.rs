@@ -85,7 +85,7 @@ pub struct DatabaseReceiver {
 impl DatabaseReceiver {
     /// Queues the start of a new database, and drops the queued jobs of the previous one.
     pub fn begin(&mut self) {
-        self.forget_jobs();
+        self.cancel_jobs();
         self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0 });
         self.rejections_left = self.rejections_left.saturating_sub(1);
     }
@@ -121,12 +121,12 @@ impl DatabaseReceiver {
 
     /// Abandons the database, because the rest of it is not arriving or is not needed.
     pub fn give_up(&mut self) {
-        self.forget_jobs();
+        self.cancel_jobs();
         self.jobs.push_back(ReceiveJob::Discard);
     }
 
     /// Drops the queued jobs, and ignores the result of the one in flight.
-    fn forget_jobs(&mut self) {
+    fn cancel_jobs(&mut self) {
         self.jobs.clear();
         self.outcome = None;
     }
@@ -156,7 +156,7 @@ impl DatabaseReceiver {
         assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
         let outcome = self.outcome.take()?;
         if result.is_err() {
-            self.forget_jobs();
+            self.cancel_jobs();
             if outcome == JobResult::Durable {
                 self.rejections_left = SNAPSHOTS_REJECTED_UNSEEN_MAX;
             }

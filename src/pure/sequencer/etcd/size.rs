@@ -40,9 +40,9 @@ impl EtcdSource<'_> {
 
     /// Estimates the memory of the keys and the unapplied entries, plus the records unless they `stay_in_files`.
     /// The database size is no guide, because most of its pages may be free, so this reads all records up to the
-    /// first corrupt one, which an import then reports. One key in `rarity` is sampled: its version list is sized
-    /// exactly, to correct the estimate.
-    fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
+    /// first corrupt one, which an import then reports. One key in `sample_one_in` is sampled: its version list is
+    /// sized exactly, to correct the estimate.
+    fn memory_bytes(&self, stay_in_files: bool, sample_one_in: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();
         let (mut records, mut sample) = (self.records.clone(), BTreeMap::<u32, ChunkCount>::new());
@@ -62,7 +62,7 @@ impl EtcdSource<'_> {
             let guess = if is_first { of_key } else { OF_VERSION };
             bytes += guess;
             let hash = crc::append(0, &[record.key]);
-            if u64::from(hash).is_multiple_of(rarity) {
+            if u64::from(hash).is_multiple_of(sample_one_in) {
                 guessed += guess;
                 counted += match sample.entry(hash) {
                     Entry::Occupied(chunks) => chunks.into_mut().append(is_put),
@@ -73,6 +73,6 @@ impl EtcdSource<'_> {
                 };
             }
         }
-        (bytes + rarity * counted).saturating_sub(rarity * guessed)
+        (bytes + sample_one_in * counted).saturating_sub(sample_one_in * guessed)
     }
 }

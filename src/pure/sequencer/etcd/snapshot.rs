@@ -184,7 +184,7 @@ impl SnapshotParts {
         &mut self,
         view: &KvView,
         work: &mut WorkBudget,
-        mut note: impl FnMut(&[u8], &mut WorkBudget),
+        mut on_bytes: impl FnMut(&[u8], &mut WorkBudget),
     ) -> Option<(Vec<u8>, u64)> {
         let remaining = self.measure(view, work)?;
         let part_bytes = usize::try_from(remaining).map_or(self.part_bytes, |left| left.min(self.part_bytes));
@@ -198,7 +198,7 @@ impl SnapshotParts {
             let before = self.part.len();
             let bytes_max = (part_bytes - before).min(BYTES_AT_ONCE);
             self.snapshot.read(view, &mut self.part, bytes_max, work);
-            note(&self.part[before..], work);
+            on_bytes(&self.part[before..], work);
         }
         let remaining_bytes = remaining - part_bytes as u64;
         self.remaining_bytes = Some(remaining_bytes);

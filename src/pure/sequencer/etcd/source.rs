@@ -166,7 +166,7 @@ impl<'a> EtcdSource<'a> {
     ///
     /// # Errors
     /// The database is corrupt.
-    pub fn of_database(database: &'a [u8]) -> Result<EtcdSource<'a>, SourceError> {
+    pub fn from_database(database: &'a [u8]) -> Result<EtcdSource<'a>, SourceError> {
         let database = BoltDatabase::open(database).map_err(schema::SchemaError::Bolt)?;
         let (tables, records) = schema::read(&database)?;
         let (applied, transaction_id) = ((tables.term, tables.consistent_index), database.transaction_id());
@@ -191,7 +191,7 @@ impl<'a> EtcdSource<'a> {
     /// A file is corrupt, or the files are inconsistent with each other.
     pub fn of_member(files: &SourceFiles<'a>) -> Result<EtcdSource<'a>, SourceError> {
         let log = EtcdWal::read(&files.log)?;
-        let mut source = EtcdSource::of_database(files.database)?;
+        let mut source = EtcdSource::from_database(files.database)?;
         let is_valid = |metadata: &wal::SnapshotMetadata| {
             log.snapshots.iter().any(|known| (known.index, known.term) == (metadata.index, metadata.term))
                 && metadata.index <= log.hard_state.commit
@@ -204,7 +204,7 @@ impl<'a> EtcdSource<'a> {
             let received = files.received.iter().find(|(index, _)| *index == cut);
             let (_, database) =
                 received.ok_or(SourceError::Behind { database: source.applied.1, snapshot: cut })?;
-            source = EtcdSource::of_database(database)?;
+            source = EtcdSource::from_database(database)?;
         }
         // Everything in the database was written to the WAL first.
         if log.last_index() < source.applied.1 {

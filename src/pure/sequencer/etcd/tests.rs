@@ -139,7 +139,7 @@ fn what_members_have_left_is_understood() {
 #[test]
 fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_log() {
     let case = case!("3.5.1");
-    let mut source = EtcdSource::of_database(&case.database).unwrap();
+    let mut source = EtcdSource::from_database(&case.database).unwrap();
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
     let log = EtcdWal::read(&[segment(0, &case.log)]).unwrap();
@@ -245,7 +245,7 @@ fn a_snapshot_is_known_by_its_checksum() {
     let database = case!("3.7.3").database;
     let file = [database.clone(), digest(&SHA256, &database).as_ref().to_vec()].concat();
     assert_eq!(check_snapshot(&file).unwrap(), database);
-    let source = EtcdSource::of_database(&database).unwrap();
+    let source = EtcdSource::from_database(&database).unwrap();
     assert_eq!((source.member, source.entries.len(), source.applied.1), (None, 0, LogIndex(43)));
     assert_eq!(check_snapshot(&database).unwrap_err(), SourceError::NoChecksum);
     for at in [0, database.len() / 2, file.len() - 1] {
@@ -424,7 +424,7 @@ fn a_snapshot_becomes_a_new_cluster() {
     let database = case!("3.7.3").database;
     let alarm = AlarmMember { member_id: MEMBER.0, alarm: 2 };
     let source = || {
-        let mut source = EtcdSource::of_database(&database).unwrap();
+        let mut source = EtcdSource::from_database(&database).unwrap();
         source.tables.alarms.push(alarm);
         source
     };
@@ -456,7 +456,7 @@ fn a_snapshot_becomes_each_member_of_a_new_cluster() {
     let ids = [7, 8, 9];
     for own in ids {
         let import_as = ImportAs::New { own: MemberId(own), members: members.to_vec() };
-        let started = start(EtcdSource::of_database(&database).unwrap(), import_as, 0).unwrap();
+        let started = start(EtcdSource::from_database(&database).unwrap(), import_as, 0).unwrap();
         assert_eq!(started.identity, WalIdentity { cluster_id: cluster_id(&ids), member_id: own });
         assert_eq!(started.applied, (Term(1), LogIndex(3)));
         assert_eq!(started.hard_state, HardState { term: Term(1), vote: MemberId(7), commit: LogIndex(3) });
@@ -550,7 +550,7 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
         cluster_version: None,
     };
     let installed = |membership| {
-        let mut source = EtcdSource::of_database(&case.database).unwrap();
+        let mut source = EtcdSource::from_database(&case.database).unwrap();
         source.tables.membership.members = stored.clone();
         source.tables.membership.removed = vec![2];
         let conf_state = Some(conf_state(&[1, 2, 5], &[3]));
@@ -582,7 +582,7 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
 fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
     for case in [case!("3.5.1"), case!("3.7.3")] {
         let wrong = vec![listed(9, false), listed(MEMBER.0, true)];
-        let mut source = EtcdSource::of_database(&case.database).unwrap();
+        let mut source = EtcdSource::from_database(&case.database).unwrap();
         let (mut snapshot, _) = RaftSnapshot::decode(&case.snapshot).unwrap();
         source.tables.membership.members.clone_from(&wrong);
         snapshot.membership.as_mut().unwrap().members = wrong;
@@ -666,7 +666,7 @@ fn an_import_goes_on_behind_any_segment() {
     let import_as = ImportAs::New { own: MemberId(7), members: vec![Member { id: 7, ..Member::default() }] };
     let (database, other) = (long_database(1), long_database(2));
     let begin = |database| {
-        EtcdImport::new(EtcdSource::of_database(database).unwrap(), options(import_as.clone(), 5)).unwrap()
+        EtcdImport::new(EtcdSource::from_database(database).unwrap(), options(import_as.clone(), 5)).unwrap()
     };
     let mut whole = begin(&database);
     let (mut segments, mut manifests) = (Vec::new(), Vec::new());

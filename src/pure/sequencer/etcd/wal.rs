@@ -44,7 +44,7 @@ impl SegmentName {
     /// Parses a file name; `None` if it is not a WAL file.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
-        Some(SegmentName { sequence: hex16(sequence)?, index: hex16(index)? })
+        Some(SegmentName { sequence: parse_hex16(sequence)?, index: parse_hex16(index)? })
     }
 }
 
@@ -55,7 +55,7 @@ impl fmt::Display for SegmentName {
 }
 
 /// Parses exactly sixteen hexadecimal digits.
-pub fn hex16(digits: &str) -> Option<u64> {
+pub fn parse_hex16(digits: &str) -> Option<u64> {
     let is_hex = digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)
 }

@@ -90,11 +90,11 @@ impl ApplyProgress {
 
     /// True if an entry is half applied or committed, and applying is not paused.
     pub(super) fn has_work(&self, core: &SharedNodeState) -> bool {
-        (self.is_running() || !core.committed.is_empty()) && self.may_continue()
+        (self.is_running() || !core.committed.is_empty()) && self.is_unpaused()
     }
 
     /// False while records are being read from disk for the next entry, or a test has suspended applying.
-    pub(super) fn may_continue(&self) -> bool {
+    pub(super) fn is_unpaused(&self) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_held {
             return false;
@@ -201,7 +201,7 @@ impl ApplyProgress {
         }
         let entry = core.committed.pop_front().expect("it was just seen");
         core.applied_term = entry.term;
-        Some(self.apply_other(core, entry, request, work))
+        Some(self.apply_non_put(core, entry, request, work))
     }
 
     /// Continues the half-applied entry. Returns `Applied` once it has ended, and `None` if it needs more work
@@ -235,7 +235,7 @@ impl ApplyProgress {
     /// Applies an entry that is not a plain put, if it is short. A potentially long one is deferred until a view
     /// is published, and a membership change is left to the node. `request` is `None` unless the payload is a
     /// request in the current format.
-    fn apply_other(
+    fn apply_non_put(
         &mut self,
         core: &mut SharedNodeState,
         entry: Entry,

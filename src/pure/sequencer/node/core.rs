@@ -157,8 +157,8 @@ impl SharedNodeState {
     }
 
     /// True if proposals are waiting because Raft had no leader or no capacity for them.
-    pub fn holds_proposals(&self) -> bool {
-        self.requests.are_held()
+    pub fn has_deferred_proposals(&self) -> bool {
+        self.requests.are_deferred()
     }
 
     /// True from the moment Raft accepts a leader's snapshot until its state is served.
@@ -409,7 +409,7 @@ impl SharedNodeState {
     pub(super) fn take_lost_request_cutoff(&mut self) -> Option<Monotonic> {
         let is_settled = self.applied_term == self.raft.term() && self.committed.is_empty();
         let transit = self.config.election_timeout;
-        let since = self.requests.timeouts.take_settled(is_settled, transit, self.now)?;
+        let since = self.requests.timeouts.take_leader_change_time(is_settled, transit, self.now)?;
         Some(since + self.request_timeout())
     }
 

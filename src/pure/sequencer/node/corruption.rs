@@ -85,7 +85,7 @@ fn is_comparable(own: &HistoryHash, theirs: &HistoryHash) -> bool {
 }
 
 /// True if there are other members. A cluster of one member has nothing to compare, so it computes no hashes.
-fn has_others(core: &SharedNodeState) -> bool {
+fn has_other_members(core: &SharedNodeState) -> bool {
     core.members().len() > 1
 }
 
@@ -104,7 +104,7 @@ impl CorruptionChecker {
     pub(super) fn may_serve(&mut self, core: &mut SharedNodeState, hashes: &mut KeySpaceHasher) -> bool {
         // A shadow must serve especially when its data differs, in order to report that.
         let is_wanted = core.policy.corruption_checks.at_start || core.repair.is_some();
-        if !is_wanted || !has_others(core) || core.is_shadow() {
+        if !is_wanted || !has_other_members(core) || core.is_shadow() {
             return true;
         }
         if !self.is_start_same && self.running.is_none() {
@@ -133,7 +133,7 @@ impl CorruptionChecker {
         let present = !compactions && is_due(&mut self.present_at, checks.present).is_some();
         if core.leads() && compactions {
             self.begin(core, hashes, ComparedData::Compactions);
-        } else if core.leads() && present && has_others(core) {
+        } else if core.leads() && present && has_other_members(core) {
             self.begin(core, hashes, ComparedData::Present);
         }
     }
@@ -144,7 +144,7 @@ impl CorruptionChecker {
     #[inline]
     fn is_due_for_alarm(&mut self, core: &SharedNodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
-        if !(has_alarm && core.policy.self_repair && core.is_ready() && has_others(core)) || core.is_shadow()
+        if !(has_alarm && core.policy.self_repair && core.is_ready() && has_other_members(core)) || core.is_shadow()
         {
             (self.alarm_at, self.alarm_search) = (None, None);
             return false;
@@ -166,7 +166,7 @@ impl CorruptionChecker {
         self.running =
             Some(RunningComparison { what, own, earlier, count: 0, awaited, responses, is_vague: false });
         match (what, &self.alarm_search) {
-            (ComparedData::Compactions, _) => self.compare_next(core),
+            (ComparedData::Compactions, _) => self.compare_next_compaction(core),
             (ComparedData::Alarm, Some(search)) => {
                 hashes.request_hash(HashRequester::Comparison, search.start.midpoint(search.end))
             }
@@ -180,7 +180,7 @@ impl CorruptionChecker {
     }
 
     /// Compares the hashes of the newest compaction not yet compared, or ends the comparison if there is none.
-    fn compare_next(&mut self, core: &mut SharedNodeState) {
+    fn compare_next_compaction(&mut self, core: &mut SharedNodeState) {
         match self.running().earlier.pop() {
             Some(own) => self.compare(core, own),
             None => self.end(core),
@@ -254,7 +254,7 @@ impl CorruptionChecker {
                 let is_ahead = running.responses.iter().all(|(_, theirs)| theirs.is_none());
                 let search = match self.alarm_search.take() {
                     None if is_same && is_repaired => {
-                        clear_alarms(core);
+                        clear_corrupt_alarms(core);
                         None
                     }
                     None if is_ahead => Some(core.applier.store().compact_revision().max(0)..own.revision),
@@ -287,7 +287,7 @@ impl CorruptionChecker {
                 let present = (store.revision(), store.compact_revision());
                 // As in etcd, only one alarm is raised at a time.
                 if let Some(member) = first_corrupt_member(running, present) {
-                    raise_alarm(core, member.0);
+                    raise_corrupt_alarm(core, member.0);
                 }
                 self.end(core);
             }
@@ -309,12 +309,12 @@ impl CorruptionChecker {
         let hashes: Vec<(u64, u32)> = theirs.chain([(core.config.member_id, own.hash)]).collect();
         let members = running.responses.len() + 1;
         if hashes.iter().any(|(_, hash)| *hash != own.hash) {
-            minority(&hashes, members).into_iter().for_each(|member| raise_alarm(core, member));
+            members_in_minority(&hashes, members).into_iter().for_each(|member| raise_corrupt_alarm(core, member));
         } else if hashes.len() == members {
             self.same_at = own.revision;
         } else {
             // Some members returned no comparable hash. They may all have that of an earlier compaction.
-            return self.compare_next(core);
+            return self.compare_next_compaction(core);
         }
         self.end(core);
     }
@@ -362,7 +362,7 @@ fn is_outvoted(core: &SharedNodeState, running: &RunningComparison) -> bool {
 }
 
 /// Proposes to deactivate every CORRUPT alarm.
-fn clear_alarms(core: &mut SharedNodeState) {
+fn clear_corrupt_alarms(core: &mut SharedNodeState) {
     for alarm in core.applier.alarms().list(kind::CORRUPT) {
         core.report(NodeReport::ClearingCorruptAlarm);
         let request =
@@ -372,7 +372,7 @@ fn clear_alarms(core: &mut SharedNodeState) {
 }
 
 /// Proposes a CORRUPT alarm for this member id.
-fn raise_alarm(core: &mut SharedNodeState, member_id: u64) {
+fn raise_corrupt_alarm(core: &mut SharedNodeState, member_id: u64) {
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::CORRUPT };
     core.propose(LogOperation::Alarm(alarm), None);
 }
@@ -388,7 +388,7 @@ fn first_corrupt_member(running: &RunningComparison, present: (Revision, Revisio
 
 /// The ids in `hashes` (member id, hash) whose hash differs from that of a majority of all `members`. Without a
 /// majority it returns `[0]`, the id that stands for all members.
-fn minority(hashes: &[(u64, u32)], members: usize) -> Vec<u64> {
+fn members_in_minority(hashes: &[(u64, u32)], members: usize) -> Vec<u64> {
     let count = |hash| hashes.iter().filter(|(_, other)| *other == hash).count();
     match hashes.iter().find(|(_, hash)| count(*hash) > members / 2) {
         Some((_, most)) => hashes.iter().filter(|(_, hash)| hash != most).map(|(id, _)| *id).collect(),
@@ -435,10 +435,10 @@ mod tests {
 
     #[test]
     fn the_majority_is_right() {
-        assert_eq!(minority(&[(2, 5), (3, 5), (1, 6)], 3), [1], "the leader itself may be the one");
-        assert_eq!(minority(&[(2, 5), (3, 7), (1, 6)], 3), [0]);
-        assert_eq!(minority(&[(2, 5), (1, 6)], 2), [0]);
-        assert_eq!(minority(&[(2, 5), (3, 5), (1, 6)], 5), [0], "two have not answered");
-        assert_eq!(minority(&[(2, 5), (3, 5), (4, 5), (5, 8), (1, 6)], 5), [5, 1]);
+        assert_eq!(members_in_minority(&[(2, 5), (3, 5), (1, 6)], 3), [1], "the leader itself may be the one");
+        assert_eq!(members_in_minority(&[(2, 5), (3, 7), (1, 6)], 3), [0]);
+        assert_eq!(members_in_minority(&[(2, 5), (1, 6)], 2), [0]);
+        assert_eq!(members_in_minority(&[(2, 5), (3, 5), (1, 6)], 5), [0], "two have not answered");
+        assert_eq!(members_in_minority(&[(2, 5), (3, 5), (4, 5), (5, 8), (1, 6)], 5), [5, 1]);
     }
 }

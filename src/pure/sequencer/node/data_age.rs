@@ -62,7 +62,7 @@ impl DataAge {
 
     /// Handles the end of a ReadIndex request. `requested` is the time at which it was made if its index is now
     /// applied, and `None` if it failed.
-    pub(crate) fn note_response(&mut self, core: &mut SharedNodeState, requested: Option<Monotonic>) {
+    pub(crate) fn handle_read_index_end(&mut self, core: &mut SharedNodeState, requested: Option<Monotonic>) {
         self.open -= 1;
         let requested =
             requested.map(|requested| if core.bugs().ages_from_response { core.now } else { requested });

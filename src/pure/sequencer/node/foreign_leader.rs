@@ -58,7 +58,7 @@ impl ForeignLeader {
         kind: MessageKind,
     ) {
         // A member that replays its log, or promotes its first learner, is the sole voter only for a moment.
-        if !core.leads() || core.raft.commits_change_after(core.applied) {
+        if !core.leads() || core.raft.has_committed_conf_change_after(core.applied) {
             return;
         }
         core.counters.foreign_leader_messages += 1;
@@ -100,7 +100,7 @@ impl ForeignLeader {
 /// Sets the fatal error `Diverged` if this follower has applied an entry of the current term and is still the sole
 /// voter. The entry that made the leader a voter came earlier, so this member has a different one at that index.
 /// Raft misses that if both sides have led a term with the same number.
-pub(super) fn check_history(core: &mut SharedNodeState) {
+pub(super) fn check_log_divergence(core: &mut SharedNodeState) {
     // The entries of term 1 add the first members one by one.
     if !core.leads()
         && core.raft.is_sole()

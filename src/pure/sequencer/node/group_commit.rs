@@ -19,18 +19,18 @@ const PROPOSALS_MAX: usize = 32;
 
 /// The deadline until which the leader holds queued proposals back to batch them; `None` if there are none, or they
 /// should be proposed now. `writing_since` is the start of the WAL write in flight.
-pub(super) fn waits_until(core: &SharedNodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
+pub(super) fn batching_deadline(core: &SharedNodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {
         return None;
     }
     let uncommitted = core.raft.last_index().0 - core.raft.committed().0;
-    end_of_wait(core.requests.queued(), uncommitted, began, core.now)
+    batching_window_end(core.requests.queued(), uncommitted, began, core.now)
 }
 
 /// The end of the batching window for a WAL write that started at `began`. `None` if the window has passed, or if
 /// batching does not pay for these numbers of queued proposals and uncommitted entries.
-fn end_of_wait(proposals: usize, uncommitted: u64, began: Monotonic, now: Monotonic) -> Option<Monotonic> {
+fn batching_window_end(proposals: usize, uncommitted: u64, began: Monotonic, now: Monotonic) -> Option<Monotonic> {
     let pays = (1..PROPOSALS_MAX).contains(&proposals) && uncommitted >= UNCOMMITTED_MIN;
     Some(began + WAIT).filter(|end| pays && now < *end)
 }
@@ -42,11 +42,11 @@ mod tests {
     #[test]
     fn only_a_few_proposals_of_a_busy_leader_wait_and_not_for_long() {
         let (began, end) = (Monotonic(5), Monotonic(1_000_005));
-        assert_eq!(end_of_wait(1, 3, began, began), Some(end));
-        assert_eq!(end_of_wait(31, 100, began, Monotonic(end.0 - 1)), Some(end));
-        assert_eq!(end_of_wait(1, 3, began, end), None, "the disk is slow");
-        assert_eq!(end_of_wait(1, 2, began, began), None, "the followers have caught up");
-        assert_eq!(end_of_wait(32, 3, began, began), None, "they fill a message");
-        assert_eq!(end_of_wait(0, 3, began, began), None, "nothing needs a timer");
+        assert_eq!(batching_window_end(1, 3, began, began), Some(end));
+        assert_eq!(batching_window_end(31, 100, began, Monotonic(end.0 - 1)), Some(end));
+        assert_eq!(batching_window_end(1, 3, began, end), None, "the disk is slow");
+        assert_eq!(batching_window_end(1, 2, began, began), None, "the followers have caught up");
+        assert_eq!(batching_window_end(32, 3, began, began), None, "they fill a message");
+        assert_eq!(batching_window_end(0, 3, began, began), None, "nothing needs a timer");
     }
 }

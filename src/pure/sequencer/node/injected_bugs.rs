@@ -151,7 +151,7 @@ const RECEIVED_MAX: usize = 16;
 #[cfg(any(test, feature = "testing"))]
 impl MessageLog {
     /// Records an outgoing vote, vote request or acknowledgement, if the log is on.
-    pub(super) fn note_effect(&mut self, effect: Option<&NodeEffect>) {
+    pub(super) fn record_sent_message(&mut self, effect: Option<&NodeEffect>) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
         if let Some(NodeEffect::Send(message)) = effect
             && self.is_on
@@ -166,7 +166,7 @@ impl MessageLog {
 
     /// Keeps a copy of a message for duplication, if the log is on. Snapshots are left out. So are proposals,
     /// because no network duplicates them. They would take effect twice, as in etcd.
-    pub(super) fn note_received(&mut self, message: &Message) {
+    pub(super) fn record_received_message(&mut self, message: &Message) {
         if self.is_on && !matches!(message.kind, MessageKind::Propose | MessageKind::Snapshot) {
             self.received.truncate(RECEIVED_MAX - 1);
             self.received.push_front(message.clone());

@@ -86,9 +86,9 @@ impl LeaderQueries {
     }
 
     /// Fails all queries.
-    pub(super) fn give_up_all(&mut self, core: &mut SharedNodeState) {
+    pub(super) fn fail_all(&mut self, core: &mut SharedNodeState) {
         let requested = std::mem::take(&mut self.requested).into_values();
-        self.waiting.drain(..).chain(requested).for_each(|waiting| give_up(core, &waiting));
+        self.waiting.drain(..).chain(requested).for_each(|waiting| fail_query(core, &waiting));
     }
 
     /// Marks the queries whose clients have gone.
@@ -110,7 +110,7 @@ impl LeaderQueries {
         query: PeerQuery,
     ) {
         if matches!(query, PeerQuery::RenewLease(_)) && core.leads() {
-            reads.note_keepalive(core.now);
+            reads.record_keepalive(core.now);
         }
         // Keys are listed only in turns, where earlier queries go first.
         let mut leader = LeaderServices {
@@ -149,7 +149,7 @@ impl LeaderQueries {
         membership: &mut MembershipChanges,
     ) -> bool {
         while let Some(late) = self.requested.first_entry().filter(|first| first.get().until <= core.now) {
-            give_up(core, &late.remove());
+            fail_query(core, &late.remove());
         }
         if self.waiting.is_empty() {
             return false;
@@ -167,7 +167,7 @@ impl LeaderQueries {
                 && core.now.since(waiting.came) >= Duration::from_millis(APPLY_WAIT_MILLISECONDS);
             let is_sent_away = matches!(waiting.recipient, ReplyRecipient::Member(_)) && (!leads || is_slow);
             if waiting.until <= core.now || is_sent_away {
-                give_up(core, &waiting);
+                fail_query(core, &waiting);
                 continue;
             }
             if waiting.send_at <= core.now {
@@ -201,7 +201,7 @@ impl LeaderQueries {
         let Some(reply) = response.ok().and_then(|response| client_reply_of(&requested.query, &response))
         else {
             if requested.is_abandoned {
-                return give_up(core, &requested);
+                return fail_query(core, &requested);
             }
             return self
                 .waiting
@@ -213,7 +213,7 @@ impl LeaderQueries {
             let earlier = self.requested.range(..number).filter(|(_, other)| other.query == requested.query);
             for number in earlier.map(|(number, _)| *number).collect::<Vec<_>>() {
                 let earlier = self.requested.remove(&number).expect("it was just listed");
-                notify(core, earlier.recipient, &earlier.query, SequencerReply::Renewed(0));
+                send_reply(core, earlier.recipient, &earlier.query, SequencerReply::Renewed(0));
             }
         }
         match reply {
@@ -292,19 +292,19 @@ impl LeaderServices<'_> {
             _ => unreachable!("nothing else is asked in a client's name"),
         };
         self.listing.charge(reply.units());
-        notify(core, *recipient, query, reply);
+        send_reply(core, *recipient, query, reply);
         true
     }
 }
 
 /// Fails a query: with `NoLeader` if none is known, and otherwise as timed out or stopped.
-fn give_up(core: &mut SharedNodeState, waiting: &PendingLeaderQuery) {
+fn fail_query(core: &mut SharedNodeState, waiting: &PendingLeaderQuery) {
     let rejection = if core.has_leader() { core.timed_out_or_stopped() } else { RequestRejection::NoLeader };
-    notify(core, waiting.recipient, &waiting.query, SequencerReply::Rejected(rejection));
+    send_reply(core, waiting.recipient, &waiting.query, SequencerReply::Rejected(rejection));
 }
 
 /// Sends a reply to a client or to another member.
-pub(super) fn notify(
+pub(super) fn send_reply(
     core: &mut SharedNodeState,
     recipient: ReplyRecipient,
     query: &PeerQuery,
@@ -333,14 +333,14 @@ fn peer_response_of(query: &PeerQuery, reply: SequencerReply) -> PeerResponse {
             let LeaseLeft { ttl_seconds, granted_ttl_seconds, keys } = left;
             PeerResponse::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
         }
-        _ => not_primary(),
+        _ => not_primary_response(),
     }
 }
 
 /// Responds to a keepalive once the lease's checkpointed TTL has been cleared.
 pub(super) fn respond_to_renewal(core: &mut SharedNodeState, recipient: ReplyRecipient, lease: LeaseId) {
     let ttl = core.applier.leases().get(lease).map_or(0, |lease| lease.ttl);
-    notify(core, recipient, &PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl));
+    send_reply(core, recipient, &PeerQuery::RenewLease(lease), SequencerReply::Renewed(ttl));
 }
 
 /// Responds to a `Members`, `Versions` or `IsDowngradeEnabled` query, which any member can serve. Panics on
@@ -382,6 +382,6 @@ fn client_reply_of(query: &PeerQuery, response: &peers::PeerReply) -> Option<Seq
 }
 
 /// The error response of a member that does not lead.
-pub(super) fn not_primary() -> PeerResponse {
+pub(super) fn not_primary_response() -> PeerResponse {
     PeerResponse::Failed { status: 400, text: status::NOT_PRIMARY_LESSOR.message.into_owned() }
 }

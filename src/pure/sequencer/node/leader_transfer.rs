@@ -111,7 +111,7 @@ impl LeaderTransfer {
 
     /// Transfers leadership if the disk is stuck, if memory is exhausted, or if this member has `--avoid-leading`.
     /// Call it after each Raft tick.
-    pub(super) fn tick(&mut self, core: &mut SharedNodeState, is_exhausted: bool) {
+    pub(super) fn tick(&mut self, core: &mut SharedNodeState, is_memory_exhausted: bool) {
         // If writes resumed before the successor's vote requests arrived, it would depose this leader and then
         // lose.
         if let Some(attempts) = self.attempts.as_mut().filter(|attempts| attempts.needs_more_time) {
@@ -119,7 +119,7 @@ impl LeaderTransfer {
         }
         if core.raft.is_disk_stuck() {
             self.begin(core, TransferReason::StuckDisk);
-        } else if is_exhausted && self.has_led_long_enough(core) {
+        } else if is_memory_exhausted && self.has_led_long_enough(core) {
             self.begin(core, TransferReason::Memory { has_space: None });
         } else if core.raft.avoids_leading() && self.has_led_long_enough(core) {
             self.begin(core, TransferReason::Reluctance);
@@ -180,7 +180,7 @@ impl LeaderTransfer {
 
     /// Replies to the MoveLeader calls whose target now leads, and fails those with a deadline up to `until`.
     /// During shutdown it fails all the rest as soon as another member leads.
-    pub(super) fn end_calls(&mut self, core: &mut SharedNodeState, until: Monotonic) {
+    pub(super) fn finish_move_leader_calls(&mut self, core: &mut SharedNodeState, until: Monotonic) {
         let is_over = core.stop != StopState::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {

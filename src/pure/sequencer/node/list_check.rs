@@ -63,7 +63,7 @@ impl ListCheck {
 
     /// Handles the end of the linearizable read with which this member catches up. `requested` is the read's start
     /// time, or `None` if it failed.
-    pub(super) fn read_ended(&mut self, requested: Option<Monotonic>) {
+    pub(super) fn catch_up_read_ended(&mut self, requested: Option<Monotonic>) {
         self.is_reading = false;
         self.caught_up_to = requested;
     }
@@ -72,8 +72,8 @@ impl ListCheck {
     /// queries again when that is due.
     pub(super) fn turn(&mut self, core: &mut SharedNodeState, reads: &mut ReadIndex) {
         if self.send_at.is_some() {
-            match self.difference(core) {
-                Some((reporter, member)) => self.dispute(core, reads, reporter, member),
+            match self.first_disagreement(core) {
+                Some((reporter, member)) => self.handle_disagreement(core, reads, reporter, member),
                 None => self.count_responses(core),
             }
         } else if core.raft.doubts_members() && core.applied == core.raft.committed() {
@@ -124,7 +124,7 @@ impl ListCheck {
     /// Handles a disagreement about `member` between the local member list and that of `reporter`. This member
     /// first catches up with a linearizable read, in case it only lacks an entry. A difference that outlasts both
     /// the read and the timeout is fatal.
-    fn dispute(
+    fn handle_disagreement(
         &mut self,
         core: &mut SharedNodeState,
         reads: &mut ReadIndex,
@@ -146,7 +146,7 @@ impl ListCheck {
 
     /// The first contradiction between a peer's member list and the local one, as (the peer, the member in
     /// dispute).
-    fn difference(&self, core: &SharedNodeState) -> Option<(MemberId, MemberId)> {
+    fn first_disagreement(&self, core: &SharedNodeState) -> Option<(MemberId, MemberId)> {
         // A voter is never demoted, so a single list proves that a member votes, however old that list is.
         let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
         let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);

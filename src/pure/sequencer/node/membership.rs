@@ -76,10 +76,10 @@ impl MembershipChanges {
         !self.wanted.is_empty()
     }
 
-    /// Queues a membership change for proposal if it passes `may_change`. Otherwise notifies `waiter` of the
+    /// Queues a membership change for proposal if it passes `check_change`. Otherwise notifies `waiter` of the
     /// rejection.
     pub(super) fn change(&mut self, core: &mut SharedNodeState, change: ConfChange, waiter: RequestWaiter) {
-        let Err(rejection) = MembershipChanges::may_change(core, &change) else {
+        let Err(rejection) = MembershipChanges::check_change(core, &change) else {
             core.wait_for(change.id, waiter);
             return self.wanted.push_back(PendingChange::new(change));
         };
@@ -102,7 +102,7 @@ impl MembershipChanges {
     /// On the leader, queues two kinds of forwarded membership change instead of passing them to Raft. Returns true
     /// if it has consumed `message`. The leader's own removal must wait for a leadership transfer. A URL update
     /// must wait for the previous change, because Raft would drop it, and its sender does not retry.
-    pub(super) fn take_forwarded(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
+    pub(super) fn intercept_forwarded_change(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
             return false;
@@ -161,7 +161,7 @@ impl MembershipChanges {
     /// Rejects a duplicate peer URL, a new member that could not reach this one, and the promotion of an unknown
     /// or lagging learner. With `--strict-reconfig-check`, also checks that enough members have started and are
     /// connected for a quorum.
-    fn may_change(core: &SharedNodeState, change: &ConfChange) -> Result<(), RequestRejection> {
+    fn check_change(core: &SharedNodeState, change: &ConfChange) -> Result<(), RequestRejection> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
             member.id == own
@@ -287,7 +287,7 @@ impl MembershipChanges {
     pub(super) fn apply(&mut self, core: &mut SharedNodeState, entry: &Entry) -> (Option<u64>, ApplyOutcome) {
         let change = ConfChange::decode(&entry.payload);
         let (learners_max, members) = (core.policy.learners_max, core.members().len());
-        let former = change.as_ref().and_then(|change| member(core, change.member));
+        let former = change.as_ref().and_then(|change| find_member(core, change.member));
         let result = change.as_ref().map_or(Err(MembershipError::Unreadable), |change| {
             core.applier.change_members(change, learners_max)
         });
@@ -329,7 +329,7 @@ impl MembershipChanges {
     /// Postpones the exit of this removed member if `message` is a vote request of the only remaining voter. That
     /// voter has not learned that the removal is committed, and could never be elected alone. A message that shows
     /// the commit shortens the wait again.
-    pub(super) fn adjust_departure(&mut self, core: &SharedNodeState, message: &Message) {
+    pub(super) fn adjust_exit_time(&mut self, core: &SharedNodeState, message: &Message) {
         let Some(at) = self.leaves_at.as_mut().filter(|_| core.raft.conf_state().voters.len() == 1) else {
             return;
         };
@@ -342,13 +342,13 @@ impl MembershipChanges {
 }
 
 /// A copy of the current member with this id.
-fn member(core: &SharedNodeState, id: MemberId) -> Option<Member> {
+fn find_member(core: &SharedNodeState, id: MemberId) -> Option<Member> {
     core.members().iter().find(|member| member.id == id.0).cloned()
 }
 
 /// Reports a change that was applied. `former` is the member as it was before, if there was one.
 fn report_change(core: &mut SharedNodeState, index: LogIndex, change: &ConfChange, former: Option<Member>) {
-    let changed = match (former, member(core, change.member)) {
+    let changed = match (former, find_member(core, change.member)) {
         (None, Some(added)) => NodeReport::MemberAdded(added),
         (Some(removed), None) => NodeReport::MemberRemoved(removed),
         (Some(before), Some(now)) if before.is_learner && !now.is_learner => {

@@ -13,7 +13,7 @@ pub const START_BYTES_PER_KEY: u64 = 32;
 
 /// The memory that a restart would need beyond what the keys take now: space to sort them, plus what an unfinished
 /// cleaning pass (the removal of compacted history) has freed.
-pub(super) fn start_bytes(store: &Store) -> u64 {
+pub(super) fn extra_bytes_for_restart(store: &Store) -> u64 {
     store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
 }
 

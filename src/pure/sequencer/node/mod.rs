@@ -268,7 +268,7 @@ impl SequencerNode {
     /// After a fatal error, the marker to write so that the next start repairs this member from its peers. `None`
     /// if that start would find the corruption by itself, or must not repair.
     pub fn repair_marker(&self) -> Option<RepairMarker> {
-        repair::marker_for(&self.core, self.identity())
+        repair::repair_marker_for(&self.core, self.identity())
     }
 
     /// Sets how this member behaves in its cluster. This has to be called before the first turn.
@@ -358,8 +358,8 @@ impl SequencerNode {
     pub fn handle_message(&mut self, message: Message) -> Result<(), MessageRejected> {
         let core = &mut self.core;
         #[cfg(any(test, feature = "testing"))]
-        core.message_log.note_received(&message);
-        if self.membership.take_forwarded(core, &message) {
+        core.message_log.record_received_message(&message);
+        if self.membership.intercept_forwarded_change(core, &message) {
             return Ok(());
         }
         // The links deliver a removed member's messages for a moment longer. A sole voter would mistake a late one
@@ -374,7 +374,7 @@ impl SequencerNode {
             return Ok(());
         };
         let Message { from, kind, commit: acknowledged, .. } = message;
-        self.membership.adjust_departure(core, &message);
+        self.membership.adjust_exit_time(core, &message);
         let taken = match kind {
             MessageKind::TimeoutNow => self.transfer.handle_timeout_now(core, message),
             _ => core.raft.handle_message(from, message),
@@ -433,7 +433,7 @@ impl SequencerNode {
                 // A member that knows no others may be running on an old copy of the data of the requester's
                 // leader.
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
-                    return Some(leader_queries::not_primary());
+                    return Some(leader_queries::not_primary_response());
                 }
                 self.query_leader(ReplyRecipient::Member(request), query.clone());
             }
@@ -600,8 +600,8 @@ impl SequencerNode {
     /// At shutdown, records on disk that the whole WAL is durable, so that corruption at its end is not mistaken
     /// for a torn write. Writes the end mark, and an empty batch if [`WalWriter::needs_idle_batch`]. Call it until
     /// it returns false.
-    pub fn prove_end(&mut self) -> bool {
-        self.storage.log.prove_end(&mut self.core)
+    pub fn mark_wal_end_durable(&mut self) -> bool {
+        self.storage.log.mark_wal_end_durable(&mut self.core)
     }
 
     /// Runs one iteration of the state machine: fires due timers, proposes new requests, and applies a bounded
@@ -611,46 +611,46 @@ impl SequencerNode {
         let lists_wait = self.leases.list_ids(&mut self.core);
         self.data_age.turn(&mut self.core, Some(&mut self.read_index));
         self.run_timers();
-        self.feed_raft();
+        self.drive_raft();
         self.apply_entries();
         self.self_repair.turn(&mut self.core, &mut self.transfer);
         if let Some(state) = self.installer.turn(&mut self.core, &self.storage) {
             self.replace_state(*state);
-            self.flush();
+            self.publish_view_and_replies();
             // The next turn begins with a measurement of the memory.
             return true;
         }
         if self.core.is_installing() {
-            self.flush();
+            self.publish_view_and_replies();
             return self.may_apply() || self.read_index.is_round_due(&self.core) || lists_wait;
         }
         // A list that an earlier release has stored can be wrong for another reason.
         if !self.list_check.is_pending(&self.core) {
-            foreign_leader::check_history(&mut self.core);
+            foreign_leader::check_log_divergence(&mut self.core);
         }
         self.reported_alarms.turn(&mut self.core);
         // Whatever applying has triggered, such as an election or this member's own proposals, should not wait for
         // another event.
         self.transfer.retry_timeout_now(&mut self.core);
-        self.feed_raft();
+        self.drive_raft();
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.respond_to_read(reader));
         }
         let queries_wait = self.turn_leader_queries();
         // This runs before the replies are sent, because some of them wait for a checkpoint.
         self.storage.turn_checkpoints(&mut self.core);
-        self.flush();
+        self.publish_view_and_replies();
         self.storage.end_turn(&mut self.core);
         // Views show whether the disk is full, and a sole member may not get another turn for a long time.
         if self.core.is_view_outdated {
-            self.flush();
+            self.publish_view_and_replies();
         }
         self.may_apply()
             || self.storage.should_recheck_queued(&self.core)
             || self.core.raft.is_busy()
             || self.read_index.is_round_due(&self.core)
             || self.core.requests.may_propose()
-                && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
+                && group_commit::batching_deadline(&self.core, self.storage.log.writing_since()).is_none()
             || self.reported_alarms.can_continue_search()
             || lists_wait
             || queries_wait
@@ -688,7 +688,7 @@ impl SequencerNode {
         let always = [
             core.requests.timeouts.next_timeout(),
             storage.next_timeout(core),
-            group_commit::waits_until(core, storage.log.writing_since()),
+            group_commit::batching_deadline(core, storage.log.writing_since()),
             raft_clock.next_timeout(),
             read_index.next_timeout(),
             data_age.next_timeout(core),
@@ -715,7 +715,7 @@ impl SequencerNode {
     #[inline]
     pub fn poll_effect(&mut self) -> Option<NodeEffect> {
         #[cfg(any(test, feature = "testing"))]
-        self.core.message_log.note_effect(self.core.effects.front());
+        self.core.message_log.record_sent_message(self.core.effects.front());
         self.core.effects.pop_front()
     }
 
@@ -822,7 +822,7 @@ impl SequencerNode {
             self.storage.clean(core, oldest_pinned, self.hashes.compaction_hashes(), work);
             self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
             core.fetch(work, &mut self.cleaning_wait);
-            self.flush();
+            self.publish_view_and_replies();
             return is_urgent;
         }
         let newest = self.hashes.compaction_hashes().last().copied();
@@ -855,7 +855,7 @@ impl SequencerNode {
                 }
             }
         }
-        self.flush();
+        self.publish_view_and_replies();
         is_urgent
     }
 
@@ -914,24 +914,24 @@ impl SequencerNode {
             self.transfer.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
-        self.give_up_requests(self.core.now, SharedNodeState::reject);
+        self.time_out_requests(self.core.now, SharedNodeState::reject);
         if self.core.stop == StopState::Finishing
             && (!leader_transfer::may_commit(&self.core) || self.core.is_installing())
         {
-            self.leader_queries.give_up_all(&mut self.core);
-            self.give_up_all();
+            self.leader_queries.fail_all(&mut self.core);
+            self.fail_all();
         }
         self.turn_leader_queries();
         if !self.core.is_installing() {
             self.run_state_timers();
         }
         let core = &mut self.core;
-        self.transfer.end_calls(core, core.now);
+        self.transfer.finish_move_leader_calls(core, core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, SharedNodeState::reject);
+        self.fail_reads(late, SharedNodeState::reject);
         if self.storage.has_stopped_applying(&self.core) && !self.core.is_installing() {
             let readers = self.read_index.take_all();
-            self.give_up_reads(readers, |core, ticket, _| core.reject(ticket, RequestRejection::NotHere));
+            self.fail_reads(readers, |core, ticket, _| core.reject(ticket, RequestRejection::NotHere));
         }
     }
 
@@ -951,7 +951,7 @@ impl SequencerNode {
         if !self.membership.has_pending_change()
             && let Some(until) = self.core.take_lost_request_cutoff()
         {
-            self.give_up_requests(until, SharedNodeState::reject);
+            self.time_out_requests(until, SharedNodeState::reject);
         }
         let core = &mut self.core;
         self.membership.turn(core, &mut self.transfer);
@@ -968,9 +968,9 @@ impl SequencerNode {
     }
 
     /// Proposes the queued requests and lease revocations, and carries out all of Raft's effects.
-    fn feed_raft(&mut self) {
+    fn drive_raft(&mut self) {
         self.leases.propose_revokes(&mut self.core);
-        if group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none() {
+        if group_commit::batching_deadline(&self.core, self.storage.log.writing_since()).is_none() {
             self.core.requests.propose(&mut self.core.raft);
         }
         while let Some(effect) = self.core.raft.poll_effect() {
@@ -1015,11 +1015,11 @@ impl SequencerNode {
         core.is_view_outdated = true;
         core.requests.timeouts.leader_changed(leader.is_some(), core.now);
         if leader.is_some() {
-            self.read_index.leader_found(core);
+            self.read_index.count_failed_reads_on_new_leader(core);
         }
         self.transfer.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
-        self.give_up_reads(late, SharedNodeState::reject);
+        self.fail_reads(late, SharedNodeState::reject);
         self.leader_queries.leader_changed(&mut self.core);
         for (ticket, lease) in self.leases.leader_changed(&self.core) {
             self.query_leader(ReplyRecipient::Client(ticket), PeerQuery::RenewLease(lease));
@@ -1095,13 +1095,13 @@ impl SequencerNode {
     }
 
     /// Fails all requests and reads, because the server is stopping.
-    fn give_up_all(&mut self) {
+    fn fail_all(&mut self) {
         let reject = |core: &mut SharedNodeState, ticket, _| core.reject(ticket, RequestRejection::Stopped);
         let until = self.core.now + self.core.request_timeout();
-        self.give_up_requests(until, reject);
-        self.transfer.end_calls(&mut self.core, until);
+        self.time_out_requests(until, reject);
+        self.transfer.finish_move_leader_calls(&mut self.core, until);
         let readers = self.read_index.take_all();
-        self.give_up_reads(readers, reject);
+        self.fail_reads(readers, reject);
     }
 
     /// Runs [`LeaderQueries::turn`]. Returns true if another turn has to follow at once.
@@ -1127,7 +1127,7 @@ impl SequencerNode {
 
     /// Applies a batch of committed entries, which is limited by work units and by the growth of the store.
     fn apply_entries(&mut self) {
-        if !self.apply.may_continue() || self.storage.memory.is_blocking() {
+        if !self.apply.is_unpaused() || self.storage.memory.is_blocking() {
             return;
         }
         let mut work = WorkBudget::fetching(limits::slice::APPLY_UNITS);
@@ -1139,7 +1139,7 @@ impl SequencerNode {
                 ApplyStep::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
                 ApplyStep::Publish => {
                     work.charge(VIEW_UNITS);
-                    self.flush();
+                    self.publish_view_and_replies();
                 }
                 ApplyStep::TermBegins { index, term } => {
                     // From now on this member may serve reads and expire leases.
@@ -1199,7 +1199,7 @@ impl SequencerNode {
         let stages = self.timeline.applied(index);
         // Entries that another process or another member has proposed have no waiter here.
         match id.and_then(|id| core.requests.take_waiter(id)) {
-            Some(waiter) => self.complete(waiter, outcome, stages),
+            Some(waiter) => self.complete_waiter(waiter, outcome, stages),
             None if core.is_ready() && outcome.revision_of_write().is_some() => {
                 core.others_wrote_at = Some(core.now)
             }
@@ -1209,7 +1209,7 @@ impl SequencerNode {
 
     /// Passes an applied entry's outcome to whoever waits for it: a client, a peer or a component of this member.
     /// `stages` are the timings for the access log.
-    fn complete(&mut self, waiter: RequestWaiter, outcome: ApplyOutcome, stages: Option<StageTimes>) {
+    fn complete_waiter(&mut self, waiter: RequestWaiter, outcome: ApplyOutcome, stages: Option<StageTimes>) {
         let core = &mut self.core;
         match waiter {
             RequestWaiter::Client(ticket) => {
@@ -1252,7 +1252,7 @@ impl SequencerNode {
 
     /// Times out the requests with a deadline up to `until`. A `RequestWaiter::Client` whose request never reached
     /// Raft is failed through `reject`, so that the caller can choose another rejection.
-    fn give_up_requests(
+    fn time_out_requests(
         &mut self,
         until: Monotonic,
         mut reject: impl FnMut(&mut SharedNodeState, Ticket, RequestRejection),
@@ -1270,7 +1270,7 @@ impl SequencerNode {
                 }
                 RequestWaiter::KeepAlive(recipient, lease, _) => {
                     let reply = SequencerReply::Rejected(core.timeout_rejection());
-                    leader_queries::notify(core, recipient, &PeerQuery::RenewLease(lease), reply);
+                    leader_queries::send_reply(core, recipient, &PeerQuery::RenewLease(lease), reply);
                 }
                 // All entries of this member about itself are proposed again, as in etcd.
                 RequestWaiter::Published => {
@@ -1304,8 +1304,8 @@ impl SequencerNode {
         match reader {
             ReadIndexRequester::Client(ticket) => core.reply(ticket, SequencerReply::ReadIndex),
             ReadIndexRequester::Comparison => self.corruption.evaluate(core),
-            ReadIndexRequester::ListCheck(requested) => self.list_check.read_ended(Some(requested)),
-            ReadIndexRequester::Age(requested) => self.data_age.note_response(core, Some(requested)),
+            ReadIndexRequester::ListCheck(requested) => self.list_check.catch_up_read_ended(Some(requested)),
+            ReadIndexRequester::Age(requested) => self.data_age.handle_read_index_end(core, Some(requested)),
             ReadIndexRequester::Learner => {
                 let own = core.own_id();
                 self.membership.promote(core, own, RequestWaiter::Vote);
@@ -1315,7 +1315,7 @@ impl SequencerNode {
 
     /// Fails linearizable reads. For those of clients it calls `reject` with `TimedOut`, which the caller may
     /// replace.
-    fn give_up_reads(
+    fn fail_reads(
         &mut self,
         readers: Vec<ReadIndexRequester>,
         mut reject: impl FnMut(&mut SharedNodeState, Ticket, RequestRejection),
@@ -1325,8 +1325,8 @@ impl SequencerNode {
             match reader {
                 ReadIndexRequester::Client(ticket) => reject(core, ticket, RequestRejection::TimedOut),
                 ReadIndexRequester::Comparison => self.corruption.give_up(),
-                ReadIndexRequester::ListCheck(_) => self.list_check.read_ended(None),
-                ReadIndexRequester::Age(_) => self.data_age.note_response(core, None),
+                ReadIndexRequester::ListCheck(_) => self.list_check.catch_up_read_ended(None),
+                ReadIndexRequester::Age(_) => self.data_age.handle_read_index_end(core, None),
                 ReadIndexRequester::Learner => self.membership.promotion_failed(core),
             }
         }
@@ -1344,7 +1344,7 @@ impl SequencerNode {
             core.startup = StartupSequence::RemovingFormerMembers;
             return;
         }
-        self.reported_alarms.report_old(core);
+        self.reported_alarms.report_inherited_alarms(core);
         self.auto_compactor.begin(core);
         let attributes = MemberAttributes {
             member_id: core.config.member_id,
@@ -1361,7 +1361,7 @@ impl SequencerNode {
 
     /// Publishes a new view if something has changed, and then releases the replies. Both wait while an entry is
     /// half applied. Retired memory is passed on in any case.
-    fn flush(&mut self) {
+    fn publish_view_and_replies(&mut self) {
         let retired = self.core.applier.store_mut().take_retired();
         let is_busy = self.core.applier.is_busy();
         if !is_busy && std::mem::take(&mut self.core.is_view_outdated) {

@@ -159,7 +159,7 @@ impl ReadIndex {
     }
 
     /// Counts a failed ReadIndex if readers are waiting when the leader changes, because etcd would fail them.
-    pub(super) fn leader_found(&self, core: &mut SharedNodeState) {
+    pub(super) fn count_failed_reads_on_new_leader(&self, core: &mut SharedNodeState) {
         core.counters.read_indexes_failed +=
             u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
     }
@@ -224,7 +224,7 @@ impl ReadIndex {
 
     /// Records a keepalive. If it arrives while a round is open, keepalives count as frequent for `FREQUENT_FOR`,
     /// which spaces out the rounds that only they need.
-    pub(super) fn note_keepalive(&mut self, now: Monotonic) {
+    pub(super) fn record_keepalive(&mut self, now: Monotonic) {
         if !self.rounds.is_empty() {
             self.frequent_until = now + FREQUENT_FOR;
         }

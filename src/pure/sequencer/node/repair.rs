@@ -88,11 +88,11 @@ impl SelfRepair {
 
 /// The marker that makes the next start repair this member, if its fatal error is one that startup could not detect
 /// in the files: a hash mismatch, or a lost WAL tail. `None` otherwise, or if no repair is allowed or possible.
-pub(super) fn marker_for(core: &SharedNodeState, identity: WalIdentity) -> Option<RepairMarker> {
+pub(super) fn repair_marker_for(core: &SharedNodeState, identity: WalIdentity) -> Option<RepairMarker> {
     let error = core.fatal_error.as_ref().filter(|_| core.policy.self_repair && !core.is_installing())?;
     let (floor, reason) = match error {
         FatalError::HashMismatch { revision } => {
-            (core.raft.present_floor(), format!("a majority has another hash at revision {revision}"))
+            (core.raft.floor_for_new_repair(), format!("a majority has another hash at revision {revision}"))
         }
         // Otherwise the directory may be an old copy that an operator has restored on purpose.
         FatalError::LogLost { acknowledged, last } if core.policy.has_suspect_wal_end => {

@@ -64,7 +64,7 @@ impl ReportedAlarms {
 
     /// Reports the alarms that were raised before this process started and are still active. Called when the member
     /// has caught up.
-    pub(super) fn report_old(&mut self, core: &mut SharedNodeState) {
+    pub(super) fn report_inherited_alarms(&mut self, core: &mut SharedNodeState) {
         let old = std::mem::take(&mut self.old);
         old.iter().for_each(|alarm| core.report(NodeReport::AlarmActive(*alarm)));
         self.report_prefixes_if_nospace(&old, core);
@@ -112,6 +112,6 @@ impl ReportedAlarms {
 }
 
 /// The alarms in `others` that are not in `known`.
-fn missing_from(these: &[AlarmMember], others: &[AlarmMember]) -> Vec<AlarmMember> {
-    others.iter().filter(|alarm| !these.contains(alarm)).copied().collect()
+fn missing_from(known: &[AlarmMember], others: &[AlarmMember]) -> Vec<AlarmMember> {
+    others.iter().filter(|alarm| !known.contains(alarm)).copied().collect()
 }

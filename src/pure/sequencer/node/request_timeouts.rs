@@ -49,7 +49,7 @@ impl RequestTimeouts {
     /// Once per leader, returns the time at which that leader became known. Requests sent earlier and still
     /// unapplied are lost. `None` until this member has applied all entries of earlier terms (`is_settled`) and
     /// `transit` has passed, which is the longest that a request may be in flight to the leader.
-    pub(super) fn take_settled(
+    pub(super) fn take_leader_change_time(
         &mut self,
         is_settled: bool,
         transit: Duration,

@@ -215,7 +215,7 @@ impl PendingRequests {
     }
 
     /// True if requests are queued that Raft could not accept, for lack of a leader or of capacity.
-    pub(super) fn are_held(&self) -> bool {
+    pub(super) fn are_deferred(&self) -> bool {
         !self.queue.is_empty() && self.is_raft_full
     }
 

@@ -398,9 +398,9 @@ impl ShadowVerifier {
     /// Schedules the next comparison of the current data, after any comparison has ended. The flags describe the
     /// comparison that has ended; if it was inconclusive, the next comes sooner. Comparing the current data is the
     /// fallback for compaction hashes, which older releases of etcd do not store, and newer ones lose at a restart.
-    fn schedule_live_comparison(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
+    fn schedule_live_comparison(&mut self, now: Monotonic, was_of_current_data: bool, was_conclusive: bool) {
         let ShadowConfig { delay, present_interval, .. } = self.config;
-        self.present = match (self.present, is_of_present, is_decided) {
+        self.present = match (self.present, was_of_current_data, was_conclusive) {
             (_, true, true) => {
                 self.pause = delay;
                 LiveComparison::Paused(now, now + present_interval)

@@ -2,7 +2,7 @@
 
 use super::core::SharedNodeState;
 use super::injected_bugs::InjectedBugs;
-use super::memory_use::start_bytes;
+use super::memory_use::extra_bytes_for_restart;
 use super::startup::StartupSequence;
 use etchd_consensus::raft::{Entry, EntryKind, Message, Raft};
 use etchd_state::api::log_payload;
@@ -58,7 +58,7 @@ impl<'a> TestNode<'a> {
         let applier = &self.core.applier;
         HeldMemory {
             keys: applier.store().key_bytes(),
-            start: start_bytes(applier.store()),
+            start: extra_bytes_for_restart(applier.store()),
             freed: applier.store().bytes_freed_in_pass(),
             records: applier.store().record_bytes_in_memory() + applier.store().orphans().bytes(false),
             log: self.core.log_bytes() + self.waiting_bytes,
@@ -74,7 +74,7 @@ impl<'a> TestNode<'a> {
     }
 
     /// Suspends applying while `is_held` is true, to simulate slow entries.
-    pub fn hold_applies(self, is_held: bool) {
+    pub fn suspend_applies(self, is_held: bool) {
         *self.holds_applies = is_held;
     }
 
@@ -151,7 +151,7 @@ impl SharedNodeState {
     /// key.
     pub(super) fn inject_revision_bug(&mut self) {
         if self.bugs.revision_of_newest_key && self.startup == StartupSequence::Replaying {
-            self.applier.store_mut().forget_revision();
+            self.applier.store_mut().rewind_revision_to_newest_key();
         }
     }
 }

@@ -1038,9 +1038,9 @@ fn the_end_mark_follows_every_second_under_load_and_at_a_stop() {
         fixture.now = fixture.now + Duration::from_millis(100);
     }
     assert_eq!(marks(&fixture), [3, 0]);
-    assert!(fixture.node.prove_end());
+    assert!(fixture.node.mark_wal_end_durable());
     fixture.settle();
-    assert_eq!((marks(&fixture), fixture.node.prove_end()), ([3, 1], false));
+    assert_eq!((marks(&fixture), fixture.node.mark_wal_end_durable()), ([3, 1], false));
 }
 
 /// Injects the scrubber's report of a corrupt file.

@@ -201,7 +201,7 @@ fn check_canonical(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Optio
     let mut last = 0;
     let mut union_seen = false;
     while !rest.is_empty() {
-        let key = varint(&mut rest)?;
+        let key = read_minimal_varint(&mut rest)?;
         let number = u32::try_from(key >> 3).ok()?;
         let field = shape.fields.iter().find(|field| field.number == number)?;
         let again = number == last && field.label == FieldLabel::Repeated;
@@ -216,7 +216,7 @@ fn check_canonical(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Optio
         // The low bits are the wire type: 0 for a varint, and 2 for a length-delimited value.
         match (field.kind, key & 7) {
             (FieldType::Int64 | FieldType::Uint64 | FieldType::Bool | FieldType::Enum, 0) => {
-                let value = varint(&mut rest)?;
+                let value = read_minimal_varint(&mut rest)?;
                 let fits = match field.kind {
                     FieldType::Bool => value <= 1,
                     // Other decoders may truncate the high bits differently.
@@ -228,7 +228,7 @@ fn check_canonical(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Optio
                 }
             }
             (FieldType::Bytes | FieldType::Text | FieldType::Message(_), 2) => {
-                let length = usize::try_from(varint(&mut rest)?).ok()?;
+                let length = usize::try_from(read_minimal_varint(&mut rest)?).ok()?;
                 let (bytes, behind) = rest.split_at_checked(length)?;
                 rest = behind;
                 match field.kind {
@@ -246,7 +246,7 @@ fn check_canonical(shape: &MessageShape, mut rest: &[u8], depth: usize) -> Optio
 
 /// Reads a varint. Returns `None` unless its encoding is minimal.
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn varint(rest: &mut &[u8]) -> Option<u64> {
+fn read_minimal_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut reader = FieldReader::new(rest);
     let value = reader.varint().ok()?;
     let (bytes, behind) = rest.split_at(rest.len() - reader.left());

@@ -720,13 +720,13 @@ const OPS_RESERVED_MAX: usize = 112;
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
-    place: ErrorLocation,
-    first: ErrorLocation,
+    branch: ErrorLocation,
+    first_error: ErrorLocation,
     from: DecodeSource<'s>,
     bytes_left: usize,
 ) -> (&'t mut RequestOp, DecodeSource<'s>, bool) {
     let others = txn.compare.len();
-    let (ops, others) = match place {
+    let (ops, others) = match branch {
         ErrorLocation::Success => (&mut txn.success, others.max(txn.failure.len())),
         _ => (&mut txn.failure, others.max(txn.success.len())),
     };
@@ -746,7 +746,7 @@ fn push_op<'t, 's>(
     let ops_left = match from.ops_left {
         UNBOUNDED => UNBOUNDED,
         // Validation stops at an earlier error, and never reaches this operation.
-        _ if first <= place => 0,
+        _ if first_error <= branch => 0,
         // The lists may still grow, which would leave even fewer operations.
         left => left.saturating_sub(count.max(others)),
     };

@@ -236,40 +236,40 @@ pub fn encode(request: &InternalRequest) -> Vec<u8> {
 /// Encodes an operation of the Auth service. Only password hashes enter the log, never passwords.
 fn encode_auth(header: &EntryHeader<'_>, operation: &AuthOperation) -> Vec<u8> {
     /// Encodes a payload with `request` in the field `number`.
-    fn one(header: &EntryHeader<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
+    fn encode_field(header: &EntryHeader<'_>, number: u32, request: &impl Encode) -> Vec<u8> {
         encode_with_header(header, number, request.encoded_len(), |out| request.encode(out))
     }
     let password = Secret::default();
     match operation {
-        AuthOperation::Enable => one(header, field::AUTH_ENABLE, &EmptyRequest),
-        AuthOperation::Disable => one(header, field::AUTH_DISABLE, &EmptyRequest),
-        AuthOperation::Status => one(header, field::AUTH_STATUS, &EmptyRequest),
-        AuthOperation::UserList => one(header, field::AUTH_USER_LIST, &EmptyRequest),
-        AuthOperation::RoleList => one(header, field::AUTH_ROLE_LIST, &EmptyRequest),
+        AuthOperation::Enable => encode_field(header, field::AUTH_ENABLE, &EmptyRequest),
+        AuthOperation::Disable => encode_field(header, field::AUTH_DISABLE, &EmptyRequest),
+        AuthOperation::Status => encode_field(header, field::AUTH_STATUS, &EmptyRequest),
+        AuthOperation::UserList => encode_field(header, field::AUTH_USER_LIST, &EmptyRequest),
+        AuthOperation::RoleList => encode_field(header, field::AUTH_ROLE_LIST, &EmptyRequest),
         AuthOperation::Authenticate(request) => {
             let request = InternalAuthenticateRequest { password, ..request.clone() };
-            one(header, field::AUTHENTICATE, &request)
+            encode_field(header, field::AUTHENTICATE, &request)
         }
         AuthOperation::UserAdd(request) => {
             let request = AuthUserAddRequest { password, ..request.clone() };
-            one(header, field::AUTH_USER_ADD, &request)
+            encode_field(header, field::AUTH_USER_ADD, &request)
         }
         AuthOperation::UserChangePassword(request) => {
             let request = AuthUserChangePasswordRequest { password, ..request.clone() };
-            one(header, field::AUTH_USER_CHANGE_PASSWORD, &request)
+            encode_field(header, field::AUTH_USER_CHANGE_PASSWORD, &request)
         }
-        AuthOperation::UserGet(request) => one(header, field::AUTH_USER_GET, request),
-        AuthOperation::UserDelete(request) => one(header, field::AUTH_USER_DELETE, request),
-        AuthOperation::UserGrantRole(request) => one(header, field::AUTH_USER_GRANT_ROLE, request),
-        AuthOperation::UserRevokeRole(request) => one(header, field::AUTH_USER_REVOKE_ROLE, request),
-        AuthOperation::RoleAdd(request) => one(header, field::AUTH_ROLE_ADD, request),
-        AuthOperation::RoleGet(request) => one(header, field::AUTH_ROLE_GET, request),
-        AuthOperation::RoleDelete(request) => one(header, field::AUTH_ROLE_DELETE, request),
+        AuthOperation::UserGet(request) => encode_field(header, field::AUTH_USER_GET, request),
+        AuthOperation::UserDelete(request) => encode_field(header, field::AUTH_USER_DELETE, request),
+        AuthOperation::UserGrantRole(request) => encode_field(header, field::AUTH_USER_GRANT_ROLE, request),
+        AuthOperation::UserRevokeRole(request) => encode_field(header, field::AUTH_USER_REVOKE_ROLE, request),
+        AuthOperation::RoleAdd(request) => encode_field(header, field::AUTH_ROLE_ADD, request),
+        AuthOperation::RoleGet(request) => encode_field(header, field::AUTH_ROLE_GET, request),
+        AuthOperation::RoleDelete(request) => encode_field(header, field::AUTH_ROLE_DELETE, request),
         AuthOperation::RoleGrantPermission(request) => {
-            one(header, field::AUTH_ROLE_GRANT_PERMISSION, request)
+            encode_field(header, field::AUTH_ROLE_GRANT_PERMISSION, request)
         }
         AuthOperation::RoleRevokePermission(request) => {
-            one(header, field::AUTH_ROLE_REVOKE_PERMISSION, request)
+            encode_field(header, field::AUTH_ROLE_REVOKE_PERMISSION, request)
         }
     }
 }
@@ -553,10 +553,10 @@ impl RequestIds {
 
     /// Returns generator number `index` of `count` generators whose ids never collide, for proposers that do not
     /// coordinate with each other.
-    pub fn share(&self, share: usize, shares: usize) -> RequestIds {
-        assert!(share < shares, "shares are counted from 0");
-        let suffix = self.suffix.wrapping_add(share as u64) & SUFFIX_MASK;
-        RequestIds { prefix: self.prefix, suffix, step: self.step * shares as u64 }
+    pub fn share(&self, index: usize, count: usize) -> RequestIds {
+        assert!(index < count, "shares are counted from 0");
+        let suffix = self.suffix.wrapping_add(index as u64) & SUFFIX_MASK;
+        RequestIds { prefix: self.prefix, suffix, step: self.step * count as u64 }
     }
 
     /// Returns the next id. It can be 0, but not twice in a row.

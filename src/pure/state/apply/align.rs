@@ -17,7 +17,7 @@ const COMPARED_MAX: Revision = 200;
 /// applied too, but reapplying them is harmless. If no entry wrote the newest revision, returns the index before the
 /// first of `entries`.
 pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
-    let transactions = last_transactions(view);
+    let transactions = newest_revisions(view);
     let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
     let Some(newest) = transactions.front().and_then(Option::as_ref) else { return before };
     // Newest first, so that each candidate is compared with a suffix. Each entry is decoded once.
@@ -36,7 +36,7 @@ pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIn
 }
 
 /// The records of the newest revisions, newest first. `None` is a revision that was compacted away entirely.
-fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
+fn newest_revisions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     // Revision 1 is the empty store, so the first record has revision 2.
     let first = (view.revision() - COMPARED_MAX).max(1) + 1;
     let mut cursor = LogCursor::at(first);

@@ -21,7 +21,7 @@ pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Resu
     {
         if let Some(ttl) = lost_ttl {
             let mut leases = Vec::new();
-            leases_of(&request.operation, &mut leases);
+            collect_attached_leases(&request.operation, &mut leases);
             leases.retain(|id| state.leases().get(*id).is_none());
             for id in leases {
                 apply_to_completion(
@@ -61,7 +61,7 @@ fn apply_to_completion(state: &mut Applier, caller: Caller<'_>, operation: LogOp
 }
 
 /// Adds the leases to which an operation attaches keys.
-fn leases_of(operation: &LogOperation, leases: &mut Vec<LeaseId>) {
+fn collect_attached_leases(operation: &LogOperation, leases: &mut Vec<LeaseId>) {
     match operation {
         LogOperation::Put(put) => leases.extend(Some(put.lease).filter(|id| *id != 0)),
         LogOperation::Txn(txn) => {

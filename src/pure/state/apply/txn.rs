@@ -285,7 +285,7 @@ impl TxnRun {
             let path = &mut self.path;
             let step = match &mut self.pass {
                 TxnPass::Compare { todo, current } => step_compares(todo, current, path, state, work),
-                TxnPass::Check { next } => match check_one(path, next, state) {
+                TxnPass::Check { next } => match check_next_step(path, next, state) {
                     Ok(step) => step,
                     Err(error) => return SliceStep::Done(Err(error)),
                 },
@@ -294,7 +294,7 @@ impl TxnRun {
                         *ahead += LOOK_AHEAD;
                         prefetch(&path[*next..path.len().min(*ahead)], state);
                     }
-                    execute_one(path, next, op, open, self.has_response, state, work)
+                    execute_next_step(path, next, op, open, self.has_response, state, work)
                 }
             };
             match step {
@@ -368,14 +368,14 @@ impl CompareRun {
                 return SliceStep::Done(holds_for_missing(compare));
             };
             if compare.target != VALUE {
-                return SliceStep::Done(holds_for_numbers(compare, version));
+                return SliceStep::Done(metadata_compare_holds(compare, version));
             }
             let record = state.record(&version);
             if !self.has_fetched {
                 record.require(work);
             }
             self.has_fetched = work.must_fetch();
-            return if self.has_fetched { SliceStep::More } else { SliceStep::Done(holds(compare, &record)) };
+            return if self.has_fetched { SliceStep::More } else { SliceStep::Done(compare_holds(compare, &record)) };
         }
         let walk = self.walk.get_or_insert_with(|| {
             let keys = key_range(&compare.key, &compare.range_end);
@@ -392,7 +392,7 @@ impl CompareRun {
         };
         work.charge(u32::try_from(records.len() / 4).unwrap_or(u32::MAX));
         self.has_found |= !records.is_empty();
-        let all_hold = records.iter().all(|record| holds(compare, record));
+        let all_hold = records.iter().all(|record| compare_holds(compare, record));
         if all_hold && !is_complete {
             return SliceStep::More;
         }
@@ -414,13 +414,13 @@ pub(super) fn compare_result_if_known(compare: &Compare, state: &impl TxnState) 
     if compare.target == VALUE {
         return Some(state.record(&found))
             .filter(|record| !record.is_unread())
-            .map(|record| holds(compare, &record));
+            .map(|record| compare_holds(compare, &record));
     }
-    Some(holds_for_numbers(compare, found))
+    Some(metadata_compare_holds(compare, found))
 }
 
 /// Evaluates a compare of a key's version, revisions or lease, which needs only its index entry.
-fn holds_for_numbers(compare: &Compare, found: KeyVersion) -> bool {
+fn metadata_compare_holds(compare: &Compare, found: KeyVersion) -> bool {
     operator_holds(
         compare.result,
         compare_target_number(compare, found.version, found.create, found.main, found.lease),
@@ -434,7 +434,7 @@ fn holds_for_missing(compare: &Compare) -> bool {
 }
 
 /// Evaluates a compare of any target against a key's record.
-fn holds(compare: &Compare, record: &RecordRef) -> bool {
+fn compare_holds(compare: &Compare, record: &RecordRef) -> bool {
     if compare.target == VALUE {
         let operand: &[u8] = match &compare.operand {
             CompareOperand::Value(value) => value,
@@ -486,7 +486,7 @@ fn operator_holds(result: i32, ordering: std::cmp::Ordering) -> bool {
 
 /// Checks the operation `path[*next]` against the state before the transaction, and advances `next`. Returns `Done` at
 /// the end of `path`.
-fn check_one(
+fn check_next_step(
     path: &[PathStep],
     next: &mut usize,
     state: &impl TxnState,
@@ -530,7 +530,7 @@ fn prefetch(steps: &[PathStep], state: &impl TxnState) {
 /// Continues the operation in progress, `op`, or else executes `path[*next]`. Returns `Done` at the end of `path`.
 /// `open` holds the responses of the unfinished transactions, outermost first. Without `has_response`, ranges are
 /// skipped and deletes list no previous records.
-fn execute_one(
+fn execute_next_step(
     path: &[PathStep],
     next: &mut usize,
     op: &mut Option<OpRun>,

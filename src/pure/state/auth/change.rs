@@ -19,7 +19,7 @@ impl AuthState {
     /// # Errors
     /// The error that etcd returns in this case.
     pub fn apply(&mut self, caller: Caller<'_>, operation: AuthOperation) -> ChangeResult {
-        self.admit(caller, &operation)?;
+        self.check_caller_permission(caller, &operation)?;
         match operation {
             AuthOperation::Enable => self.enable(),
             AuthOperation::Disable => Ok(self.disable()),
@@ -71,7 +71,7 @@ impl AuthState {
     }
 
     /// Checks whether the caller may request this operation at all.
-    fn admit(&self, caller: Caller<'_>, operation: &AuthOperation) -> Result<(), AuthError> {
+    fn check_caller_permission(&self, caller: Caller<'_>, operation: &AuthOperation) -> Result<(), AuthError> {
         match operation {
             AuthOperation::Status | AuthOperation::Authenticate(_) => Ok(()),
             AuthOperation::UserGet(request) => rules::check_user_get(self, caller, &request.name),
@@ -207,7 +207,7 @@ impl AuthState {
         }
         let name = Arc::clone(&self.role(name).ok_or(AuthError::RoleNotFound)?.name);
         self.roles.remove(&name);
-        for mut user in self.holders(&name) {
+        for mut user in self.users_with_role(&name) {
             user.roles.retain(|role| *role != name);
             self.put_user(user);
         }
@@ -255,14 +255,14 @@ impl AuthState {
     fn change_role(&mut self, role: Role) -> ChangeResult {
         let name = Arc::clone(&role.name);
         self.put_role(role);
-        for user in self.holders(&name) {
+        for user in self.users_with_role(&name) {
             self.put_user(user);
         }
         self.bump_revision(AuthOutcome::Done)
     }
 
     /// The users who have this role.
-    fn holders(&self, role: &str) -> Vec<User> {
+    fn users_with_role(&self, role: &str) -> Vec<User> {
         self.users().filter(|user| user.has_role(role)).cloned().collect()
     }
 }

@@ -18,7 +18,7 @@ fn is_root(auth: &AuthState, name: &str) -> bool {
 /// Looks up the caller's account. Fails if the request has no user, its token is older than the last change to users
 /// and roles, or the user does not exist.
 #[inline]
-fn account<'a>(auth: &'a AuthState, caller: Caller<'_>) -> Result<&'a UserAccount, AuthError> {
+fn caller_account<'a>(auth: &'a AuthState, caller: Caller<'_>) -> Result<&'a UserAccount, AuthError> {
     if caller.revision == 0 {
         return Err(AuthError::UserEmpty);
     }
@@ -39,7 +39,7 @@ fn check_keys(
     if !auth.is_enabled() {
         return Ok(());
     }
-    match account(auth, caller)?.allows(access, key, range_end) {
+    match caller_account(auth, caller)?.allows(access, key, range_end) {
         true => Ok(()),
         false => Err(AuthError::PermissionDenied),
     }
@@ -160,7 +160,7 @@ pub fn check_lease_keys(
         return Ok(());
     }
     let Some(lease) = leases.get(lease).filter(|lease| !lease.keys.is_empty()) else { return Ok(()) };
-    match account(auth, caller)?.grants().allow_all(access, &lease.keys) {
+    match caller_account(auth, caller)?.grants().allow_all(access, &lease.keys) {
         true => Ok(()),
         false => Err(AuthError::PermissionDenied),
     }

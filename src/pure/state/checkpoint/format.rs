@@ -114,7 +114,7 @@ impl Manifest {
             .iter()
             .map(|segment| {
                 let dead = segment.dead.as_ref().map(|dead| match has_lists {
-                    true => builder.create_vector(&encode_marks(dead)),
+                    true => builder.create_vector(&encode_dead_records(dead)),
                     false => builder.create_vector(dead.as_bytes()),
                 });
                 let args = disk::SegmentArgs { file: segment.file, bytes: segment.bytes, dead };
@@ -140,7 +140,7 @@ impl Manifest {
             },
         );
         builder.finish_minimal(root);
-        frame(MANIFEST_MAGIC, if has_lists { LISTS_VERSION } else { FORMAT_VERSION }, builder.finished_data())
+        prepend_header(MANIFEST_MAGIC, if has_lists { LISTS_VERSION } else { FORMAT_VERSION }, builder.finished_data())
     }
 
     /// Decodes a manifest file.
@@ -168,7 +168,7 @@ impl Manifest {
                     let (file, bytes) = (segment.file(), segment.bytes());
                     let dead = segment
                         .dead()
-                        .map(|marks| decode_marks(marks.bytes(), version, bytes).ok_or(corrupt));
+                        .map(|marks| decode_dead_records(marks.bytes(), version, bytes).ok_or(corrupt));
                     Ok(SegmentEntry { file, bytes, dead: dead.transpose()?.map(Arc::new) })
                 })
                 .collect::<Result<_, _>>()?,
@@ -238,7 +238,7 @@ impl ReplicatedState {
         let root = disk::State::create(&mut builder, &args);
         builder.finish_minimal(root);
         let version = if self.auth.is_enabled() { AUTH_VERSION } else { FORMAT_VERSION };
-        frame(STATE_MAGIC, version, builder.finished_data())
+        prepend_header(STATE_MAGIC, version, builder.finished_data())
     }
 
     /// Decodes a state file.
@@ -286,14 +286,14 @@ impl ReplicatedState {
 }
 
 /// Encodes a segment's dead records as a list or a bitmap, whichever is shorter. The first byte says which.
-fn encode_marks(dead: &DeadRecords) -> Vec<u8> {
+fn encode_dead_records(dead: &DeadRecords) -> Vec<u8> {
     let (bits, list) = (dead.as_bytes(), dead.to_list());
     if list.len() < bits.len() { [&[AS_LIST], &list[..]].concat() } else { [&[AS_BITS], bits].concat() }
 }
 
 /// Decodes a segment's dead records, or returns `None` if they are malformed. Before `LISTS_VERSION` they are a plain
 /// bitmap, without a first byte that names the form.
-fn decode_marks(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRecords> {
+fn decode_dead_records(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRecords> {
     match (version, marks) {
         (..LISTS_VERSION, bits) | (_, [AS_BITS, bits @ ..]) => Some(DeadRecords::from_bytes(bits)),
         (_, [AS_LIST, list @ ..]) => DeadRecords::from_list(list, u32::try_from(segment_bytes).ok()?),
@@ -326,7 +326,7 @@ fn decode_position(position: &disk::EntryPosition) -> (Term, LogIndex) {
 
 /// Prepends the header to a body: the magic bytes, the version, and the checksum of version and body. These fields
 /// have the same offsets in every version.
-fn frame(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
+fn prepend_header(magic: [u8; 8], version: u32, body: &[u8]) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEADER_BYTES + body.len());
     file.extend_from_slice(&magic);
     file.extend_from_slice(&version.to_le_bytes());
@@ -347,7 +347,7 @@ pub fn repair(file: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     let (version, body) = covered.split_first_chunk()?;
-    Some(frame(magic, u32::from_le_bytes(*version), body))
+    Some(prepend_header(magic, u32::from_le_bytes(*version), body))
 }
 
 fn crc_of(version: u32, body: &[u8]) -> u32 {

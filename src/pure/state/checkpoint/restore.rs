@@ -95,9 +95,9 @@ impl RestoredState {
     /// The initial state for a directory without a checkpoint. `names` are the leftover files in the directory, which
     /// are queued for removal.
     pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> RestoredState {
-        let (records, checkpoints) = last_numbers(names);
+        let (records, checkpoints) = highest_file_numbers(names);
         let mut store = Store::with_page_source(hash_seed, pages);
-        store.skip_files(records);
+        store.skip_file_numbers(records);
         RestoredState {
             store,
             replicated: ReplicatedState::default(),
@@ -172,7 +172,7 @@ pub fn check_file(name: FileName, bytes: Option<u64>, content: Arc<AppendBuf>) -
 
 /// The highest file numbers in use, as (record files, checkpoint files). New files need higher numbers, or they would
 /// be deleted along with the leftovers of an unfinished checkpoint.
-fn last_numbers(names: &[FileName]) -> (u64, u64) {
+fn highest_file_numbers(names: &[FileName]) -> (u64, u64) {
     let last = |of_records: bool| {
         let numbers = names.iter().filter(|name| matches!(name, FileName::Records(_)) == of_records);
         numbers.map(|name| name.number()).max().unwrap_or(0)
@@ -261,12 +261,12 @@ impl CheckpointReader {
 
     /// Requests that segment files be memory-mapped instead of loaded. They are then scanned about `step_bytes` at a
     /// time, which should fit into the page cache.
-    pub fn leave_in_files(&mut self, step_bytes: u64) {
+    pub fn use_memory_maps(&mut self, step_bytes: u64) {
         self.step_bytes = Some(step_bytes);
     }
 
     /// True if the caller must memory-map the segment files instead of loading them.
-    pub fn leaves_in_files(&self) -> bool {
+    pub fn uses_memory_maps(&self) -> bool {
         self.step_bytes.is_some()
     }
 
@@ -326,8 +326,8 @@ impl CheckpointReader {
         let CheckpointReader { number, manifest, mut replicated, loader, .. } = self;
         let leases = &mut replicated.leases;
         let mut store = loader.finish(workers, |lease, key| leases.attach(lease, key));
-        let (records, checkpoints) = last_numbers(names);
-        store.skip_files(records);
+        let (records, checkpoints) = highest_file_numbers(names);
+        store.skip_file_numbers(records);
         let durable = manifest.files(number);
         let unnamed = names.iter().copied().filter(|name| !durable.contains(name)).collect();
         RestoredState {

@@ -249,7 +249,7 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
             checkpoints += 1;
             checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1 + checkpoints));
             match disk.finish_within(&mut checkpointer, capacity) {
-                CheckpointJobResult::Durable(_) => store.keep_originals(|file| checkpointer.has_file(file)),
+                CheckpointJobResult::Durable(_) => store.retain_usable_originals(|file| checkpointer.has_file(file)),
                 CheckpointJobResult::TooLarge => continue,
                 other => panic!("{other:?} at checkpoint {checkpoints}"),
             }
@@ -257,11 +257,11 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
                 seen(&disk.restore().expect("is whole").store.view()) == seen(&store.view()),
                 "{checkpoints}"
             );
-            if !checkpointer.is_stepping() {
+            if !checkpointer.is_deferring_segments() {
                 break;
             }
         }
-        assert_eq!(checkpointer.is_stepping(), tenths.start == 0, "after {checkpoints} checkpoints");
+        assert_eq!(checkpointer.is_deferring_segments(), tenths.start == 0, "after {checkpoints} checkpoints");
     }
     assert!(disk.bytes() < capacity * 2 / 5, "{} of {capacity}", disk.bytes());
     assert_eq!(disk.restore().expect("is whole").store.bytes(), store.bytes());
@@ -301,11 +301,11 @@ fn originals_stand_in_for_segments_without_space() {
             checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), round));
             let capacity = disk.bytes() + prng.below(30_000) as usize;
             if let CheckpointJobResult::Durable(_) = disk.finish_within(&mut checkpointer, capacity) {
-                store.keep_originals(|file| checkpointer.has_file(file));
+                store.retain_usable_originals(|file| checkpointer.has_file(file));
                 let mut again = disk.restore().expect("no damaged file is named").store;
                 assert!(seen(&again.view()) == seen(&store.view()), "seed {seed}, round {round}");
                 assert_eq!(again.bytes().retained, store.bytes().retained, "seed {seed}, round {round}");
-                stood_in += u32::from(checkpointer.is_stepping());
+                stood_in += u32::from(checkpointer.is_deferring_segments());
             }
         }
     }

@@ -110,14 +110,14 @@ impl Checkpointer {
 
     /// True while the segments that compaction has rewritten are spread over several checkpoints, because the disk was
     /// too full to write them all at once.
-    pub fn is_stepping(&self) -> bool {
+    pub fn is_deferring_segments(&self) -> bool {
         self.step_bytes.is_some()
     }
 
     /// Splits the segments that compaction has rewritten into (write now, defer): the smallest that fit into
     /// `step_bytes`, and the rest. Considers only segments whose originals still have files, because the manifest must
     /// list the originals of a deferred segment.
-    fn plan_step<'a>(
+    fn split_rewritten_segments<'a>(
         &self,
         segments: &'a [SealedSegment],
     ) -> (Vec<&'a SealedSegment>, Vec<&'a SealedSegment>) {
@@ -156,7 +156,7 @@ impl Checkpointer {
             written.push(name);
             queued.push_back((name, content));
         };
-        let (step, put_off) = self.plan_step(&kv.segments);
+        let (step, put_off) = self.split_rewritten_segments(&kv.segments);
         let numbers = |segments: &[&SealedSegment]| segments.iter().map(|segment| segment.file).collect();
         let (in_step, are_put_off): (BTreeSet<u64>, BTreeSet<u64>) = (numbers(&step), numbers(&put_off));
         for segment in &kv.segments {
@@ -172,13 +172,13 @@ impl Checkpointer {
             let (file, bytes) = (segment.file, segment.image.len() as u64);
             segments.push(SegmentEntry { file, bytes, dead: segment.dead.clone() });
             if !self.has_file(file) && !in_step.contains(&file) {
-                write(FileName::Records(file), content(segment));
+                write(FileName::Records(file), segment_file_content(segment));
             }
         }
         files.extend(segments.iter().map(|segment| FileName::Records(segment.file)));
         write(state, FileContent::Encoded(Box::new(move || replicated.encode())));
         // These are written last, so that a failure shows how many of them fit.
-        step.iter().for_each(|segment| write(FileName::Records(segment.file), content(segment)));
+        step.iter().for_each(|segment| write(FileName::Records(segment.file), segment_file_content(segment)));
         let step = step
             .iter()
             .map(|segment| (FileName::Records(segment.file), segment.image.len() as u64))
@@ -203,7 +203,7 @@ impl Checkpointer {
             return None;
         }
         // On a full disk, a failure has to show exactly how many files fit.
-        let files_max = if self.is_stepping() { 1 } else { usize::MAX };
+        let files_max = if self.is_deferring_segments() { 1 } else { usize::MAX };
         let job = match &mut self.running {
             Some(RunningCheckpoint { queued, .. }) if !queued.is_empty() => {
                 let files = next_batch(std::iter::from_fn(|| queued.pop_front()).take(files_max));
@@ -233,7 +233,7 @@ impl Checkpointer {
             // Some of these files may not exist yet, but removing them does no harm.
             self.unnamed.extend(&running.written);
             // If even a single segment does not fit, space must be freed elsewhere, which takes time.
-            let is_least = running.step.len() <= usize::from(self.is_stepping());
+            let is_least = running.step.len() <= usize::from(self.is_deferring_segments());
             // The next attempt writes half of the rewritten bytes that did fit.
             if !running.step.is_empty() {
                 let fitting = running.step.iter().filter(|(name, _)| running.has_completed(*name));
@@ -251,7 +251,7 @@ impl Checkpointer {
 }
 
 /// The content of a segment's file.
-fn content(segment: &SealedSegment) -> FileContent {
+fn segment_file_content(segment: &SealedSegment) -> FileContent {
     let (file, image) = (segment.file, Arc::clone(&segment.image));
     if revfile::check_header(&image.bytes()[..HEADER_BYTES], file).is_err() {
         // The segment's first file was corrupt and is being replaced. The header in memory still has that file's

@@ -146,7 +146,7 @@ const ED25519: KeyKind = KeyKind { name: "Ed25519", detail: "PKCS#8" };
 
 /// Changes RSA-PSS parameters to the longest possible salt, which older JWT libraries used. The standard salt is as
 /// long as the hash.
-const fn long_salt(usual: RsaParameters) -> RsaParameters {
+const fn with_longest_salt(usual: RsaParameters) -> RsaParameters {
     usual.with_pss_salt_length(RsaPssSaltLength::Max)
 }
 
@@ -161,21 +161,21 @@ const METHODS: [(&str, SigningMethod); 13] = [
         "PS256",
         SigningMethod::Rsa(
             &RSA_PSS_SHA256,
-            &[&RSA_PSS_2048_8192_SHA256, &long_salt(RSA_PSS_2048_8192_SHA256)],
+            &[&RSA_PSS_2048_8192_SHA256, &with_longest_salt(RSA_PSS_2048_8192_SHA256)],
         ),
     ),
     (
         "PS384",
         SigningMethod::Rsa(
             &RSA_PSS_SHA384,
-            &[&RSA_PSS_2048_8192_SHA384, &long_salt(RSA_PSS_2048_8192_SHA384)],
+            &[&RSA_PSS_2048_8192_SHA384, &with_longest_salt(RSA_PSS_2048_8192_SHA384)],
         ),
     ),
     (
         "PS512",
         SigningMethod::Rsa(
             &RSA_PSS_SHA512,
-            &[&RSA_PSS_2048_8192_SHA512, &long_salt(RSA_PSS_2048_8192_SHA512)],
+            &[&RSA_PSS_2048_8192_SHA512, &with_longest_salt(RSA_PSS_2048_8192_SHA512)],
         ),
     ),
     ("ES256", SigningMethod::Ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING, P256)),
@@ -231,7 +231,7 @@ impl Jwt {
         let signer = self.signer.as_ref().ok_or(VERIFY_ONLY)?;
         let expires = unix_seconds.cast_signed().saturating_add(self.ttl_seconds);
         let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method);
-        let claims = format!(r#"{{"exp":{expires},"revision":{revision},"username":{}}}"#, json_text(name));
+        let claims = format!(r#"{{"exp":{expires},"revision":{revision},"username":{}}}"#, go_json_string(name));
         let mut token = BASE64.encode(header);
         token.push('.');
         BASE64.encode_string(claims, &mut token);
@@ -305,7 +305,7 @@ impl JwtVerifier {
 fn read_keys(
     options: &JwtOptions<'_>,
     kind: KeyKind,
-    ways: &[&'static dyn VerificationAlgorithm],
+    algorithms: &[&'static dyn VerificationAlgorithm],
     read_private: impl FnOnce(&[u8]) -> Result<(Vec<u8>, JwtSigner), KeyRejected>,
 ) -> Result<(Option<JwtSigner>, JwtVerifier), JwtSetupError> {
     let (mut public, mut signer) = (Vec::new(), None);
@@ -324,7 +324,7 @@ fn read_keys(
     if public.is_empty() {
         return Err(JwtSetupError::MissingKey);
     }
-    let keys = ways.iter().map(|way| ParsedPublicKey::new(*way, &public)).collect::<Result<Vec<_>, _>>();
+    let keys = algorithms.iter().map(|way| ParsedPublicKey::new(*way, &public)).collect::<Result<Vec<_>, _>>();
     let keys = keys.map_err(|_| JwtSetupError::Public(kind))?;
     Ok((signer, JwtVerifier::Public(keys)))
 }
@@ -359,7 +359,7 @@ fn date_claim(claims: &Map<String, Value>, name: &str) -> Option<Option<i64>> {
 }
 
 /// A JSON string as Go writes it, which is safe inside HTML.
-fn json_text(text: &str) -> String {
+fn go_json_string(text: &str) -> String {
     let plain = Value::from(text).to_string();
     let escaped = |letter| match letter {
         '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => format!("\\u{:04x}", u32::from(letter)),

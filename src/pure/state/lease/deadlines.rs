@@ -97,7 +97,7 @@ impl LeaseDeadlines {
             let seconds = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { lease.ttl };
             deadlines.set_deadline(lease.id, lease.ttl, now + ttl_with_margin(seconds) + extend);
         }
-        deadlines.spread(now);
+        deadlines.spread_deadlines(now);
         deadlines
     }
 
@@ -132,7 +132,7 @@ impl LeaseDeadlines {
 
     /// Postpones deadlines, so that no second has more than about [`SPREAD_PER_SECOND`]. Does nothing with fewer
     /// than [`SPREAD_FROM`] leases.
-    fn spread(&mut self, now: Monotonic) {
+    fn spread_deadlines(&mut self, now: Monotonic) {
         if self.by_id.len() < SPREAD_FROM {
             return;
         }

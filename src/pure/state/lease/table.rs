@@ -119,12 +119,12 @@ impl LeaseTable {
 
     /// Sets the recorded remaining TTL in seconds. An unknown id is ignored, as in etcd.
     pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64) {
-        self.change(id, |lease| lease.remaining_ttl = remaining_ttl);
+        self.edit_lease(id, |lease| lease.remaining_ttl = remaining_ttl);
     }
 
     /// Attaches a key to a lease. An unknown id is ignored.
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
-        self.change(id, |lease| {
+        self.edit_lease(id, |lease| {
             if lease.keys.insert(Bytes::copy_from_slice(key), AttachedKey).is_none() {
                 lease.tombstones_bytes += tombstone_bytes(key);
             }
@@ -134,7 +134,7 @@ impl LeaseTable {
     /// Detaches a key. A lease that no longer exists is ignored, because its keys are being deleted at this
     /// moment.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
-        self.change(id, |lease| {
+        self.edit_lease(id, |lease| {
             if lease.keys.remove(&Bytes::copy_from_slice(key)).is_some() {
                 lease.tombstones_bytes -= tombstone_bytes(key);
             }
@@ -142,7 +142,7 @@ impl LeaseTable {
     }
 
     /// Replaces a lease by an edited copy, and updates `reserved_bytes`. An unknown id is ignored.
-    fn change(&mut self, id: LeaseId, edit: impl FnOnce(&mut Lease)) {
+    fn edit_lease(&mut self, id: LeaseId, edit: impl FnOnce(&mut Lease)) {
         if let Some(lease) = self.leases.get(&id) {
             let mut lease = Lease::clone(lease);
             self.reserved_bytes -= lease.reserved_bytes();

@@ -75,7 +75,7 @@ impl ClientTotals {
 
     /// Increments the number of shards on which the client has proposals in flight if `is_writing`, and otherwise
     /// decrements it. Each shard calls this only when its state changes.
-    pub fn note_writing(&self, is_writing: bool) {
+    pub fn update_writing_shards(&self, is_writing: bool) {
         if is_writing {
             self.writing_shards.fetch_add(1, Ordering::Relaxed);
         } else {

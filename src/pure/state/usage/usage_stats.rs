@@ -127,9 +127,9 @@ struct LastSeen(Vec<u8>, Monotonic);
 impl LastSeen {
     /// Records that client `name` is active. If a different client was seen last, extends `contended_until` to the time
     /// at which that other client stops counting as active.
-    fn note(&mut self, name: &[u8], now: Monotonic, competition: &mut Monotonic) {
+    fn record_active(&mut self, name: &[u8], now: Monotonic, contended_until: &mut Monotonic) {
         if self.0 != name {
-            *competition = self.1.max(*competition);
+            *contended_until = self.1.max(*contended_until);
             name.clone_into(&mut self.0);
         }
         self.1 = now + Duration::from_secs(COMPETITION_SECONDS);
@@ -241,10 +241,10 @@ impl UsageStats {
         let active = period.clients.iter().filter(|(_, usage)| usage[UsageMetric::Requests as usize] > 0);
         // Two names are enough to show that there are several clients.
         for (name, _) in active.take(2) {
-            figures.last_client.note(name, now, &mut figures.competition.for_cores);
+            figures.last_client.record_active(name, now, &mut figures.competition.for_cores);
         }
         for name in writers {
-            figures.last_writer.note(name, now, &mut figures.competition.for_log);
+            figures.last_writer.record_active(name, now, &mut figures.competition.for_log);
         }
         figures.competition
     }

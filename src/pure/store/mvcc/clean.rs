@@ -213,7 +213,7 @@ impl Store {
             return;
         };
         // The record may have been marked as dead by a pass that a restart interrupted.
-        if !self.log.is_dead(addr) && self.cut_and_check_dead(&record, addr, up_to, work) {
+        if !self.log.is_dead(addr) && self.prune_versions_and_check_dead(&record, addr, up_to, work) {
             self.log.mark_dead(addr, record.stored_bytes());
         }
     }
@@ -221,7 +221,7 @@ impl Store {
     /// Drops the versions of the record's key that no read at or above `up_to` needs, and returns true if the
     /// record is dead. That may also mark an older record as dead, and remove the key. A long version list is cut
     /// only once per pass.
-    fn cut_and_check_dead(
+    fn prune_versions_and_check_dead(
         &mut self,
         record: &RecordRef,
         addr: RecordAddress,
@@ -362,7 +362,7 @@ impl Store {
         };
         let to = RecordAddress::new(number, rewrite.output.append(&[record.bytes()]), length);
         if let Some(origin) = &mut rewrite.origin {
-            self.log.note_copy(segment, from.offset(), to.offset(), origin);
+            self.log.record_copy(segment, from.offset(), to.offset(), origin);
         }
         // A retained record has no slot if a later change of the same transaction took the slot.
         if let Some(entry) = entry {

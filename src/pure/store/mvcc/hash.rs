@@ -126,7 +126,7 @@ impl HashWalk {
                 break;
             };
             let Some((addr, record)) = next else { return SliceStep::Done(self.crc) };
-            work.charge(units_of(record));
+            work.charge(hash_work_units(record));
             if record.main() > compacted
                 || visibility.visibility_of(view, (addr, record), kept_at, compacted)
                     == VisibleVersion::ThisRecord
@@ -175,7 +175,7 @@ impl CompactionHashWalk {
             self.ahead = self.ahead.saturating_sub(1);
             let SliceStep::Done(next) = self.cursor.next_into(&mut slot, log, revision, work) else { break };
             let Some((addr, record)) = next else { return SliceStep::Done(self.hash) };
-            work.charge(units_of(record));
+            work.charge(hash_work_units(record));
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(KeyVersion::is_live);
@@ -231,7 +231,7 @@ fn has_no_live_key(
 }
 
 /// The work of hashing a record. A unit is about 200 ns.
-fn units_of(record: &RecordRef) -> u32 {
+fn hash_work_units(record: &RecordRef) -> u32 {
     1 + (record.kv_len() / 2048) as u32
 }
 

@@ -86,7 +86,7 @@ impl GarbageGenerations {
     }
 
     /// The current generation's list of replaced index nodes. It is empty after [`GarbageGenerations::hold`].
-    pub(crate) fn old_nodes(&mut self) -> &mut OldNodes {
+    pub(crate) fn replaced_nodes_mut(&mut self) -> &mut OldNodes {
         &mut self.current().nodes
     }
 
@@ -127,7 +127,7 @@ impl GarbageGenerations {
 
     /// Called when the store is dropped. Keeps `garbage`, `chains` and the garbage of all generations alive until
     /// the last view is gone.
-    pub(crate) fn leave_to_last_view(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
+    pub(crate) fn keep_alive_until_last_view(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));
         assert!(set.is_ok(), "a store goes once");

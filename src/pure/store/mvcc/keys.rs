@@ -57,13 +57,13 @@ impl KeyHash {
 
 /// Expands the stored part of a hash to 64 bits. The table takes the bucket from the low bits and a tag from the
 /// highest ones.
-fn spread(kept: u32) -> u64 {
+fn expand_hash(kept: u32) -> u64 {
     u64::from(kept) << 32 | u64::from(kept)
 }
 
 /// The 64-bit hash with which a table places `item`, without reading its key.
 fn rehash(item: &KeyTableItem) -> u64 {
-    spread(item.hash)
+    expand_hash(item.hash)
 }
 
 impl KeyMap {
@@ -99,7 +99,7 @@ impl KeyMap {
     pub(crate) fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
         let kept = hash.stored_bits();
         let same = |item: &KeyTableItem| item.hash == kept && { item.entry }.entry().key() == key;
-        self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
+        self.tables[hash.table()].find(expand_hash(kept), same).map(|item| item.entry)
     }
 
     /// Prefetches a hash's bucket. The bucket's tag is read at once, but nothing depends on it, so the cache
@@ -115,7 +115,7 @@ impl KeyMap {
     #[inline]
     pub(crate) fn guess(&self, hash: KeyHash) -> Option<EntryRef> {
         let kept = hash.stored_bits();
-        self.tables[hash.table()].find(spread(kept), |item| item.hash == kept).map(|item| item.entry)
+        self.tables[hash.table()].find(expand_hash(kept), |item| item.hash == kept).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the map yet.
@@ -141,7 +141,7 @@ impl KeyMap {
         let same =
             |item: &KeyTableItem| item.hash == hash.stored_bits() && { item.entry }.entry().key() == key;
         let table = &mut self.tables[hash.table()];
-        let found = table.find_entry(spread(hash.stored_bits()), same);
+        let found = table.find_entry(expand_hash(hash.stored_bits()), same);
         found.unwrap_or_else(|_| unreachable!("an entry is in the hash until it is removed")).remove();
         if table.len() < table.capacity() / 8 {
             table.shrink_to(2 * table.len(), rehash);
@@ -176,11 +176,11 @@ impl KeyTable<'_> {
     /// Finds an entry. `is_wanted` is called with the key of each entry that has this hash.
     pub(crate) fn find(&self, hash: u32, is_wanted: impl Fn(&[u8]) -> bool) -> Option<EntryRef> {
         let same = |item: &KeyTableItem| item.hash == hash && is_wanted({ item.entry }.entry().key());
-        self.0.find(spread(hash), same).map(|item| item.entry)
+        self.0.find(expand_hash(hash), same).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the table yet.
     pub(crate) fn insert(&mut self, hash: u32, entry: EntryRef) {
-        self.0.insert_unique(spread(hash), KeyTableItem { hash, entry }, rehash);
+        self.0.insert_unique(expand_hash(hash), KeyTableItem { hash, entry }, rehash);
     }
 }

@@ -150,7 +150,7 @@ impl StoreLoader {
         let StoreLoader { mut store, marks, .. } = self;
         // Keys that were created more than once were counted more than once.
         workers.map(store.keys.tables().0, |mut table| table.shrink());
-        let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
+        let sorted = sort::sorted_by_key(store.keys.iter(), store.keys.len(), workers);
         let parts;
         (store.index, parts) =
             KeyIndex::from_sorted(&sorted, workers, |part: &mut IndexPart, entry, newest| {

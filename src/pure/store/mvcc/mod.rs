@@ -42,7 +42,7 @@ pub use load::{
 };
 pub use origin::OriginalSegment;
 pub use range::RangeWalk;
-pub use records::{RecordArena, RecordRef, require_some};
+pub use records::{RecordArena, RecordRef, require_batch};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
 pub use store::{LOOK_AHEAD, RetiredMemory, Store};

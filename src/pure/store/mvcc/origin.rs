@@ -47,7 +47,7 @@ impl SegmentOrigin {
             self.originals.push(original.clone());
         }
         let place = self.originals.len() - 1;
-        if self.runs.last().is_none_or(|last| last.follow(in_copy) != (place, in_original)) {
+        if self.runs.last().is_none_or(|last| last.source_of(in_copy) != (place, in_original)) {
             let small = |number: usize| u32::try_from(number).expect("addresses have offsets of 32 bits");
             self.runs.push(CopiedRun {
                 in_copy: small(in_copy),
@@ -72,14 +72,14 @@ impl SegmentOrigin {
     /// For the record at offset `in_copy`, the index of its source in `originals` and its offset there.
     fn locate(&self, in_copy: usize) -> Option<(usize, usize)> {
         let after = self.runs.partition_point(|run| run.in_copy as usize <= in_copy);
-        Some(self.runs[after.checked_sub(1)?].follow(in_copy))
+        Some(self.runs[after.checked_sub(1)?].source_of(in_copy))
     }
 }
 
 impl CopiedRun {
     /// Maps the offset `in_copy` to (index of the source segment, offset there), assuming that the run extends that
     /// far.
-    fn follow(self, in_copy: usize) -> (usize, usize) {
+    fn source_of(self, in_copy: usize) -> (usize, usize) {
         (self.original as usize, self.in_original as usize + (in_copy - self.in_copy as usize))
     }
 }

@@ -20,7 +20,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 
 use super::index::LowerBound;
-use super::records::{RecordArena, RecordRef, require_some};
+use super::records::{RecordArena, RecordRef, require_batch};
 use super::versions::KeyEntry;
 use super::view::KvView;
 use super::{KeyRange, KeyVersion, LOOK_AHEAD, RangeQuery, RangeResult, RecordAccess, SortOrder, SortTarget};
@@ -190,21 +190,21 @@ impl RangeWalk {
     /// Visits keys until the interval or the slice ends, or enough records were fetched.
     fn walk(&mut self, view: &KvView, work: &mut WorkBudget) -> SliceStep<()> {
         if self.counts_first && !self.count_known {
-            self.count_first(view, work);
+            self.count_keys_in_index(view, work);
             if !self.count_known {
                 return SliceStep::More;
             }
         }
-        if self.has_enough() {
+        if self.has_enough_records() {
             return SliceStep::Done(());
         }
         let from = self.visited.clone();
         let keys = self.query.keys.clone();
         let end = end(&keys);
         let mut last = None;
-        let entries = view.index.as_index_ref().live_from(bound(&keys, from.as_ref()), self.query.revision);
+        let entries = view.index.as_index_ref().live_from(resume_bound(&keys, from.as_ref()), self.query.revision);
         for entry in prefetched(view, entries, self.query.revision, from.is_some()) {
-            if end.is_some_and(|end| entry.key() >= end) || self.has_enough() {
+            if end.is_some_and(|end| entry.key() >= end) || self.has_enough_records() {
                 return SliceStep::Done(());
             }
             let is_spent = work.is_spent() && last.is_some();
@@ -235,7 +235,7 @@ impl RangeWalk {
             let entries =
                 entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
             let versions = entries.filter_map(|entry| entry.at(*revision).filter(KeyVersion::is_live));
-            self.required = require_some(versions.map(|version| view.record(version.addr)), work);
+            self.required = require_batch(versions.map(|version| view.record(version.addr)), work);
         }
         self.required -= usize::from(!work.must_fetch());
         !work.must_fetch()
@@ -263,7 +263,7 @@ impl RangeWalk {
 
     /// Runs one slice of counting the interval's keys in the index, which precedes the walk. At an older revision,
     /// a count that the previous page has cached is used instead.
-    fn count_first(&mut self, view: &KvView, work: &mut WorkBudget) {
+    fn count_keys_in_index(&mut self, view: &KvView, work: &mut WorkBudget) {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
         if let Some(count) = is_new.then(|| view.pages.count(*revision, keys)).flatten() {
@@ -271,7 +271,7 @@ impl RangeWalk {
             self.count_known = true;
             return;
         }
-        let from = bound(keys, self.counted.as_ref());
+        let from = resume_bound(keys, self.counted.as_ref());
         let (count, last) = view.index.as_index_ref().count(from, end(keys), *revision, work);
         self.count += i64::try_from(count).expect("fewer keys than 2^63");
         self.counted = last.map(Bytes::copy_from_slice);
@@ -279,7 +279,7 @@ impl RangeWalk {
     }
 
     /// True if no more records are needed, and no more keys have to be counted.
-    fn has_enough(&self) -> bool {
+    fn has_enough_records(&self) -> bool {
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         self.count_known && full
     }
@@ -403,12 +403,12 @@ pub(super) fn end(keys: &KeyRange) -> Option<&[u8]> {
 }
 
 /// The position at which a walk over an interval starts, or resumes after its last key.
-fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> LowerBound<'a> {
+fn resume_bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> LowerBound<'a> {
     LowerBound { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
 }
 
 /// Maps a value to an integer that sorts like its first eight bytes.
-fn rank_of(value: &[u8]) -> i64 {
+fn value_sort_rank(value: &[u8]) -> i64 {
     let mut first = [0; 8];
     first.iter_mut().zip(value).for_each(|(place, byte)| *place = *byte);
     // Flipping the sign bit makes the signed order match the order of the bytes.
@@ -426,7 +426,7 @@ impl RankedRecord {
             SortTarget::Mod => version.main,
             SortTarget::Value => {
                 value = record.value_range();
-                rank_of(&record.kv_bytes()[value.clone()])
+                value_sort_rank(&record.kv_bytes()[value.clone()])
             }
         };
         let descend = query.sort_order == SortOrder::Descend;

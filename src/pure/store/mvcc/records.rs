@@ -425,7 +425,7 @@ impl RecordRef {
 
 /// Announces the first `records` to `work` as about to be read, as many as fit in one fetch from disk. Returns
 /// their number.
-pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut WorkBudget) -> usize {
+pub fn require_batch(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut WorkBudget) -> usize {
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
         record.borrow().require(work);

@@ -294,7 +294,7 @@ impl SegmentLog {
         self.active = None;
         let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
         for ((first, segment), end) in self.table.iter().zip(ends) {
-            segment.buffer.note_span((first.main, first.sub)..end);
+            segment.buffer.set_span_once((first.main, first.sub)..end);
         }
         let seal = |segment: &Segment| SealedSegment {
             file: segment.file,
@@ -322,7 +322,7 @@ impl SegmentLog {
         dead: Option<Arc<DeadRecords>>,
         dead_bytes: u64,
     ) {
-        buffer.note_span((first.main, first.sub)..self.after_end());
+        buffer.set_span_once((first.main, first.sub)..self.after_end());
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;
@@ -366,7 +366,7 @@ impl SegmentLog {
 
     /// Records in `origin` that the record at `offset` of `segment` was copied to the offset `in_copy`. If
     /// `segment` is itself a copy, its original is recorded instead.
-    pub(crate) fn note_copy(
+    pub(crate) fn record_copy(
         &self,
         segment: &Segment,
         offset: usize,
@@ -385,7 +385,7 @@ impl SegmentLog {
 
     /// For each segment that cleaning has rewritten, forgets its source files unless `is_usable` is true for all
     /// their file numbers. A checkpoint can then no longer name them in place of the segment.
-    pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
+    pub(crate) fn retain_usable_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost = |dead: &&mut DeadRecordSet| {
             !dead.origin.originals.iter().all(|original| is_usable(original.file))
         };
@@ -416,7 +416,7 @@ impl SegmentLog {
     /// Gives the segment of the corrupt file `file` a new file number, if it still exists, so that the next
     /// checkpoint writes it again. Segments that were copied from that file forget their originals.
     pub(crate) fn replace_file(&mut self, file: u64) {
-        self.keep_originals(|original| original != file);
+        self.retain_usable_originals(|original| original != file);
         let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {
             return;
         };

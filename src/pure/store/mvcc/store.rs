@@ -85,7 +85,7 @@ impl Store {
 
     /// Injected bug M25: after a compaction, the revision goes back to that of the newest live key.
     #[cfg(any(test, feature = "testing"))]
-    pub fn forget_revision(&mut self) {
+    pub fn rewind_revision_to_newest_key(&mut self) {
         let newest = self.keys.iter().map(|entry| entry.entry().newest()).filter(KeyVersion::is_live);
         let newest = newest.map(|version| version.main).max().unwrap_or(1);
         if self.compact_revision > 0 {
@@ -181,7 +181,7 @@ impl Store {
         let replaced = newest.filter(KeyVersion::is_live);
         let (create, version) = replaced.map_or((main, 1), |r| (r.create, r.version + 1));
         let version =
-            self.write(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
+            self.append_record(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
         match (found, newest) {
             (Some(entry), Some(newest)) => {
                 self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
@@ -215,7 +215,7 @@ impl Store {
     fn write_tombstone(&mut self, entry: EntryRef, newest: KeyVersion) {
         let main = self.revision + 1;
         let tombstone = KeyVersion { main, create: 0, version: 0, lease: 0, addr: RecordAddress(0) };
-        let version = self.write(entry.entry().key(), &[], tombstone);
+        let version = self.append_record(entry.entry().key(), &[], tombstone);
         self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
     }
 
@@ -252,7 +252,7 @@ impl Store {
     }
 
     /// Appends the record of a change, and returns the version with its address.
-    fn write(&mut self, key: &[u8], value: &[u8], version: KeyVersion) -> KeyVersion {
+    fn append_record(&mut self, key: &[u8], value: &[u8], version: KeyVersion) -> KeyVersion {
         let addr = self.log.append(RecordParts { sub: self.changes, version, key, value });
         self.changes += 1;
         self.footprint.add_record(key, value);
@@ -282,7 +282,7 @@ impl Store {
     /// inside a transaction serves only that transaction's own reads, because later changes of the same keys
     /// may become visible in it.
     pub fn view(&mut self) -> KvView {
-        self.index.take_replaced_nodes(self.holds.old_nodes());
+        self.index.take_replaced_nodes(self.holds.replaced_nodes_mut());
         let hold = self.holds.hold();
         self.index.free_nodes(self.holds.unreachable_nodes());
         KvView {
@@ -334,7 +334,7 @@ impl Store {
     }
 
     /// Makes new segments get file numbers above `last`, because files up to that number already exist.
-    pub fn skip_files(&mut self, last: u64) {
+    pub fn skip_file_numbers(&mut self, last: u64) {
         let next = self.log.next_file().max(last + 1);
         self.log.resume(next);
     }
@@ -347,8 +347,8 @@ impl Store {
 
     /// For each segment that cleaning has rewritten, forgets its source files unless all of them still exist.
     /// `has_file` returns whether the file with a number exists.
-    pub fn keep_originals(&mut self, has_file: impl Fn(u64) -> bool) {
-        self.log.keep_originals(has_file);
+    pub fn retain_usable_originals(&mut self, has_file: impl Fn(u64) -> bool) {
+        self.log.retain_usable_originals(has_file);
     }
 
     /// The minimum number of record bytes that a checkpoint has to write. `has_file` returns whether the file with
@@ -463,7 +463,7 @@ impl Drop for Store {
     fn drop(&mut self) {
         let entries = self.keys.drain().chain(self.index.take_removed_separators());
         let garbage = entries.map(|entry| UnlinkedMemory::Entry { entry }).collect();
-        self.holds.leave_to_last_view(garbage, self.cleaner.take_detached());
+        self.holds.keep_alive_until_last_view(garbage, self.cleaner.take_detached());
     }
 }
 

@@ -54,11 +54,11 @@ impl VersionSlot {
     /// Stores all fields of `version` in this slot.
     fn fill(&self, version: KeyVersion) {
         self.main.store(version.main, Ordering::Relaxed);
-        self.fill_rest(version);
+        self.store_except_main(version);
     }
 
     /// Stores everything but the main revision.
-    fn fill_rest(&self, version: KeyVersion) {
+    fn store_except_main(&self, version: KeyVersion) {
         self.create.store(version.create, Ordering::Relaxed);
         self.version.store(version.version, Ordering::Relaxed);
         self.lease.store(version.lease, Ordering::Relaxed);
@@ -442,7 +442,7 @@ impl<'a> KeyEntry<'a> {
         assert_eq!(former.main, version.main, "only the open transaction's slot is replaced");
         // The main revision stays untouched, because it is the only field of this slot that readers of older
         // revisions load.
-        slot.fill_rest(version);
+        slot.store_except_main(version);
         former
     }
 
@@ -462,7 +462,7 @@ impl<'a> KeyEntry<'a> {
             let Some(here) = next else {
                 return CutResult {
                     dead: None,
-                    kept: self.cut_first(up_to, newer.is_some()),
+                    kept: self.cut_inline_version(up_to, newer.is_some()),
                     chunks,
                     allocated: 0,
                 };
@@ -500,7 +500,7 @@ impl<'a> KeyEntry<'a> {
 
     /// Cuts off the version in the entry's inline slot if it is a tombstone at or below `up_to`. `has_newer` is
     /// true if the list has chunks. Returns false if the whole list is dead.
-    fn cut_first(self, up_to: Revision, has_newer: bool) -> bool {
+    fn cut_inline_version(self, up_to: Revision, has_newer: bool) -> bool {
         let first = &self.front.first;
         if first.main() > up_to || first.read().is_live() {
             return true;

@@ -41,14 +41,14 @@ impl VisibilityLookahead {
                 Some((position, visible)) if position == record.position() => return visible,
                 // Cleaning has removed that record since.
                 Some(_) => {}
-                None => self.look_up(view, (addr, record), revision, last),
+                None => self.look_up_batch(view, (addr, record), revision, last),
             }
         }
     }
 
     /// Determines and queues the visibility at `revision` of `first` and of the records that follow it in memory,
     /// up to [`LOOK_AHEAD`] in all and not beyond the revision `last`.
-    fn look_up(
+    fn look_up_batch(
         &mut self,
         view: &KvView,
         (addr, first): (RecordAddress, &RecordRef),

@@ -42,7 +42,7 @@ pub fn header(file: u64) -> [u8; PAGE_BYTES] {
     page[..8].copy_from_slice(&MAGIC);
     page[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
     page[16..24].copy_from_slice(&file.to_le_bytes());
-    let crc = crc_of(&page);
+    let crc = header_crc(&page);
     page[12..16].copy_from_slice(&crc.to_le_bytes());
     page
 }
@@ -54,7 +54,7 @@ pub fn header(file: u64) -> [u8; PAGE_BYTES] {
 pub fn check_header(page: &[u8], file: u64) -> Result<(), HeaderError> {
     let page = page.get(..PAGE_BYTES).ok_or(HeaderError::Corrupt)?;
     let number = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().expect("4 bytes"));
-    if page[..8] != MAGIC || number(12) != crc_of(page) {
+    if page[..8] != MAGIC || number(12) != header_crc(page) {
         return Err(HeaderError::Corrupt);
     }
     if number(8) != FORMAT_VERSION {
@@ -67,7 +67,7 @@ pub fn check_header(page: &[u8], file: u64) -> Result<(), HeaderError> {
 }
 
 /// The checksum of a header page, without the four bytes that store it.
-fn crc_of(page: &[u8]) -> u32 {
+fn header_crc(page: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&page[..12]), &page[16..])
 }
 
@@ -170,7 +170,7 @@ mod tests {
         }
         let mut newer = page;
         newer[8] = 2;
-        let crc = crc_of(&newer);
+        let crc = header_crc(&newer);
         newer[12..16].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(check_header(&newer, 7), Err(HeaderError::OtherVersion(2)));
     }

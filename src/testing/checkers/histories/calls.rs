@@ -4,13 +4,13 @@ use super::*;
 
 /// Edits the history so that call 2 begins before the second write ends and reads the first write's value, which is
 /// legal.
-fn old_read(history: &mut History, _: &mut GroundTruth) {
+fn make_read_overlap_write(history: &mut History, _: &mut GroundTruth) {
     history.calls[2].invoked = 31;
     respond(history, 2, 2, range_response_with_one(kv("a", 2, 2, 1, "1")));
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[
-    pair("C1", "a stale read", "comes later in the order", old_read, |h, _| h.calls[2].invoked = 41),
+    pair("C1", "a stale read", "comes later in the order", make_read_overlap_write, |h, _| h.calls[2].invoked = 41),
     pair(
         "C1",
         "a write without effect before one that ended earlier",

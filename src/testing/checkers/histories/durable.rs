@@ -6,7 +6,7 @@ use super::*;
 use crate::checkers::durable::check_recovery;
 
 /// Adds a transaction that puts `zx` and `zy`, which no watch covers, as revision 5.
-fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
+fn add_two_unwatched_puts(history: &mut History, truth: &mut GroundTruth) {
     let responses = vec![ResponseBody::Put(None), ResponseBody::Put(None)];
     append_call(
         history,
@@ -18,8 +18,8 @@ fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {
 }
 
 /// Adds the puts of `zx` and `zy` as revision 5, and a request that deletes both as revision 6.
-fn two_deleted(history: &mut History, truth: &mut GroundTruth) {
-    two_unwatched(history, truth);
+fn add_two_key_delete(history: &mut History, truth: &mut GroundTruth) {
+    add_two_unwatched_puts(history, truth);
     let request = DeleteRangeRequest { key: "zx".into(), range_end: "zz".into(), prev_kv: false };
     append_call(
         history,
@@ -90,11 +90,11 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, _| respond(h, 9, 4, ResponseBody::Delete { deleted: 1, previous: Vec::new() }),
     )
     .also(&["C1"]),
-    pair("C8", "half of an acknowledged delete is lost", "was told of revision 6", two_deleted, |_, t| {
+    pair("C8", "half of an acknowledged delete is lost", "was told of revision 6", add_two_key_delete, |_, t| {
         t.revisions[4].changes.pop();
     })
     .also(&["C1"]),
-    pair("C8", "half of a transaction", "nobody can have made revision 5", two_unwatched, |_, t| {
+    pair("C8", "half of a transaction", "nobody can have made revision 5", add_two_unwatched_puts, |_, t| {
         t.revisions[3].changes.pop();
     })
     .also(&["C1"]),
@@ -103,7 +103,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a delete that nobody made",
         "nobody can have made revision 6",
         |h, t| {
-            two_deleted(h, t);
+            add_two_key_delete(h, t);
             lose_last_response(h);
         },
         |h, _| drop(h.calls.pop()),
@@ -113,7 +113,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a call that took effect twice",
         "nobody can have made revision 7",
         |h, t| {
-            two_unwatched(h, t);
+            add_two_unwatched_puts(h, t);
             for revision in 6..8 {
                 append_call(h, put("zx", "6"), revision, ResponseBody::Put(None));
                 lose_last_response(h);

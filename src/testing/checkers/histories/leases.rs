@@ -5,7 +5,7 @@ use crate::history::TtlQuery;
 use etchd_state::api::requests::LeaseRevokeRequest;
 
 /// Edits the history so that a client revokes lease 9 after 1.2 s.
-fn revoked(history: &mut History, truth: &mut GroundTruth) {
+fn add_revoke(history: &mut History, truth: &mut GroundTruth) {
     let revoke = RecordedRequest::Revoke(LeaseRevokeRequest { id: 9 });
     history.calls.push(call(SECOND / 5 * 6, 2 * SECOND, revoke, 4, ResponseBody::Revoke));
     truth.leases[0].gone = Some(SECOND / 10 * 13);
@@ -64,10 +64,10 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C7",
         "a lease ends early, and another one was revoked",
         "got 2 s at 1000000000",
-        revoked,
+        add_revoke,
         |h, _| last(h).request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
-    pair("C7", "a lease ends before its revoke was asked for", "got 2 s at 1000000000", revoked, |h, _| {
+    pair("C7", "a lease ends before its revoke was asked for", "got 2 s at 1000000000", add_revoke, |h, _| {
         last(h).invoked = SECOND / 10 * 14
     }),
     pair(

@@ -19,7 +19,7 @@ fn lock_call(
 
 /// Publishes the next revision at time `at`, which puts or deletes `key` with lease 9. Also removes the watches, which
 /// would miss it.
-fn change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
+fn publish_lock_change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
     let revision = truth.revision() + 1;
     let put = put_change(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
     truth.revisions.push(PublishedRevision {
@@ -42,7 +42,7 @@ fn two_holders(history: &mut History, truth: &mut GroundTruth) {
     for (at, key, is_delete) in
         [(210, FIRST, false), (310, SECOND_KEY, false), (410, FIRST, true), (510, SECOND_KEY, true)]
     {
-        change(history, truth, at, key, is_delete);
+        publish_lock_change(history, truth, at, key, is_delete);
     }
 }
 
@@ -58,9 +58,9 @@ fn two_leaders(history: &mut History, truth: &mut GroundTruth) {
 fn abandoned_call(history: &mut History, truth: &mut GroundTruth, between: &[u64]) {
     history.lock_calls = vec![lock_call(LockRpc::Lock, FIRST, [200, 205], None)];
     for at in [210].iter().chain(between) {
-        change(history, truth, *at, FIRST, false);
+        publish_lock_change(history, truth, *at, FIRST, false);
     }
-    change(history, truth, 410, FIRST, true);
+    publish_lock_change(history, truth, 410, FIRST, true);
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[

@@ -8,7 +8,7 @@ fn serializable(history: &mut History, request: RangeRequest, response: Response
 }
 
 /// The key-value pairs `a` and `b` as they are at the end of the base history.
-fn both() -> Vec<KeyValue> {
+fn final_keys() -> Vec<KeyValue> {
     vec![kv("a", 2, 3, 2, "2"), kv("b", 4, 4, 1, "3")]
 }
 
@@ -37,7 +37,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a serializable read below another one",
         "which was shown before",
         |h, _| {
-            serializable(h, all_keys_range(0), range_response(both()));
+            serializable(h, all_keys_range(0), range_response(final_keys()));
             serializable(h, all_keys_range(0), range_response_with_one(kv("a", 2, 3, 2, "2")));
             respond(h, 10, 3, range_response_with_one(kv("a", 2, 3, 2, "2")));
             h.calls[10].life = 1;
@@ -104,7 +104,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C2",
         "more than the limit",
         "was answered",
-        |h, _| serializable(h, RangeRequest { limit: 2, ..all_keys_range(0) }, range_response(both())),
+        |h, _| serializable(h, RangeRequest { limit: 2, ..all_keys_range(0) }, range_response(final_keys())),
         |h, _| {
             let request = RangeRequest { limit: 1, serializable: true, ..all_keys_range(0) };
             last(h).request = RecordedRequest::Range(request);
@@ -126,9 +126,9 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { sort_order: 2, ..all_keys_range(0) };
-            serializable(h, request, range_response(both().into_iter().rev().collect()));
+            serializable(h, request, range_response(final_keys().into_iter().rev().collect()));
         },
-        |h, _| respond(h, 9, 4, range_response(both())),
+        |h, _| respond(h, 9, 4, range_response(final_keys())),
     ),
     pair(
         "C2",
@@ -136,7 +136,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "was answered",
         |h, _| {
             let request = RangeRequest { max_mod_revision: 4, ..all_keys_range(0) };
-            serializable(h, request, range_response(both()));
+            serializable(h, request, range_response(final_keys()));
         },
         |h, _| {
             let request = RangeRequest { max_mod_revision: 3, serializable: true, ..all_keys_range(0) };

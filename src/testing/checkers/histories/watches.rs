@@ -18,7 +18,7 @@ fn second_watch(history: &mut History, _: &mut GroundTruth) {
 }
 
 /// Adds revision 5 with two keys, which the watch allows and gets in two fragments, responses 4 and 5.
-fn fragments(history: &mut History, truth: &mut GroundTruth) {
+fn add_fragments(history: &mut History, truth: &mut GroundTruth) {
     two_keys(history, truth);
     let watch = &mut history.watches[0];
     watch.request.fragment = true;
@@ -28,20 +28,20 @@ fn fragments(history: &mut History, truth: &mut GroundTruth) {
 }
 
 /// Adds a delete of `b` as revision 5, which the watch gets in its response 4.
-fn deletion(history: &mut History, truth: &mut GroundTruth) {
+fn add_delete(history: &mut History, truth: &mut GroundTruth) {
     append_call(history, delete("b"), 5, ResponseBody::Delete { deleted: 1, previous: Vec::new() });
     publish(history, truth, vec![delete_change("b", 5)]);
 }
 
 /// Edits the history so that the client cancels the watch after its first event. The confirmation is response 1.
-fn ended(history: &mut History, _: &mut GroundTruth) {
+fn cancel_watch(history: &mut History, _: &mut GroundTruth) {
     history.watches[0].cancel_requested = true;
     history.watches[0].responses.truncate(1);
     history.watches[0].responses.push(response(50, 3, ResponseKind::Canceled { compact_revision: 0 }));
 }
 
 /// Adds a watch from revision 1, which the server cancels because that revision is compacted.
-fn compacted(history: &mut History, _: &mut GroundTruth) {
+fn add_compacted_watch(history: &mut History, _: &mut GroundTruth) {
     history.watches.push(watch(1, vec![response(110, 4, ResponseKind::Canceled { compact_revision: 2 })]));
 }
 
@@ -135,7 +135,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         },
         |h, _| reported_event(h, 4).kv.lease = 0,
     ),
-    pair("C3", "a delete told as a put", "instead of", deletion, |h, _| {
+    pair("C3", "a delete told as a put", "instead of", add_delete, |h, _| {
         reported_event(h, 4).is_delete = false
     }),
     pair(
@@ -163,7 +163,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a filtered event",
         "is not for it",
         |h, t| {
-            deletion(h, t);
+            add_delete(h, t);
             h.watches[0].responses.remove(4);
             h.watches[0].request.filters.no_delete = true;
         },
@@ -182,7 +182,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         },
     )
     .also(&["C4"]),
-    pair("C3", "a fragment that nobody asked for", "a fragment that nobody asked for", fragments, |h, _| {
+    pair("C3", "a fragment that nobody asked for", "a fragment that nobody asked for", add_fragments, |h, _| {
         h.watches[0].request.fragment = false;
     }),
     pair(
@@ -205,7 +205,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         },
         |h, _| h.watches[0].request.prev_kv = false,
     ),
-    pair("C3", "an event after the end", "after its end it told", ended, |h, _| {
+    pair("C3", "an event after the end", "after its end it told", cancel_watch, |h, _| {
         h.watches[0].responses.push(response(51, 3, events(vec![event(kv("a", 2, 3, 2, "2"))])));
     }),
     // Pairs for checker C4.
@@ -242,14 +242,14 @@ pub(super) const PAIRS: &[HistoryPair] = &[
             h.watches[0].requested_at_end = false;
         },
     ),
-    pair("C4", "canceled for no reason", "canceled with compact revision 0", ended, |h, _| {
+    pair("C4", "canceled for no reason", "canceled with compact revision 0", cancel_watch, |h, _| {
         h.watches[0].cancel_requested = false;
     }),
     pair(
         "C4",
         "canceled at a compaction that was not",
         "canceled with compact revision 3",
-        compacted,
+        add_compacted_watch,
         |h, _| {
             h.watches[1].responses[0].what = ResponseKind::Canceled { compact_revision: 3 };
         },
@@ -258,7 +258,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C4",
         "canceled as compacted just at the compaction",
         "for no reason, next was 2",
-        compacted,
+        add_compacted_watch,
         |h, _| {
             h.watches[1].request.start_revision = 2;
         },
@@ -267,7 +267,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C4",
         "canceled before the compaction was asked for",
         "canceled with compact revision 2",
-        compacted,
+        add_compacted_watch,
         |h, _| {
             h.watches[1].responses[0].at = 80;
         },
@@ -286,7 +286,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a missing delete",
         "revision 5 of b\"b\" is missing",
         |h, t| {
-            deletion(h, t);
+            add_delete(h, t);
             h.watches[0].responses.remove(4);
             h.watches[0].request.filters.no_delete = true;
         },
@@ -310,7 +310,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a fragment without its rest",
         "revision 5 of b\"c\" is missing",
         |h, t| {
-            fragments(h, t);
+            add_fragments(h, t);
             h.watches[0].responses.truncate(5);
             h.watches[0].requested_at_end = false;
             h.watches[0].closed = Some(200);
@@ -387,7 +387,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "C5",
         "a bookmark between two parts of its revision",
         "revision 5 after a bookmark of 5",
-        fragments,
+        add_fragments,
         |h, _| {
             h.watches[0].responses.insert(5, response(129, 5, ResponseKind::Progress));
         },
@@ -402,7 +402,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         },
         |h, _| h.watches[1].request.filters.no_put = false,
     ),
-    pair("C5", "a bookmark before a delete", "a bookmark of 5 before revision 5", deletion, |h, _| {
+    pair("C5", "a bookmark before a delete", "a bookmark of 5 before revision 5", add_delete, |h, _| {
         h.watches[0].responses.insert(4, response(120, 5, ResponseKind::Progress));
     }),
     pair(
@@ -456,7 +456,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a resumption after a fragment",
         "never got revision 5",
         |h, t| {
-            fragments(h, t);
+            add_fragments(h, t);
             resume(h, 6, 6);
         },
         |h, _| resume(h, 5, 6),
@@ -466,7 +466,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a resumption beyond a delete",
         "never got revision 5",
         |h, t| {
-            deletion(h, t);
+            add_delete(h, t);
             resume(h, 5, 6);
         },
         |h, _| resume(h, 4, 6),
@@ -476,7 +476,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a resumption after the header of a cancellation",
         "never got revision 3",
         |h, t| {
-            ended(h, t);
+            cancel_watch(h, t);
             resume(h, 2, 3);
         },
         |h, _| resume(h, 2, 4),
@@ -506,7 +506,7 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         "a cancellation on a stream that stays open",
         "its stream has stayed open",
         |h, t| {
-            compacted(h, t);
+            add_compacted_watch(h, t);
             (h.watches[1].awaits_end, h.watches[1].closed) = (true, Some(SECOND));
         },
         |h, _| h.watches[1].closed = None,

@@ -64,13 +64,13 @@ pub(super) fn add(families: &mut MetricFamilies, now: &MetricSources) {
         MetricType::HISTOGRAM,
         peers().map(|(id, peer)| histogram(&[("To", &id)], &peer.counts.round_trip_seconds)),
     );
-    snapshots(families, now, "send", "To", |counts| &counts.snapshots_sent);
-    snapshots(families, now, "receive", "From", |counts| &counts.snapshots_received);
+    add_snapshot_metrics(families, now, "send", "To", |counts| &counts.snapshots_sent);
+    add_snapshot_metrics(families, now, "receive", "From", |counts| &counts.snapshots_received);
 }
 
 /// Adds the snapshot transfer metrics of one direction. `verb` is `send` or `receive`, `label` names the label with
 /// the peer's ID, and `of` selects the counters.
-fn snapshots(
+fn add_snapshot_metrics(
     families: &mut MetricFamilies,
     now: &MetricSources,
     verb: &str,

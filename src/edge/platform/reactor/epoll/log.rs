@@ -126,7 +126,7 @@ impl LogThread {
             HeldWriteAction::Nothing => {}
             HeldWriteAction::ToOthers => self.submit(),
             HeldWriteAction::ToLoop => {
-                self.writes.write_inline(|result| fault.pass(IoOperation::LogWrite, result));
+                self.writes.write_inline(|result| fault.rewrite_io_result(IoOperation::LogWrite, result));
                 self.writes.take_completed_writes(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit();
@@ -138,7 +138,7 @@ impl LogThread {
     pub(super) fn take_results(&mut self, fault: &mut OptionalFaultHook, out: &mut Vec<Completion<OwnedFd>>) {
         while let Some(WalWriteResult { number, block, result }) = self.results.receive() {
             self.writes.in_flight(number).1.give_back(block);
-            self.writes.handle_write_result(number, fault.pass(IoOperation::LogWrite, result));
+            self.writes.handle_write_result(number, fault.rewrite_io_result(IoOperation::LogWrite, result));
             self.writes.take_completed_writes(out);
             self.submit();
             // Writes that `submit` did not start because of a failure are returned as failed.

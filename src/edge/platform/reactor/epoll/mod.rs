@@ -263,7 +263,7 @@ impl SocketIo for EpollReactor {
 
     /// Stops accepting, but leaves the listening sockets open for a restart in this process.
     fn keep_listeners(&mut self) {
-        self.sockets.stop_accepting(Acceptors::keep);
+        self.sockets.stop_accepting(Acceptors::stop_but_keep_listening);
     }
 }
 

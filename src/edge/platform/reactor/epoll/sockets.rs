@@ -237,11 +237,11 @@ impl EpollSockets {
             true
         });
         // The listeners stayed busy, so they are accepted from as soon as their pause is over.
-        self.listeners.resume(now, |_| {})
+        self.listeners.resume_due_listeners(now, |_| {})
     }
 
-    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::keep`, and closes those that are
-    /// not kept.
+    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::stop_but_keep_listening`, and closes
+    /// those that are not kept.
     pub(super) fn stop_accepting(&mut self, stop: fn(&mut Acceptors, usize) -> bool) {
         for index in 0..self.listeners.len() {
             if stop(&mut self.listeners, index) {
@@ -313,7 +313,7 @@ impl EpollSockets {
         let mut buffer = self.pool.take().expect("checked by the caller");
         let space = buffer.whole_capacity_mut().len();
         let result = system::receive(connection.socket.as_fd(), buffer.whole_capacity_mut());
-        match fault.pass(IoOperation::Receive, result) {
+        match fault.rewrite_io_result(IoOperation::Receive, result) {
             Ok(0) => {
                 connection.ended = true;
                 out.push(Completion::Closed { conn, cause: CloseCause::EndOfStream });
@@ -423,7 +423,7 @@ impl EpollConnection {
                 *slice = IoSlice::new(piece);
             }
             let result = system::send(self.socket.as_fd(), &slices[..=others.len()]);
-            match fault.pass(IoOperation::Send, result) {
+            match fault.rewrite_io_result(IoOperation::Send, result) {
                 // A send of zero bytes would repeat forever, so it counts as a failure.
                 Ok(0) => return SendResult::Failed(io::Error::from_raw_os_error(libc::EPIPE)),
                 Ok(count) if self.send.advance(count) => return SendResult::Wholly,
@@ -449,7 +449,7 @@ impl EpollConnection {
 fn accept(listener: BorrowedFd<'_>, fault: &mut OptionalFaultHook) -> io::Result<OwnedFd> {
     let socket = system::accept(listener);
     match socket {
-        Ok(socket) => fault.pass(IoOperation::Accept, Ok(0)).map(|_| socket),
+        Ok(socket) => fault.rewrite_io_result(IoOperation::Accept, Ok(0)).map(|_| socket),
         Err(error) => Err(error),
     }
 }

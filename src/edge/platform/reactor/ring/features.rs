@@ -62,7 +62,7 @@ impl RingFeatures {
         }
         let mut queue = RingQueue::new(true)?;
         let mut features = RingFeatures {
-            messages: queue.has_messages(),
+            messages: queue.supports_msg_ring(),
             deferred_task_work: queue.defers_task_work(),
             multishot_receive: false,
             buffer_rings: false,
@@ -96,7 +96,7 @@ impl RingFeatures {
     ///
     /// # Errors
     /// The feature that is missing.
-    pub fn suffice(&self) -> Result<(), SetupError> {
+    pub fn check_required(&self) -> Result<(), SetupError> {
         match self {
             RingFeatures { buffer_rings: false, .. } => Err(SetupError::Lacks("buffer rings")),
             RingFeatures { multishot_receive: false, .. } => Err(SetupError::Lacks("multishot receive")),
@@ -143,18 +143,18 @@ mod tests {
         for _ in 0..3 {
             let features = RingFeatures::probe().expect("io_uring works here");
             assert!(features.multishot_receive && features.buffer_rings, "{features:?}");
-            features.suffice().expect("is enough");
+            features.check_required().expect("is enough");
         }
     }
 
     #[test]
     fn what_is_missing_is_named() {
-        RingFeatures::LEAST.suffice().expect("is enough");
+        RingFeatures::LEAST.check_required().expect("is enough");
         let without = RingFeatures { multishot_receive: false, ..RingFeatures::ALL };
-        let text = without.suffice().expect_err("is needed").to_string();
+        let text = without.check_required().expect_err("is needed").to_string();
         assert!(text.contains("lacks multishot receive: run on Linux 6.1"), "{text}");
         let without = RingFeatures { buffer_rings: false, ..RingFeatures::ALL };
-        let text = without.suffice().expect_err("is needed").to_string();
+        let text = without.check_required().expect_err("is needed").to_string();
         assert!(text.contains("lacks buffer rings"), "{text}");
     }
 }

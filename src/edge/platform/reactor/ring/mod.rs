@@ -87,12 +87,12 @@ impl RingReactor {
 
     /// Like [`RingReactor::new`], but uses at most the `wanted` features.
     pub fn with_features(options: HostOptions, wanted: RingFeatures) -> Result<RingReactor, SetupError> {
-        wanted.suffice()?;
+        wanted.check_required()?;
         let mut queue = RingQueue::new(wanted.deferred_task_work)?;
         let (count, bytes) = (options.receive_buffers, options.receive_buffer_bytes);
         let pool = ReceivePool::register(&queue, count, bytes)
             .map_err(|error| SetupError::of_uring("register receive buffers with io_uring", error))?;
-        let messages = wanted.messages && queue.has_messages();
+        let messages = wanted.messages && queue.supports_msg_ring();
         let wake = LoopWake::new(messages.then(|| queue.descriptor()))
             .map_err(|error| SetupError::of_step("create an eventfd", error))?;
         let log = match options.data {
@@ -356,7 +356,7 @@ impl SocketIo for RingReactor {
 
     /// Stops accepting, but leaves the listening sockets open for a restart in this process.
     fn keep_listeners(&mut self) {
-        self.sockets.stop_accepting(&mut self.queue, Acceptors::keep);
+        self.sockets.stop_accepting(&mut self.queue, Acceptors::stop_but_keep_listening);
     }
 }
 
@@ -403,7 +403,7 @@ impl Drop for RingReactor {
     /// completion.
     fn drop(&mut self) {
         const WAIT_MAX: u32 = 1_000;
-        self.wake.ring_closed();
+        self.wake.mark_ring_closed();
         self.queue.set_fault(None);
         self.queue.push_plain(PlainOperation::CancelAll, OperationToken::of(IoOperation::Cancel, 0));
         for _ in 0..WAIT_MAX {

@@ -116,7 +116,7 @@ impl RingQueue {
     }
 
     /// Returns whether the kernel supports messages between rings.
-    pub(super) fn has_messages(&self) -> bool {
+    pub(super) fn supports_msg_ring(&self) -> bool {
         let mut probe = io_uring::Probe::new();
         let requested = self.ring.submitter().register_probe(&mut probe);
         requested.is_ok() && probe.is_supported(io_uring::opcode::MsgRingData::CODE)

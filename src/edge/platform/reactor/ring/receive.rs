@@ -45,7 +45,7 @@ impl ReceivePool {
         // pool, which `RingReactor::drop` keeps until the group is unregistered.
         unsafe { queue.register_buffer_ring(pool.entries.address() as u64, count, GROUP)? };
         for number in 0..count {
-            pool.provide(number, AlignedBlock::untouched(bytes));
+            pool.provide(number, AlignedBlock::mmap_lazily(bytes));
         }
         pool.publish();
         Ok(pool)

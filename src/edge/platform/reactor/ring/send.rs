@@ -38,8 +38,8 @@ impl SendOperation {
                 .build();
         }
         self.vectors.clear();
-        self.vectors.push(vector(first));
-        self.vectors.extend(others.iter().map(|piece| vector(piece)));
+        self.vectors.push(iovec_of(first));
+        self.vectors.extend(others.iter().map(|piece| iovec_of(piece)));
         self.header.msg_iov = self.vectors.as_mut_ptr();
         self.header.msg_iovlen = self.vectors.len();
         opcode::SendMsg::new(types::Fd(socket), &raw const self.header)
@@ -48,6 +48,6 @@ impl SendOperation {
     }
 }
 
-fn vector(bytes: &[u8]) -> libc::iovec {
+fn iovec_of(bytes: &[u8]) -> libc::iovec {
     libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
 }

@@ -123,13 +123,13 @@ impl RingSockets {
     /// ends, or `None` if no listener is paused.
     pub(super) fn resume_accepting(&mut self, queue: &mut RingQueue, now: Monotonic) -> Option<Duration> {
         let mut resumed = Vec::new();
-        let next = self.listeners.resume(now, |index| resumed.push(index));
+        let next = self.listeners.resume_due_listeners(now, |index| resumed.push(index));
         resumed.into_iter().for_each(|index| self.arm_accept(index, queue));
         next
     }
 
-    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::keep`, and cancels their accepts.
-    /// Those that are not kept are closed once no accept is in flight.
+    /// Stops all listeners with `stop`, which is `Acceptors::stop` or `Acceptors::stop_but_keep_listening`, and cancels
+    /// their accepts. Those that are not kept are closed once no accept is in flight.
     pub(super) fn stop_accepting(&mut self, queue: &mut RingQueue, stop: fn(&mut Acceptors, usize) -> bool) {
         for index in 0..self.listeners.len() {
             if !stop(&mut self.listeners, index) {

@@ -44,13 +44,13 @@ impl<'a> CertificateFields<'a> {
         let mut input = DerReader(der);
         let mut outer = input.enter(SEQUENCE).filter(|_| input.is_empty())?;
         let (signed, outer_algorithm, (signature, unused_bits)) =
-            (outer.whole()?, outer.whole()?, outer.bits()?);
+            (outer.read_with_header()?, outer.read_with_header()?, outer.bits()?);
         let mut fields = DerReader(signed).enter(SEQUENCE)?;
         let version = fields.optional(constructed(0), |fields, tag| {
             let mut inner = fields.enter(tag)?;
             inner.int64(INTEGER).filter(|_| inner.is_empty())
         })?;
-        let (serial, algorithm, issuer) = (fields.integer(INTEGER)?, fields.whole()?, fields.whole()?);
+        let (serial, algorithm, issuer) = (fields.integer(INTEGER)?, fields.read_with_header()?, fields.read_with_header()?);
         let mut validity = fields.enter(SEQUENCE)?;
         Some(CertificateFields {
             der,
@@ -62,8 +62,8 @@ impl<'a> CertificateFields<'a> {
             issuer,
             not_before: validity.time()?,
             not_after: validity.time()?,
-            subject: fields.whole()?,
-            public_key: fields.whole()?,
+            subject: fields.read_with_header()?,
+            public_key: fields.read_with_header()?,
             rest: fields,
         })
     }
@@ -154,7 +154,7 @@ fn common_name(name: &[u8]) -> Option<Cow<'_, str>> {
         let mut set = sets.enter(SET)?;
         while !set.is_empty() {
             let mut attribute = set.enter(SEQUENCE)?;
-            let (oid, (tag, value)) = (attribute.oid()?, attribute.any()?);
+            let (oid, (tag, value)) = (attribute.oid()?, attribute.read_any()?);
             let value = decode_string(tag, value)?;
             if oid == COMMON_NAME {
                 found = value;

@@ -42,7 +42,7 @@ impl NameConstraints {
                 && !excluded.has_address(*address)
         };
         let allows_domain = |permitted: &DomainConstraints, excluded: &DomainConstraints, name: &str| {
-            is_domain(name) && (permitted.is_empty() || permitted.covers(name)) && !excluded.overlap(name)
+            is_domain(name) && (permitted.is_empty() || permitted.covers(name)) && !excluded.may_cover(name)
         };
         let allows_uri = |authority: &&str| {
             let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
@@ -58,7 +58,7 @@ impl NameConstraints {
             let is_permitted = permitted.mailboxes.is_empty() && permitted.email_domains.is_empty()
                 || permitted.mailboxes.contains(&mailbox)
                 || permitted.email_domains.covers(domain);
-            is_permitted && !excluded.mailboxes.contains(&mailbox) && !excluded.email_domains.overlap(domain)
+            is_permitted && !excluded.mailboxes.contains(&mailbox) && !excluded.email_domains.may_cover(domain)
         };
         names.addresses.iter().all(allows_address)
             && names.dns.iter().all(|name| allows_domain(&permitted.dns, &excluded.dns, name))
@@ -81,7 +81,7 @@ impl NameSubtrees {
     /// Parses a list of GeneralSubtrees (RFC 5280), or returns `None` if one is malformed.
     fn parse(list: DerReader<'_>) -> Option<NameSubtrees> {
         let mut subtrees = NameSubtrees::default();
-        for (tag, base) in list.list(|list| list.enter(SEQUENCE)?.any())? {
+        for (tag, base) in list.list(|list| list.enter(SEQUENCE)?.read_any())? {
             match tag {
                 DNS => subtrees.dns.insert(names::ascii(base)?)?,
                 URI => subtrees
@@ -169,7 +169,7 @@ impl DomainConstraints {
     }
 
     /// True if a constraint covers the name, or if the name is a wildcard that could stand for a covered name.
-    fn overlap(&self, name: &str) -> bool {
+    fn may_cover(&self, name: &str) -> bool {
         self.covers(name)
             || name.starts_with('*')
                 && parent(&name.to_ascii_lowercase()).is_some_and(|it| self.parents.contains(it))

@@ -38,7 +38,7 @@ impl<'a> DerReader<'a> {
     }
 
     /// Consumes the next element, whatever its tag, and returns the tag and the contents.
-    pub(super) fn any(&mut self) -> Option<(u8, &'a [u8])> {
+    pub(super) fn read_any(&mut self) -> Option<(u8, &'a [u8])> {
         let (&[tag, first], rest) = self.0.split_first_chunk()?;
         let (length, rest) = match first {
             // Multi-byte tags are not supported.
@@ -59,7 +59,7 @@ impl<'a> DerReader<'a> {
 
     /// Consumes the next element and returns its contents, or `None` if it does not have this tag.
     pub(super) fn read(&mut self, tag: u8) -> Option<&'a [u8]> {
-        self.any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
+        self.read_any().filter(|(found, _)| *found == tag).map(|(_, contents)| contents)
     }
 
     /// Consumes the next element, and returns a reader of its contents.
@@ -68,9 +68,9 @@ impl<'a> DerReader<'a> {
     }
 
     /// Consumes the next element, and returns its bytes including the tag and the length.
-    pub(super) fn whole(&mut self) -> Option<&'a [u8]> {
+    pub(super) fn read_with_header(&mut self) -> Option<&'a [u8]> {
         let before = self.0;
-        self.any()?;
+        self.read_any()?;
         Some(&before[..before.len() - self.0.len()])
     }
 
@@ -137,9 +137,9 @@ impl<'a> DerReader<'a> {
     /// Reads a UTCTime or GeneralizedTime, as seconds since 1970. Like Go, it accepts zone offsets, and a UTCTime
     /// without seconds.
     pub(super) fn time(&mut self) -> Option<i64> {
-        let (tag, text) = self.any()?;
+        let (tag, text) = self.read_any()?;
         let (digits, zone) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
-        let (year, rest) = match (tag, &pairs(digits)?[..]) {
+        let (year, rest) = match (tag, &two_digit_numbers(digits)?[..]) {
             (UTC_TIME, &[year, month, day, hour, minute, ref second @ ..]) if second.len() < 2 => {
                 let century = if year < 50 { 2000 } else { 1900 };
                 (century + i32::from(year), [month, day, hour, minute, second.first().copied().unwrap_or(0)])
@@ -149,7 +149,7 @@ impl<'a> DerReader<'a> {
             }
             _ => return None,
         };
-        let offset_minutes = match (zone[0], &pairs(&zone[1..])?[..]) {
+        let offset_minutes = match (zone[0], &two_digit_numbers(&zone[1..])?[..]) {
             (b'Z', []) => 0,
             (sign @ (b'+' | b'-'), &[hours @ ..=24, minutes @ ..60]) if hours + minutes > 0 => {
                 (i64::from(hours) * 60 + i64::from(minutes)) * if sign == b'+' { 1 } else { -1 }
@@ -167,7 +167,7 @@ impl<'a> DerReader<'a> {
     pub(super) fn algorithm(&mut self) -> Option<(&'a [u8], &'a [u8])> {
         let mut inner = self.enter(SEQUENCE)?;
         let oid = inner.oid()?;
-        Some((oid, if inner.is_empty() { &[] } else { inner.whole()? }))
+        Some((oid, if inner.is_empty() { &[] } else { inner.read_with_header()? }))
     }
 }
 
@@ -193,7 +193,7 @@ fn arcs(oid: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Parses ASCII digits as a sequence of two-digit numbers. `None` for an odd length or any other character.
-fn pairs(digits: &[u8]) -> Option<Vec<u8>> {
+fn two_digit_numbers(digits: &[u8]) -> Option<Vec<u8>> {
     let (pairs, []) = digits.as_chunks() else { return None };
     let number = |[tens, ones]: &[u8; 2]| (tens - b'0') * 10 + (ones - b'0');
     digits.iter().all(u8::is_ascii_digit).then(|| pairs.iter().map(number).collect())

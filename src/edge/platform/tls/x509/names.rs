@@ -23,7 +23,7 @@ impl<'a> AltNames<'a> {
     /// Parses the value of a subjectAltName extension, skipping unknown forms of names. `None` if it is malformed.
     pub(super) fn parse(mut value: DerReader<'a>) -> Option<AltNames<'a>> {
         let mut names = AltNames::default();
-        for (tag, name) in value.enter(SEQUENCE)?.list(DerReader::any)? {
+        for (tag, name) in value.enter(SEQUENCE)?.list(DerReader::read_any)? {
             match tag {
                 EMAIL => names.emails.push(ascii(name)?),
                 DNS => names.dns.push(ascii(name)?),

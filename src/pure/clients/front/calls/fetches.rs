@@ -34,7 +34,7 @@ impl CallFetches {
             let has_space = |client| {
                 self.in_flight.iter().filter(|(of, ..)| *of == client).count() < IN_FLIGHT_PER_CLIENT_MAX
             };
-            let (client, call, fetch) = self.waiting.pop_of(has_space)?;
+            let (client, call, fetch) = self.waiting.pop_from_eligible_owner(has_space)?;
             if is_alive(call) {
                 self.in_flight.push((client, call, fetch.waiter()));
                 return Some(fetch);

@@ -146,11 +146,11 @@ impl CallTable {
     /// Dequeues the long read that gets the next time slice, among those that `may_read` accepts. `may_read` gets the
     /// client, and whether the RPC lists keys. The returned call may have ended.
     pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<SlabKey> {
-        self.reading.pop_of(may_read)
+        self.reading.pop_from_eligible_owner(may_read)
     }
 
     /// True if a long read that `may_read` accepts is waiting for a slice.
-    pub(crate) fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
+    pub(crate) fn has_runnable_read(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
         self.reading.owners().any(may_read)
     }
 
@@ -161,7 +161,7 @@ impl CallTable {
 
     /// The running range or read-only transaction that holds the most memory. `None` if all of them together hold
     /// less than `bytes_min`.
-    pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<SlabKey> {
+    pub(crate) fn largest_running_read(&self, bytes_min: usize) -> Option<SlabKey> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.pinning_calls());
             let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));

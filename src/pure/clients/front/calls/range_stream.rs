@@ -5,7 +5,7 @@ use etchd_state::api::responses::{RangeResponse, ResponseHeader, ValueInclusion}
 use etchd_state::apply::range_query;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
-use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, require_some};
+use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, require_batch};
 
 /// The number of records in the first message of a RangeStream, as in etcd 3.7.
 const FIRST_CHUNK_RECORDS: i64 = 10;
@@ -102,13 +102,13 @@ impl StreamRead {
     ) -> SliceStep<RangeChunk> {
         let (found, mut required) = match self.found.take() {
             Some(found) => found,
-            None => match self.current_walk(view).step(view, work) {
+            None => match self.current_chunk_walk(view).step(view, work) {
                 SliceStep::Done(found) if !self.restart_in_key_order(&found) => (found, 0),
                 SliceStep::Done(_) | SliceStep::More => return SliceStep::More,
             },
         };
         while let Some(unread) = found.records[required..].iter().position(RecordRef::is_unread) {
-            required += unread + require_some(found.records[required + unread..].iter(), work);
+            required += unread + require_batch(found.records[required + unread..].iter(), work);
             if work.must_fetch() {
                 self.found = Some((found, required));
                 return SliceStep::More;
@@ -119,7 +119,7 @@ impl StreamRead {
     }
 
     /// The walk of the current chunk, which is started if there is none. A limit of 0 reads all records.
-    fn current_walk(&mut self, view: &KvView) -> &mut RangeWalk {
+    fn current_chunk_walk(&mut self, view: &KvView) -> &mut RangeWalk {
         // etcd sends everything at once when the limit is negative. Records in files may not all fit into
         // memory.
         let limit = match self.records_left() {

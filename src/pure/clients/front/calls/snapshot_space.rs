@@ -45,7 +45,7 @@ impl FreeSpace {
 
     /// Updates this peak with a new measurement: keeps the greater free space of each resource, and stays full only
     /// if `now` is full too.
-    pub(crate) fn raise_to(&mut self, now: FreeSpace) {
+    pub(crate) fn update_peak(&mut self, now: FreeSpace) {
         self.is_full &= now.is_full;
         for (most, now) in self.resources.iter_mut().zip(now.resources) {
             most.free = most.free.max(now.free);
@@ -96,7 +96,7 @@ mod tests {
             (full, full, 5, true),
             (full, roomy, 5, false),
         ] {
-            most.raise_to(now);
+            most.update_peak(now);
             assert_eq!(
                 must_abort(most, now, Duration::from_secs(waited)),
                 expected,

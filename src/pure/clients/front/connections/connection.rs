@@ -170,7 +170,7 @@ impl ClientConnection {
 
     /// Removes `stream` from the requests that the client has abandoned while the sequencer's reply was pending.
     /// Returns true if it was one of them.
-    pub(crate) fn take_given_up(&mut self, stream: StreamId) -> bool {
+    pub(crate) fn take_abandoned(&mut self, stream: StreamId) -> bool {
         let place = self.given_up.iter().position(|given_up| *given_up == stream);
         place.map(|place| self.given_up.swap_remove(place)).is_some()
     }

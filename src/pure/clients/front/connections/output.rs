@@ -76,7 +76,7 @@ impl OutputQueues {
     }
 
     /// True if a connection is waiting in the queue of large sends.
-    pub(crate) fn has_bulk(&self) -> bool {
+    pub(crate) fn has_large_sends(&self) -> bool {
         !self.large.is_empty()
     }
 

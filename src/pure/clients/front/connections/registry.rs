@@ -203,7 +203,7 @@ impl ConnectionTable {
 
     /// Removes the expired timers and returns their connections. Each appears once, so that a session whose timeout
     /// stays in the past cannot starve the others.
-    pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<SlabKey> {
+    pub(crate) fn take_expired_timers(&mut self, now: Monotonic) -> Vec<SlabKey> {
         let mut due = Vec::new();
         while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
@@ -252,7 +252,7 @@ impl ConnectionTable {
         }
         let end = self.slots.len().min(self.stalled_looked + STALLED_LOOKS_PER_TURN);
         for connection in self.slots[self.stalled_looked..end].iter_mut().flatten() {
-            if connection.is_stalled(memory.share(connection, shares), now) {
+            if connection.is_stalled(memory.allowance_under_pressure(connection, shares), now) {
                 stalled.push(connection.key);
             }
         }

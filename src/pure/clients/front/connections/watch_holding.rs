@@ -24,7 +24,7 @@ impl WatchHolding {
     }
 
     /// Records the combined length of a watch's key and range end. Pass 0 when the watch is cancelled.
-    pub(crate) fn set_key_bytes(&mut self, id: i64, bytes: usize) {
+    pub(crate) fn track_long_key(&mut self, id: i64, bytes: usize) {
         self.long_key_bytes -= self.long_keys.remove(&id).unwrap_or(0);
         if bytes > WATCH_BYTES / 2 {
             self.long_keys.insert(id, bytes);

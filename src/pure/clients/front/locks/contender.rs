@@ -154,7 +154,7 @@ impl LockContender {
                 sort_target: SortTarget::Create,
                 max_create_revision: self.created - 1,
                 reads: RecordAccess::Keys,
-                ..RangeQuery::plain(keys_of(&self.name), view.revision())
+                ..RangeQuery::plain(lock_key_range(&self.name), view.revision())
             }))
         });
         let revision = walk.revision();
@@ -177,12 +177,12 @@ pub(crate) fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Comp
 
 /// A transaction that runs `operation` only if `key` exists with the create revision `created`. If `created` is 0, it
 /// runs only if the key does not exist.
-pub(crate) fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
+pub(crate) fn txn_if_created_at(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }
 }
 
 /// All keys of a lock or an election.
-pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
+pub(crate) fn lock_key_range(name: &[u8]) -> KeyRange {
     KeyRange::Between(prefix(name).into(), prefix_end(name).into())
 }

@@ -1,7 +1,7 @@
 //! Code shared by the Lock and Election services: the log entries with which a client starts to compete, and
 //! transactions whose response is only a header.
 
-use super::contender::{LockContender, differs, equals, if_created, target};
+use super::contender::{LockContender, differs, equals, txn_if_created_at, target};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::CallState;
@@ -92,7 +92,7 @@ fn entry_txn(rpc: Rpc, contender: &LockContender, reported: Option<Revision>) ->
         RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
     };
     let put = PutRequest { key: key.clone(), value, lease: contender.lease, ..PutRequest::default() };
-    let mut txn = if_created(&key, 0, RequestOp::Put(put.clone()));
+    let mut txn = txn_if_created_at(&key, 0, RequestOp::Put(put.clone()));
     txn.failure.push(RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() }));
 
     let mut needs_mark = vec![equals(&key, target::VERSION, CompareOperand::Version(1))];

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::contender::{LockContender, if_created};
+use super::contender::{LockContender, txn_if_created_at};
 use super::contest;
 use super::observer::{ElectionObserver, ObserverStage};
 use super::waiting_lines::{prefix, prefix_end};
@@ -63,7 +63,7 @@ fn change_leader_key(
     created: Revision,
     operation: RequestOp,
 ) -> HandlerResult {
-    let txn = if_created(key, created, operation);
+    let txn = txn_if_created_at(key, created, operation);
     validate::validate_txn(&txn, 1)?;
     contest::propose_header_only_txn(request, &txn)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::contender::keys_of;
+use super::contender::lock_key_range;
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::permitted::WatchSubscriber;
 use crate::watch::StreamKey;
@@ -70,7 +70,7 @@ impl ElectionObserver {
                 sort_order: SortOrder::Ascend,
                 sort_target: SortTarget::Create,
                 reads: RecordAccess::Values,
-                ..RangeQuery::plain(keys_of(&self.name), view.revision())
+                ..RangeQuery::plain(lock_key_range(&self.name), view.revision())
             }))
         });
         let revision = walk.revision();

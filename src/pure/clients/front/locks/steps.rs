@@ -77,13 +77,13 @@ pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBud
     let is_first = matches!(contender.stage, ContenderStage::Found(None, _));
     let has_key = contender.has_key(&to.view.kv);
     if !has_key && to.view.marks.is_withdrawn(contender.created) {
-        to.context.leave_line(&mut contender);
+        to.context.leave_lock_queue(&mut contender);
         contender.stage = ContenderStage::Withdrawn;
         contender.created = 0;
         contender.is_creator = false;
         to.resume_later(CallState::Contender(contender));
     } else if !has_key {
-        lose(to, &mut contender);
+        fail_for_lost_key(to, &mut contender);
     } else if is_first && to.view.local_read_ok {
         grant_ownership(to, contender);
     } else {
@@ -160,7 +160,7 @@ fn grant_ownership(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
         return fail(to, &mut contender, status);
     }
     if !contender.has_key(&to.view.kv) {
-        return lose(to, &mut contender);
+        return fail_for_lost_key(to, &mut contender);
     }
     if contender.is_creator {
         to.context.granted_keys.add(contender.created);
@@ -170,11 +170,11 @@ fn grant_ownership(to: &mut Responder<'_>, mut contender: Box<LockContender>) {
     } else {
         election::respond(to, &contender, key);
     }
-    to.context.leave_line(&mut contender);
+    to.context.leave_lock_queue(&mut contender);
 }
 
 /// Ends the request of a contender whose key is gone, most likely with its lease.
-fn lose(to: &mut Responder<'_>, contender: &mut LockContender) {
+fn fail_for_lost_key(to: &mut Responder<'_>, contender: &mut LockContender) {
     to.end(&match to.origin.rpc {
         // The key may have been withdrawn or unlocked. Only the client can know whether to try again.
         _ if contender.is_lost_in_gap && to.view.leases.get(contender.lease).is_some() => {
@@ -183,7 +183,7 @@ fn lose(to: &mut Responder<'_>, contender: &mut LockContender) {
         Rpc::Lock => status::SESSION_EXPIRED,
         _ => status::ELECTION_NOT_LEADER,
     });
-    to.context.leave_line(contender);
+    to.context.leave_lock_queue(contender);
 }
 
 /// Ends a contender's request with an error, and schedules the deletion of its key.

@@ -158,7 +158,7 @@ impl WaitingLine {
         while !work.is_spent() {
             work.charge(1);
             if self.known < created - 1 {
-                if self.should_list(created, view) {
+                if self.should_rebuild(created, view) {
                     self.list_next_page(name, view, work, space)?;
                 } else {
                     self.read_record(name, view, space)?;
@@ -178,7 +178,7 @@ impl WaitingLine {
     /// True if the line should be rebuilt by listing the lock's keys, instead of updated from the revision log: it
     /// was never fully listed, the log may be compacted, the backlog outnumbers the keys, or deleted keys may have
     /// piled up.
-    fn should_list(&self, created: Revision, view: &KvView) -> bool {
+    fn should_rebuild(&self, created: Revision, view: &KvView) -> bool {
         let keys = self.keys.sorted.len();
         self.cursor.is_none()
             || self.listing.is_some()

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::contender::{equals, if_created, target};
+use super::contender::{equals, txn_if_created_at, target};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Admission;
 use etchd_consensus::peers::LockRules;
@@ -84,7 +84,7 @@ impl KeyWithdrawal {
             success: vec![],
             failure: vec![RequestOp::DeleteRange(delete)],
         };
-        if_created(&self.key, self.created, RequestOp::Txn(unless_first))
+        txn_if_created_at(&self.key, self.created, RequestOp::Txn(unless_first))
     }
 }
 

@@ -165,13 +165,13 @@ impl PinLedger {
     /// Records that `holder` keeps a buffer of encoded response bytes alive. A large shared buffer counts only once.
     pub(super) fn add_buffer(&mut self, holder: PinHolder, buffer: &[u8]) {
         if buffer.len() < SHARED_BUFFER_BYTES_MIN {
-            return self.add_own(holder, buffer.len());
+            return self.add_unshared(holder, buffer.len());
         }
         self.hold(holder, BlockId::Buffer(buffer.as_ptr().addr())).bytes = buffer.len() as u64;
     }
 
     /// Records that `holder` keeps `bytes` of memory alive that no other response shares.
-    pub(super) fn add_own(&mut self, holder: PinHolder, bytes: usize) {
+    pub(super) fn add_unshared(&mut self, holder: PinHolder, bytes: usize) {
         self.hold(holder, BlockId::Own(holder)).bytes += bytes as u64;
     }
 

@@ -79,7 +79,7 @@ impl PinTracker {
         connections: &mut ConnectionTable,
         view: &View,
     ) -> Vec<AbortTarget> {
-        let mut victims = slow_snapshots(context, connections, view);
+        let mut victims = snapshots_to_abort(context, connections, view);
         let snapshots_due = (!context.calls.snapshot_pins.is_empty()).then_some(context.now + IDLE_PAUSE);
         if !needs_scans(context, view) {
             *self = PinTracker {
@@ -89,16 +89,16 @@ impl PinTracker {
             };
             return victims;
         }
-        if self.scan_due(view) <= context.now {
+        if self.next_scan_at(view) <= context.now {
             victims.extend(self.continue_scan(context, connections, view));
         }
-        self.next_timeout = snapshots_due.into_iter().chain([self.scan_due(view).max(context.now)]).min();
+        self.next_timeout = snapshots_due.into_iter().chain([self.next_scan_at(view).max(context.now)]).min();
         victims
     }
 
     /// When the scan continues, or the next one begins. The pause is longer while there is no new orphan or
     /// leftover work.
-    fn scan_due(&self, view: &View) -> Monotonic {
+    fn next_scan_at(&self, view: &View) -> Monotonic {
         let is_idle = self.scan.is_none() && self.settled_at == Some(view.kv.orphans().created());
         self.paused_until + if is_idle { IDLE_PAUSE } else { Duration::ZERO }
     }
@@ -143,7 +143,7 @@ fn needs_scans(context: &ShardContext, view: &View) -> bool {
 }
 
 /// The snapshot downloads to abort, because they hold back a compaction while the member is running out of space.
-fn slow_snapshots(
+fn snapshots_to_abort(
     context: &mut ShardContext,
     connections: &mut ConnectionTable,
     view: &View,
@@ -154,7 +154,7 @@ fn slow_snapshots(
         let key = *connections.get_mut(connection)?.calls.get(&stream)?;
         let Call { state: CallState::Snapshot(read), .. } = context.calls.get_mut(key)? else { return None };
         let waited = read.waiting_since.map_or(Duration::ZERO, |since| context.now.since(since));
-        read.most_space.raise_to(space);
+        read.most_space.update_peak(space);
         must_abort(read.most_space, space, waited).then_some(AbortTarget::Snapshot(connection, key))
     });
     victims.collect()

@@ -215,7 +215,7 @@ impl RecordVisitor<'_> {
     /// Adds memory that only this stream or send uses to the ledger. It counts as one visited item.
     fn count_own_bytes(&mut self, bytes: usize) {
         self.for_each_in_slice(usize::from(bytes > 0), |visitor, _| {
-            visitor.scan.ledger.add_own(visitor.holder, bytes)
+            visitor.scan.ledger.add_unshared(visitor.holder, bytes)
         });
     }
 

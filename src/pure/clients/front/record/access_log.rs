@@ -74,7 +74,7 @@ pub(super) fn logged_key(key: &[u8], is_whole: bool) -> Vec<u8> {
 
 impl OpenLine {
     /// Records that the request, or a message on its stream, starts to run.
-    pub(crate) fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
+    pub(crate) fn record_start(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
         if let Some(key) = key
             && self.line.key.is_none()
         {

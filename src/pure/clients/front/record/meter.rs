@@ -139,7 +139,7 @@ impl UsageMeter {
     /// Counts one occurrence of this kind, and returns true if it is sampled. [`UsageMeter::count_sample`] must
     /// follow then.
     #[inline]
-    pub(crate) fn is_sample(&mut self, occasion: SampleKind) -> bool {
+    pub(crate) fn should_sample(&mut self, occasion: SampleKind) -> bool {
         let left = &mut self.samplers[occasion as usize].left;
         *left = left.saturating_sub(1);
         *left == 0
@@ -188,7 +188,7 @@ impl UsageMeter {
 
 /// The key that a request is counted under, without decoding it. For a transaction that is the key of its
 /// first compare, or else of its first operation.
-pub(crate) fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
+pub(crate) fn peek_request_key(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
     match rpc {
         Rpc::Range | Rpc::RangeStream | Rpc::Put | Rpc::DeleteRange => first_bytes(message, 1),
         Rpc::Lock | Rpc::Unlock | Rpc::Campaign | Rpc::ElectionLeader | Rpc::Observe => {
@@ -224,11 +224,11 @@ mod tests {
         put_uint_field(&mut compare, 2, 2);
         compare.extend(field(3, b"compared"));
         let put = field(2, &field(2, &field(1, b"put")));
-        assert_eq!(key_of(Rpc::Txn, &[field(1, &compare), put.clone()].concat()), Some(&b"compared"[..]));
-        assert_eq!(key_of(Rpc::Txn, &put), Some(&b"put"[..]));
-        assert_eq!(key_of(Rpc::Put, &field(2, b"a value without a key")), None);
-        assert_eq!(key_of(Rpc::Authenticate, &field(1, b"root")), None);
-        assert_eq!(key_of(Rpc::Txn, &put[..put.len() - 1]), None);
+        assert_eq!(peek_request_key(Rpc::Txn, &[field(1, &compare), put.clone()].concat()), Some(&b"compared"[..]));
+        assert_eq!(peek_request_key(Rpc::Txn, &put), Some(&b"put"[..]));
+        assert_eq!(peek_request_key(Rpc::Put, &field(2, b"a value without a key")), None);
+        assert_eq!(peek_request_key(Rpc::Authenticate, &field(1, b"root")), None);
+        assert_eq!(peek_request_key(Rpc::Txn, &put[..put.len() - 1]), None);
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
         let (mut meter, mut samples, mut counted) = (UsageMeter::new(1), 0, 0);
         for _ in 0..10 {
             for request in 0..REQUESTS {
-                if meter.is_sample(SampleKind::Request) {
+                if meter.should_sample(SampleKind::Request) {
                     samples += 1;
                     let key = if request % 2 == 0 { b"a/1" } else { b"b/1" };
                     meter.count_sample(
@@ -255,6 +255,6 @@ mod tests {
         assert!(counted.abs_diff(5 * REQUESTS) < REQUESTS, "{counted}");
         assert!(meter.next_timeout().is_some());
         meter.take_period(Monotonic(0));
-        assert!(meter.next_timeout().is_none() && meter.is_sample(SampleKind::Request));
+        assert!(meter.next_timeout().is_none() && meter.should_sample(SampleKind::Request));
     }
 }

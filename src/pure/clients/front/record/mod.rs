@@ -1,7 +1,9 @@
 //! The recorder observes the life cycle of requests, and collects all their metrics, logs and traces.
 //!
-//! For a request, the calls are [`began`](RequestRecorder::began), [`runs`](RequestRecorder::runs) and
-//! [`ran`](RequestRecorder::ran), [`replied`](RequestRecorder::replied) if the sequencer is involved,
+//! For a request, the calls are [`record_begin`](RequestRecorder::record_begin),
+//! [`before_handler`](RequestRecorder::before_handler) and
+//! [`after_sampled_handler`](RequestRecorder::after_sampled_handler),
+//! [`record_sequencer_reply`](RequestRecorder::record_sequencer_reply) if the sequencer is involved,
 //! [`note_response`](RequestRecorder::note_response), and [`ended`](RequestRecorder::ended).
 //!
 //! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, the `slow_log`, and the
@@ -91,7 +93,7 @@ fn first_key(call: &Call) -> Option<&[u8]> {
         CallState::Waiting { message, .. }
         | CallState::ReadIndex { message, .. }
         | CallState::Early { message, .. }
-        | CallState::NoLeader { message, .. } => meter::key_of(call.origin.rpc, message),
+        | CallState::NoLeader { message, .. } => meter::peek_request_key(call.origin.rpc, message),
         _ => call.key.as_deref(),
     }
 }
@@ -128,7 +130,7 @@ impl RequestRecorder {
 
     /// Counts a new request, and starts its span and its access log line. Its message has `bytes` bytes.
     #[inline]
-    pub(crate) fn began(
+    pub(crate) fn record_begin(
         &mut self,
         origin: &CallOrigin,
         from: &ClientConnection,
@@ -166,18 +168,18 @@ impl RequestRecorder {
     }
 
     /// Records that a request's handler is about to run. Returns true if the request is sampled, in which case
-    /// [`RequestRecorder::ran`] must follow.
+    /// [`RequestRecorder::after_sampled_handler`] must follow.
     #[inline]
-    pub(crate) fn runs(&mut self, origin: &CallOrigin, message: &[u8], view: &View, now: Monotonic) -> bool {
+    pub(crate) fn before_handler(&mut self, origin: &CallOrigin, message: &[u8], view: &View, now: Monotonic) -> bool {
         if let Some(line) = self.access_log.of(origin) {
-            line.runs(meter::key_of(origin.rpc, message), view.kv.revision(), now);
+            line.record_start(meter::peek_request_key(origin.rpc, message), view.kv.revision(), now);
         }
-        self.meter.is_sample(SampleKind::Request)
+        self.meter.should_sample(SampleKind::Request)
     }
 
     /// Adds a sampled request's cost to the usage of its key's prefixes. The cost is the difference between the counter
     /// readings before and after its handler.
-    pub(crate) fn ran(
+    pub(crate) fn after_sampled_handler(
         &mut self,
         rpc: Rpc,
         message: &[u8],
@@ -189,7 +191,7 @@ impl RequestRecorder {
             if after.proposed_bytes > before.proposed_bytes { write_units(message.len()) } else { 0 };
         let units = u64::from(EVENT_UNITS + after.units.saturating_sub(before.units)) + written;
         let sample = CostSample { requests: 1, bytes, units, ..CostSample::default() };
-        self.meter.count_sample(SampleKind::Request, meter::key_of(rpc, message), sample);
+        self.meter.count_sample(SampleKind::Request, meter::peek_request_key(rpc, message), sample);
     }
 
     /// Charges the work `units` of one time slice of a long read to its client and, if sampled, to its key's prefixes.
@@ -202,7 +204,7 @@ impl RequestRecorder {
         units: u32,
     ) {
         on.usage[UsageMetric::Time as usize] += u64::from(units);
-        if self.meter.is_sample(SampleKind::Slice) {
+        if self.meter.should_sample(SampleKind::Slice) {
             let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
             let sample = CostSample { bytes, units: units.into(), ..CostSample::default() };
             self.meter.count_sample(SampleKind::Slice, call.key.as_deref(), sample);
@@ -212,12 +214,12 @@ impl RequestRecorder {
     /// Saves the first key of a proposed write in its call, because the message is gone by the time the reply
     /// arrives. Other requests are ignored.
     #[inline]
-    pub(crate) fn note_sequencer_request(&mut self, call: &mut Call, request: &SequencerRequest) {
+    pub(crate) fn save_proposal_key(&mut self, call: &mut Call, request: &SequencerRequest) {
         let SequencerRequest::Propose(proposal) = request else { return };
         let key = match call.origin.rpc {
             Rpc::Put => log_payload::peek_put_key(&proposal.payload),
             rpc @ (Rpc::Txn | Rpc::DeleteRange) => log_payload::peek_txn_or_delete(&proposal.payload)
-                .and_then(|message| meter::key_of(rpc, message)),
+                .and_then(|message| meter::peek_request_key(rpc, message)),
             _ => None,
         };
         if let Some(key) = key {
@@ -284,7 +286,7 @@ impl RequestRecorder {
     /// Charges the sequencer's work for a call to its client, and records its stage times for the access log. `on`
     /// is `None` if the connection is gone.
     #[inline]
-    pub(crate) fn replied(
+    pub(crate) fn record_sequencer_reply(
         &mut self,
         call: &Call,
         on: Option<&mut ClientConnection>,
@@ -297,7 +299,7 @@ impl RequestRecorder {
         if let Some(connection) = on {
             connection.usage[UsageMetric::Time as usize] += usual.max(units);
         }
-        if message.units >= LONG_APPLY_UNITS && self.meter.is_sample(SampleKind::LongApply) {
+        if message.units >= LONG_APPLY_UNITS && self.meter.should_sample(SampleKind::LongApply) {
             // The usual work for a write of this size was counted with the request.
             let sample = CostSample { units: units.saturating_sub(usual), ..CostSample::default() };
             self.meter.count_sample(SampleKind::LongApply, call.key.as_deref(), sample);
@@ -324,11 +326,11 @@ impl RequestRecorder {
         now: Monotonic,
     ) {
         if let Some(line) = self.access_log.of(origin) {
-            line.runs(Some(key), view.kv.revision(), now);
+            line.record_start(Some(key), view.kv.revision(), now);
         }
         self.counters.over_limits += u64::from(is_rejected);
         on.usage[UsageMetric::Watches as usize] += u64::from(!is_rejected);
-        if !is_rejected && self.meter.is_sample(SampleKind::Watch) {
+        if !is_rejected && self.meter.should_sample(SampleKind::Watch) {
             let sample = CostSample {
                 requests: 1,
                 bytes: key.len(),
@@ -354,7 +356,7 @@ impl RequestRecorder {
         let units = WATCH_EVENT_UNITS * events;
         on.usage[UsageMetric::Events as usize] += events;
         on.usage[UsageMetric::Time as usize] += units;
-        if self.meter.is_sample(SampleKind::Events) {
+        if self.meter.should_sample(SampleKind::Events) {
             let sample = CostSample { bytes: message.pieces_bytes(), units, events, ..CostSample::default() };
             self.meter.count_sample(SampleKind::Events, message.first_key(), sample);
         }

@@ -127,9 +127,9 @@ impl ClientScheduler {
 
     /// Charges a request to the sequencer to its client's in-flight share, and a proposal also to its throttle.
     #[inline]
-    pub(crate) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
+    pub(crate) fn record_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
         self.charge_pace(client, if bytes.payload > 0 { PROPOSAL_UNITS } else { 0 });
-        self.shares.note_request(client, bytes);
+        self.shares.record_request(client, bytes);
     }
 
     /// Records the sequencer's reply to a client's request. `nanoseconds` is the latency, and `units` the sequencer's
@@ -204,11 +204,11 @@ impl ClientScheduler {
             }
             UpcomingEvent::Rpc { .. } | UpcomingEvent::Unknown => false,
         };
-        is_urgent && self.shares.has_space_for_urgent(connection.client, link)
+        is_urgent && self.shares.may_send_urgent(connection.client, link)
     }
 
     /// The units of work that requests have used since [`ClientScheduler::begin_turn`].
-    pub(crate) fn units_of_turn(&self) -> u32 {
+    pub(crate) fn units_used_in_turn(&self) -> u32 {
         self.units_of_turn
     }
 
@@ -223,7 +223,7 @@ impl ClientScheduler {
             return None;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
-        let key = waiting.pop_of(|client| self.shares.has_space(client, link) && self.units_left(client) > 0);
+        let key = waiting.pop_from_eligible_owner(|client| self.shares.has_space(client, link) && self.units_left(client) > 0);
         self.waiting = waiting;
         self.waiting_count -= usize::from(key.is_some());
         key
@@ -239,7 +239,7 @@ impl ClientScheduler {
     /// Decides whether long reads skip this turn in favour of large sends and waiting requests (`has_bulk`). A turn
     /// does only one of the two, so that new requests do not wait for both. Reads skip only a limited number of
     /// consecutive turns. `is_reading` is true if a long read is ready to run.
-    pub(crate) fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
+    pub(crate) fn should_skip_long_reads(&mut self, is_reading: bool, has_bulk: bool) -> bool {
         if !is_reading {
             self.units_since_reads = 0;
             return has_bulk;
@@ -254,7 +254,7 @@ impl ClientScheduler {
     pub(crate) fn take_read_units(&mut self) -> u32 {
         let requests = std::mem::take(&mut self.units_since_reads).min(EVENTS_UNITS_PER_TURN);
         let units = RANGE_UNITS.max(requests / REQUEST_UNITS_FOR_EACH_READ_UNIT);
-        self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
+        self.active_pacer().map_or(units, |pace| units.min(pace.slice_units()))
     }
 
     /// True if a long read of this client may run now. Reads that list keys wait while their client is throttled. The
@@ -266,7 +266,7 @@ impl ClientScheduler {
     /// When the first throttled client may run again, among those with a queued connection and those in `listing`,
     /// which have a list request waiting to run.
     pub(crate) fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
-        self.active_pace()?;
+        self.active_pacer()?;
         self.waiting.owners().chain(listing).filter_map(|client| self.pause_end(client)).min()
     }
 
@@ -277,7 +277,7 @@ impl ClientScheduler {
 
     /// The pacer, or `None` if greedy clients are not throttled in this turn.
     #[inline]
-    fn active_pace(&self) -> Option<&ClientPacer> {
+    fn active_pacer(&self) -> Option<&ClientPacer> {
         self.pace.as_ref().filter(|pace| pace.is_on)
     }
 
@@ -285,7 +285,7 @@ impl ClientScheduler {
     /// turn, so that its long reads still get their time.
     #[inline]
     fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
-        let pace = self.active_pace()?;
+        let pace = self.active_pacer()?;
         if self.shares.units_in_turn(client) != 0 {
             return None;
         }
@@ -295,7 +295,7 @@ impl ClientScheduler {
     /// The units of work that the client's requests may still take in this turn.
     #[inline]
     fn units_left(&self, client: ClientKey) -> u32 {
-        let share = match self.active_pace() {
+        let share = match self.active_pacer() {
             Some(_) if self.pause_end(client).is_some() => return 0,
             Some(pace) => pace.slice_units().min(TURN_UNITS),
             None if self.shares.is_core_shared => TURN_UNITS,

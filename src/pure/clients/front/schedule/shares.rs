@@ -39,7 +39,7 @@ const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 pub(crate) type ClientKey = SlabKey;
 
 /// The name that identifies a connection's client: `user:NAME`, else `cn:NAME@ADDRESS`, else the address.
-fn name_of(user: Option<&str>, peer: &RemotePeer) -> Vec<u8> {
+fn client_name(user: Option<&str>, peer: &RemotePeer) -> Vec<u8> {
     let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
     let address = peer.address.as_deref().unwrap_or("local").as_bytes();
     match (user, peer.common_name.as_deref().filter(|name| !name.is_empty())) {
@@ -102,7 +102,7 @@ impl ClientShares {
         usage_stats: &UsageStats,
         now: Monotonic,
     ) -> (ClientKey, Arc<ClientTotals>) {
-        let name = name_of(user, peer);
+        let name = client_name(user, peer);
         let key = self.by_name.get(&name[..]).copied().unwrap_or_else(|| {
             let totals = usage_stats.client(&name, now);
             let name = Arc::clone(totals.name());
@@ -128,11 +128,11 @@ impl ClientShares {
     /// Removes a connection from its client.
     pub(crate) fn leave(&mut self, client: ClientKey) {
         self.clients.get_mut(client).expect("a client with a connection is there").connections -= 1;
-        self.forget_if_gone(client);
+        self.remove_if_unused(client);
     }
 
     /// Removes a client that has no connection and no request in flight.
-    fn forget_if_gone(&mut self, client: ClientKey) {
+    fn remove_if_unused(&mut self, client: ClientKey) {
         let is_gone = |share: &ClientShare| share.connections == 0 && share.in_flight.requests == 0;
         if self.clients.get(client).is_some_and(is_gone) {
             let share = self.clients.remove(client).expect("it was just seen");
@@ -142,13 +142,13 @@ impl ClientShares {
 
     /// Counts a request to the sequencer as in flight for its client. A proposal also marks the client as a writer.
     #[inline]
-    pub(super) fn note_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
+    pub(super) fn record_request(&mut self, client: ClientKey, bytes: InFlightBytes) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.in_flight.add(bytes);
         if bytes.payload > 0 {
             share.proposals += 1;
             if share.proposals == 1 {
-                share.totals.note_writing(true);
+                share.totals.update_writing_shards(true);
             }
             let name = share.totals.name();
             if self.writers.len() < 2 && self.writers.first().is_none_or(|first| !Arc::ptr_eq(first, name)) {
@@ -173,12 +173,12 @@ impl ClientShares {
             share.apply_units = (share.apply_units + units as usize) / 2;
             share.proposals -= 1;
             if share.proposals == 0 {
-                share.totals.note_writing(false);
+                share.totals.update_writing_shards(false);
             }
             self.quickest = Some(self.quickest.map_or(nanoseconds, |quickest| quickest.min(nanoseconds)));
         }
         if share.connections == 0 {
-            self.forget_if_gone(client);
+            self.remove_if_unused(client);
         }
     }
 
@@ -197,7 +197,7 @@ impl ClientShares {
 
     /// True if the client may send an urgent request, such as a keepalive, to the sequencer. Urgent requests have a
     /// higher in-flight limit, and ignore the limits on proposals.
-    pub(crate) fn has_space_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn may_send_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
         self.clients
             .get(client)
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
@@ -271,10 +271,10 @@ mod tests {
     fn a_client_is_its_user_or_its_certificate_and_address_or_its_address() {
         let far = RemotePeer { address: Some("10.0.0.1".into()), ..RemotePeer::default() };
         let certified = RemotePeer { common_name: Some("api".into()), ..far.clone() };
-        assert_eq!(name_of(Some("anna"), &certified), b"user:anna");
-        assert_eq!(name_of(None, &certified), b"cn:api@10.0.0.1");
-        assert_eq!(name_of(None, &far), b"10.0.0.1");
-        assert_eq!(name_of(None, &RemotePeer::default()), b"local");
+        assert_eq!(client_name(Some("anna"), &certified), b"user:anna");
+        assert_eq!(client_name(None, &certified), b"cn:api@10.0.0.1");
+        assert_eq!(client_name(None, &far), b"10.0.0.1");
+        assert_eq!(client_name(None, &RemotePeer::default()), b"local");
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
         let (usage_stats, now) = (UsageStats::default(), Monotonic(0));
         let mut shares = ClientShares::default();
         let (first, _) = shares.join(None, &RemotePeer::default(), &usage_stats, now);
-        shares.note_request(first, proposal(10));
+        shares.record_request(first, proposal(10));
         shares.leave(first);
         assert_eq!(shares.join(None, &RemotePeer::default(), &usage_stats, now).0, first);
         shares.leave(first);
@@ -298,7 +298,7 @@ mod tests {
             shares.quickest = Some(0);
             shares.adapt(false, true);
             let (client, _) = shares.join(None, &RemotePeer::default(), &usage_stats, Monotonic(0));
-            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.note_request(client, proposal(1)));
+            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.record_request(client, proposal(1)));
             client
         });
         assert!(!shards[0].has_space(clients[0], &link));
@@ -313,7 +313,7 @@ mod tests {
         let (client, _) = shares.join(None, &RemotePeer::default(), &usage_stats, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
-                shares.note_request(client, proposal(1));
+                shares.record_request(client, proposal(1));
                 shares.note_response(client, proposal(1), *nanoseconds, 0);
             }
             shares.adapt(false, is_shared);

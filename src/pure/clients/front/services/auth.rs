@@ -41,7 +41,7 @@ pub(crate) fn propose_operation<T: Decode + Default>(
 
 /// Proposes an auth operation as a Raft entry, or fails if the entry is too large.
 fn propose(mut admitted: AdmittedRequest<'_, '_>, operation: AuthOperation) -> HandlerResult {
-    let entry = admitted.entry_of(LogOperation::Auth(operation));
+    let entry = admitted.internal_entry(LogOperation::Auth(operation));
     admitted.check_size(&entry)?;
     Ok(admitted.propose(entry))
 }
@@ -166,7 +166,7 @@ fn propose_token(to: &mut Responder<'_>, login: LoginCall, token: Secret) -> Res
     };
     let LoginCall { admission, request: kept, revision, .. } = login;
     let mut admitted = to.readmit(admission);
-    let entry = admitted.entry_of(LogOperation::Auth(AuthOperation::Authenticate(request)));
+    let entry = admitted.internal_entry(LogOperation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
     let state = |admission| {
         CallState::Login(Box::new(LoginCall {

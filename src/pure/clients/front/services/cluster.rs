@@ -42,7 +42,7 @@ pub(crate) fn member_update(request: &mut IncomingRequest<'_>) -> HandlerResult 
 /// Trims, validates and sorts peer URLs. An etcd member panics on an invalid one in the log, at every
 /// restart too. Apply must not check them, because members would then diverge.
 fn checked_urls(texts: &[String]) -> Result<Vec<String>, Status> {
-    let checked = texts.iter().map(|text| Some(urls::parse_listed(text.trim())?.as_str().to_owned()));
+    let checked = texts.iter().map(|text| Some(urls::parse_member_url(text.trim())?.as_str().to_owned()));
     let checked = checked.collect::<Option<Vec<_>>>().filter(|urls| !urls.is_empty());
     let mut urls = checked.ok_or(status::MEMBER_BAD_URLS)?;
     urls.sort_unstable();

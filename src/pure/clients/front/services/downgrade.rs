@@ -38,7 +38,7 @@ pub(crate) fn downgrade(request: &mut IncomingRequest<'_>) -> HandlerResult {
         let response = response(&admitted);
         return Ok(admitted.respond(&response));
     };
-    let entry = admitted.entry_of(LogOperation::DowngradeInfoSet(change));
+    let entry = admitted.internal_entry(LogOperation::DowngradeInfoSet(change));
     Ok(admitted.propose(entry))
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn storage_version_for_status(to: &Responder<'_>) -> String {
 /// Returns the version as `major.minor.0` if the cluster may downgrade to it. Only the previous minor version is
 /// allowed.
 fn check_target(version: &str, view: &View) -> Result<String, Status> {
-    let target = parse(version).ok_or(status::WRONG_DOWNGRADE_VERSION_FORMAT)?;
+    let target = parse_major_minor(version).ok_or(status::WRONG_DOWNGRADE_VERSION_FORMAT)?;
     let cluster = view.cluster_version.as_deref().and_then(major_minor);
     let (major, minor) = cluster.ok_or(status::CLUSTER_VERSION_UNAVAILABLE)?;
     if target != (major, minor.wrapping_sub(1)) {
@@ -87,7 +87,7 @@ fn check_target(version: &str, view: &View) -> Result<String, Status> {
 }
 
 /// Parses `3.6` or a semantic version such as `3.6.1-rc.0` into its major and minor number.
-fn parse(version: &str) -> Option<(u64, u64)> {
+fn parse_major_minor(version: &str) -> Option<(u64, u64)> {
     let numbers = version.split(['-', '+']).next()?;
     let count = numbers.split('.').count();
     let is_whole = numbers.split('.').all(|number| number.parse::<u64>().is_ok());
@@ -112,7 +112,7 @@ mod tests {
             ("3.6-rc", None),
             ("3.x.0", None),
         ] {
-            assert_eq!(parse(version), expected, "{version}");
+            assert_eq!(parse_major_minor(version), expected, "{version}");
         }
     }
 }

@@ -61,7 +61,7 @@ fn get_key(request: &mut IncomingRequest<'_>, key: &[u8]) -> HandlerResult {
     // The record stays outside of the response, whose list would need an allocation.
     let response =
         RangeResponse { header, records: Vec::new(), values: ValueInclusion::Included, more: false, count };
-    let mut body = BodyBuilder::with_capacity(0, capacity_for(record.as_slice()));
+    let mut body = BodyBuilder::with_capacity(0, response_capacity(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
     respond_with_records(&mut admitted, body);
     Ok(admitted.finish_handling())
@@ -81,7 +81,7 @@ fn walk_range(admitted: AdmittedRequest<'_, '_>, range: &RangeRequest) -> Handle
 
 /// Looks up the keys of the session's pipelined gets as a batch, so that their cache misses overlap. Appends the
 /// versions to `found`, for the handlers to use.
-pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, KeyVersion)>) {
+pub(crate) fn look_up_pipelined_gets(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, KeyVersion)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
@@ -130,12 +130,12 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
         }
         call.state = CallState::Responding(Box::new(LongResponse::of_range(response)));
     }
-    read_response(to, call, work)
+    continue_long_response(to, call, work)
 }
 
 /// Runs one time slice of sending a long response. Sending does not begin while other long responses of the connection
 /// are ahead of it.
-pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+pub(crate) fn continue_long_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
     let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced {
         SliceOutcome::More
@@ -145,7 +145,7 @@ pub(crate) fn read_response(to: &mut Responder<'_>, call: &mut Call, work: &mut 
 }
 
 fn respond_to_range(to: &mut Responder<'_>, response: &RangeResponse) {
-    let mut body = BodyBuilder::with_capacity(0, capacity_for(&response.records));
+    let mut body = BodyBuilder::with_capacity(0, response_capacity(&response.records));
     response.encode(&mut body);
     respond_with_records(to, body);
 }
@@ -214,7 +214,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
 }
 
 /// The buffer size to allocate for encoding a response with these records.
-fn capacity_for(records: &[RecordRef]) -> usize {
+fn response_capacity(records: &[RecordRef]) -> usize {
     let copied = records.iter().filter(|record| record.is_copied());
     // Each record also needs a few bytes for its field's tag and length.
     SMALL_BYTES + 8 * records.len() + copied.map(RecordRef::kv_len).sum::<usize>()
@@ -255,7 +255,7 @@ pub(crate) fn read_range_stream(
     let SliceStep::Done(RangeChunk { response, is_last }) = read.step(&to.view.kv, header, work) else {
         return SliceOutcome::More;
     };
-    let mut body = BodyBuilder::with_capacity(0, capacity_for(&response.records));
+    let mut body = BodyBuilder::with_capacity(0, response_capacity(&response.records));
     encode_range_stream_chunk(&response, &mut body);
     read.adapt_chunk_size(body.message_len());
     to.send_body(body);
@@ -387,7 +387,7 @@ pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkB
             response.header = to.header(*revision);
             if record_count(&response) > WHOLE_RECORDS_MAX {
                 call.state = CallState::Responding(Box::new(LongResponse::of_txn(response)));
-                return read_response(to, call, work);
+                return continue_long_response(to, call, work);
             }
             respond_to_short_txn(to, &response);
         }
@@ -425,7 +425,7 @@ fn record_count(response: &TxnResponse) -> usize {
 /// Encodes a transaction's response in one piece, and sends it.
 fn respond_to_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     let lists = response.responses.iter().map(|response| match response {
-        ResponseOp::Range(range) => capacity_for(&range.records),
+        ResponseOp::Range(range) => response_capacity(&range.records),
         ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => SMALL_BYTES,
     });
     let mut body = BodyBuilder::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());

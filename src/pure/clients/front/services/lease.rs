@@ -35,7 +35,7 @@ pub(crate) fn grant(request: &mut IncomingRequest<'_>) -> HandlerResult {
 
 /// The log entry for a grant, with the TTL that the response will report. If `id` is 0, one is generated.
 pub(crate) fn grant_entry(request: &mut IncomingRequest<'_>, ttl: i64, id: LeaseId) -> LeaseGrantRequest {
-    let id = if id == 0 { new_id(request) } else { id };
+    let id = if id == 0 { new_lease_id(request) } else { id };
     let config = &request.scope().context.config;
     #[cfg(any(test, feature = "testing"))]
     if config.lease_ttl_seconds_min == 0 {
@@ -46,7 +46,7 @@ pub(crate) fn grant_entry(request: &mut IncomingRequest<'_>, ttl: i64, id: Lease
 }
 
 /// An id for a new lease. It is positive, as in etcd.
-fn new_id(request: &mut IncomingRequest<'_>) -> LeaseId {
+fn new_lease_id(request: &mut IncomingRequest<'_>) -> LeaseId {
     i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
 }
 

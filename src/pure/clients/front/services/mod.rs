@@ -218,7 +218,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
     let slice = match &mut call.state {
         CallState::Range { .. } => kv::read_range(to, call, work),
         CallState::Txn { .. } => kv::read_txn(to, call, work),
-        CallState::Responding(_) => kv::read_response(to, call, work),
+        CallState::Responding(_) => kv::continue_long_response(to, call, work),
         CallState::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
         CallState::Size(walk) => usage::read_size(to, walk, work),
         CallState::RangeStream(read) => kv::read_range_stream(to, read, work),

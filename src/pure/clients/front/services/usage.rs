@@ -23,7 +23,7 @@ pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;
     let (window, _) =
-        *ReportWindow::ALL.get(window as usize).ok_or_else(|| invalid("the window must be 0, 1 or 2"))?;
+        *ReportWindow::ALL.get(window as usize).ok_or_else(|| invalid_argument("the window must be 0, 1 or 2"))?;
     admitted.context.scheduler.work.charge(REPORT_UNITS);
     let (config, view) = (&admitted.context.config, admitted.view);
     let own = view.members.iter().find(|member| member.id == config.member_id);
@@ -81,11 +81,11 @@ pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut 
 }
 
 fn decode<M: Message + Default>(message: &[u8]) -> Result<M, Status> {
-    M::decode(message).map_err(|error| invalid(&error.to_string()))
+    M::decode(message).map_err(|error| invalid_argument(&error.to_string()))
 }
 
 /// An `InvalidArgument` status with this reason.
-fn invalid(why: &str) -> Status {
+fn invalid_argument(why: &str) -> Status {
     Status::with(Code::InvalidArgument, format!("etchd: {why}"))
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -
         WatchRequest::None => {}
         WatchRequest::Create(watch) => {
             let bytes = watch.key.len() + watch.range_end.len();
-            changed = create(request, hub_stream, watch).map(|id| (id, bytes));
+            changed = create_watch(request, hub_stream, watch).map(|id| (id, bytes));
         }
         WatchRequest::Cancel(watch) => {
             context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv);
@@ -58,7 +58,7 @@ pub(crate) fn handle_message(request: &mut IncomingRequest<'_>, call: SlabKey) -
     let mut scope = request.scope();
     if let Some(Call { state: CallState::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
         if let Some((id, key_bytes)) = changed {
-            watches.set_key_bytes(id, key_bytes);
+            watches.track_long_key(id, key_bytes);
         }
         watches.set(scope.context.watches.hub.watch_count(hub_stream));
     }
@@ -87,7 +87,7 @@ fn hub_stream_of(scope: &ConnectionScope<'_>, call: SlabKey) -> Option<StreamKey
 
 /// Checks a create request's permission, filters and client limits, and passes it to the hub. Registers a new watch
 /// for later permission checks, and returns its id. `None` if no watch was created.
-fn create(
+fn create_watch(
     request: &mut IncomingRequest<'_>,
     hub_stream: StreamKey,
     watch: WatchCreateRequest,
@@ -96,7 +96,7 @@ fn create(
     let permitted = request.admit(RequiredAccess::Watch(&watch.key, &watch.range_end));
     let is_valid = if watch.filters.has_unknown { Err(status::INVALID_WATCH_FILTER) } else { Ok(()) };
     let permitted = permitted.and(is_valid).map_err(|status| status.to_string());
-    let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
+    let permitted = permitted.and_then(|()| count_and_limit_watch(request, &watch.key));
     let create = WatchCreate {
         key: watch.key,
         range_end: watch.range_end,
@@ -120,7 +120,7 @@ fn create(
 }
 
 /// Counts a watch request for its client and its key. Returns the reason if a limit rejects it.
-fn count_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), String> {
+fn count_and_limit_watch(request: &mut IncomingRequest<'_>, key: &[u8]) -> Result<(), String> {
     let (origin, ConnectionScope { context, connection, view }) = (request.origin(), request.scope());
     let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
     context.recorder.record_watch_request(&origin, connection, key, admitted.is_err(), view, context.now);

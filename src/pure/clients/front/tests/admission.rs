@@ -63,7 +63,7 @@ impl World {
     ) -> Result<(), Status> {
         let (mut result, view) = (None, &self.view);
         self.front.set_time(self.now);
-        self.front.visit(connection, |context, connection| {
+        self.front.serve_connection(connection, |context, connection| {
             let origin = CallOrigin {
                 connection: connection.key,
                 client: connection.client,

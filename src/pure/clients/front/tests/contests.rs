@@ -1,7 +1,7 @@
 //! Tests of locks and elections: who gets them next, and what happens to the keys of clients that go away.
 
 use super::*;
-use crate::front::locks::contender::keys_of;
+use crate::front::locks::contender::lock_key_range;
 use crate::front::locks::waiting_lines::WaitingLines;
 use etchd_consensus::peers::LockRules;
 use etchd_state::api::log_payload;
@@ -173,7 +173,7 @@ impl Contest {
     /// The keys of the lock or election `l`.
     fn keys(&self) -> Vec<String> {
         let kv = &self.world.view.kv;
-        let mut walk = RangeWalk::new(RangeQuery::plain(keys_of(b"l"), kv.revision()));
+        let mut walk = RangeWalk::new(RangeQuery::plain(lock_key_range(b"l"), kv.revision()));
         let SliceStep::Done(found) = walk.step(kv, &mut WorkBudget::new(u32::MAX)) else {
             panic!("it is one slice")
         };

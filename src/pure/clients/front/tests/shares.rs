@@ -263,7 +263,7 @@ fn long_reads_take_turns_by_client_and_are_not_starved_by_requests() {
         connections[..20].iter().collect::<Vec<_>>()
     );
     world.front.handle_bytes(connections[20], &calls(RANGE, b"x", 3, 900), &world.view, world.now);
-    let given_way = (0..).take_while(|_| world.front.gives_way_to_bulk()).take(99).count();
+    let given_way = (0..).take_while(|_| world.front.should_skip_long_reads()).take(99).count();
     assert_eq!(given_way, TURNS_WITHOUT_READS_MAX as usize);
 }
 

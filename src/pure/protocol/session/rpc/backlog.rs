@@ -57,7 +57,7 @@ impl RpcSession {
         self.backlog.extension -= repaid;
         self.connection.credit((bytes - repaid) as i64);
         if repaid > 0 {
-            self.admit_long();
+            self.admit_long_messages();
         }
     }
 

@@ -154,7 +154,7 @@ impl RpcSession {
         let long = mem::take(&mut call.cold().long);
         let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
         self.connection.account.change(MemoryPurpose::Messages, before, 0);
-        self.release_long(long);
+        self.release_long_message(long);
         self.push_holding_window(stream, EventKind::Http, body.into_boxed_slice());
     }
 
@@ -356,11 +356,11 @@ impl HttpWriter for HttpStream<'_> {
         }
     }
 
-    fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
+    fn begin_chunked(&mut self, status: u16, fields: &[(&str, &str)]) {
         self.connection.send_head(self.key, &head_block(status, fields, None), false);
     }
 
-    fn chunk(&mut self, part: &[u8]) {
+    fn write_chunk(&mut self, part: &[u8]) {
         if !self.is_bodyless && !part.is_empty() {
             self.connection.send_copied(self.key, |copied| copied.extend_from_slice(part));
         }
@@ -370,7 +370,7 @@ impl HttpWriter for HttpStream<'_> {
         self.connection.send_end(self.key, None);
     }
 
-    fn cut(&mut self) {
+    fn abort(&mut self) {
         self.connection.reset(self.key, ResetCode::Internal);
     }
 }

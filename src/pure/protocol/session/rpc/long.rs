@@ -75,20 +75,20 @@ impl RpcSession {
         if missing == 0 || call.phase == CallPhase::Responded {
             return;
         }
-        let long = call.long();
+        let long = call.long_message_state();
         self.long.is_excused |= matches!(long, LongMessage::Admitted(_));
         match long {
             LongMessage::None if missing > window => {
-                self.set_long(key, LongMessage::Queued);
+                self.set_long_message_state(key, LongMessage::Queued);
                 self.long.waiting.push_back(key);
                 // Drop the keys of ended streams, so that resets cannot grow the queue without bound.
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
                     self.long.waiting.retain(|key| {
-                        connection.app(*key).is_some_and(|call| call.long() == LongMessage::Queued)
+                        connection.app(*key).is_some_and(|call| call.long_message_state() == LongMessage::Queued)
                     });
                 }
-                self.admit_long();
+                self.admit_long_messages();
                 if !self.long.waiting.is_empty() && self.long.check_at.is_none() {
                     self.long.check_at = Some(self.connection.received_at() + self.long.stall_timeout());
                 }
@@ -109,15 +109,15 @@ impl RpcSession {
         }
     }
 
-    fn set_long(&mut self, key: SlabKey, long: LongMessage) {
+    fn set_long_message_state(&mut self, key: SlabKey, long: LongMessage) {
         self.connection.app_mut(key).expect("called for a live stream").cold().long = long;
     }
 
     /// Extends the stream windows of waiting long messages, oldest first, while their total fits the limit. Does
     /// nothing while the connection window is extended by `extend_window`.
-    pub(super) fn admit_long(&mut self) {
+    pub(super) fn admit_long_messages(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
-            if let Some(call) = self.connection.app(key).filter(|call| call.long() == LongMessage::Queued) {
+            if let Some(call) = self.connection.app(key).filter(|call| call.long_message_state() == LongMessage::Queued) {
                 let window = self.connection.stream_window(key);
                 let missing = self.missing_bytes(call, window);
                 let others = self.long.admitted_bytes;
@@ -126,7 +126,7 @@ impl RpcSession {
                     return;
                 }
                 let admitted = u32::try_from(missing).expect("messages stay below 4 GiB");
-                self.set_long(key, LongMessage::Admitted(admitted));
+                self.set_long_message_state(key, LongMessage::Admitted(admitted));
                 self.long.admitted_bytes += missing;
                 self.connection.lend_window(key, missing.saturating_sub(window));
             }
@@ -150,15 +150,15 @@ impl RpcSession {
             self.long.doublings += 1;
         }
         self.long.check_at = Some(now + self.long.stall_timeout());
-        self.admit_long();
+        self.admit_long_messages();
     }
 
     /// Releases a long message's admitted bytes when it is complete or its stream has ended.
-    pub(super) fn release_long(&mut self, long: LongMessage) {
+    pub(super) fn release_long_message(&mut self, long: LongMessage) {
         if let LongMessage::Admitted(bytes) = long {
             self.long.admitted_bytes -= bytes as usize;
             self.long.is_excused = true;
-            self.admit_long();
+            self.admit_long_messages();
         }
     }
 }

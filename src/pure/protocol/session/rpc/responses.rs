@@ -18,7 +18,7 @@ impl RpcSession {
     pub(crate) fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
-        let plain = call.encoding == MessageEncoding::Identity && !call.head_sent && call.is_plain();
+        let plain = call.encoding == MessageEncoding::Identity && !call.head_sent && call.can_use_fast_path();
         // A unary request that the application knows has no incomplete message, so nothing is lost with it.
         if plain && call.phase == CallPhase::Reported {
             let head = prefix(false, message.len());
@@ -122,7 +122,7 @@ impl RpcSession {
         let Some(key) = self.connection.find(stream) else { return };
         visit(self.connection.queued_pieces(key));
         if let Some(json) = self.connection.app_mut(key).and_then(StreamCall::json_mut) {
-            json.pieces().for_each(visit);
+            json.unconverted_pieces_mut().for_each(visit);
         }
     }
 

@@ -186,7 +186,7 @@ impl Replay {
 
     fn note_levels(&mut self, now: Monotonic) {
         let SessionProtocol::Http2(rpc) = &mut self.session.protocol else { return };
-        for (name, used, bound) in rpc.levels(now) {
+        for (name, used, bound) in rpc.resource_levels(now) {
             self.peak(name, used, bound);
         }
     }

@@ -162,7 +162,7 @@ impl GrpcClient {
         metadata: &[(&str, &str)],
         message: &[u8],
     ) -> Result<(), ConnectionError> {
-        self.start(path, metadata, message, false)
+        self.start_call(path, metadata, message, false)
     }
 
     /// Starts a call with a response stream, which must be the last call on the connection. An error status ends
@@ -178,11 +178,11 @@ impl GrpcClient {
         ends_requests: bool,
     ) -> Result<(), ConnectionError> {
         self.ends_requests = ends_requests;
-        self.start(path, metadata, message, true)
+        self.start_call(path, metadata, message, true)
     }
 
     /// Opens the next stream, and sends the headers and as much of the request as the windows allow.
-    fn start(
+    fn start_call(
         &mut self,
         path: &str,
         metadata: &[(&str, &str)],
@@ -216,12 +216,12 @@ impl GrpcClient {
         self.reading = PartialResponse::default();
         self.is_waiting = true;
         self.is_streaming = is_streaming;
-        self.send();
+        self.send_request_data();
         Ok(())
     }
 
     /// Sends as much of the request as the windows allow, unless the server has already responded.
-    fn send(&mut self) {
+    fn send_request_data(&mut self) {
         while self.is_waiting {
             let space = usize::try_from(self.windows[0].min(self.windows[1])).unwrap_or(0);
             let length = self.unsent.len().min(space).min(FRAME_BYTES_MAX);
@@ -287,7 +287,7 @@ impl GrpcClient {
             }
         }
         self.input = rest.to_vec();
-        self.send();
+        self.send_request_data();
         Ok(self.responses.pop_front())
     }
 

@@ -13,7 +13,7 @@ use super::status::{Code, Status};
 // Not inlined: the decoder needs over 40 KiB of stack, which the caller would touch on every request.
 #[inline(never)]
 pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
-    check_head(compressed)?;
+    check_gzip_header(compressed)?;
     let mut decoder = MultiGzDecoder::new(compressed);
     let mut inflated = Vec::new();
     // One byte more than allowed shows that the message is too long.
@@ -39,7 +39,7 @@ pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
 }
 
 /// Checks the gzip header (RFC 1952, section 2.3) before inflating, because Go has separate error texts for it.
-fn check_head(compressed: &[u8]) -> Result<(), Status> {
+fn check_gzip_header(compressed: &[u8]) -> Result<(), Status> {
     let reason = match compressed {
         [0x1f, 0x8b, 8, _, _, _, _, _, _, _, ..] => return Ok(()),
         [] => "EOF",

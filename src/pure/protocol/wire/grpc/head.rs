@@ -289,7 +289,7 @@ impl HeadReader {
             body: Bytes::new(),
             version: HttpVersion::Http2,
         };
-        self.trim();
+        self.free_long_values();
         Some(request)
     }
 
@@ -309,7 +309,7 @@ impl HeadReader {
         let verdict = self.validate_fields();
         let mut meta = std::mem::take(&mut self.meta);
         if self.texts != MetadataValues::default() {
-            meta.texts = Some(self.share_texts());
+            meta.texts = Some(self.take_shared_values());
         }
         if self.is_traced
             && let [Some(parent), state] = std::mem::take(&mut self.trace)
@@ -317,7 +317,7 @@ impl HeadReader {
             let state = state.as_deref().unwrap_or_default();
             meta.trace = TraceContext::parse(&parent, state).map(Box::new);
         }
-        self.trim();
+        self.free_long_values();
         match (verdict, self.target) {
             (Ok(encoding), PathTarget::Rpc { route, kind }) => {
                 let timeout = self.timeout;
@@ -340,7 +340,7 @@ impl HeadReader {
     }
 
     /// Takes this request's metadata values, sharing the previous request's allocation if they are equal.
-    fn share_texts(&mut self) -> Arc<MetadataValues> {
+    fn take_shared_values(&mut self) -> Arc<MetadataValues> {
         let texts = std::mem::take(&mut self.texts);
         match &self.texts_last {
             Some(last) if **last == texts => Arc::clone(last),
@@ -350,7 +350,7 @@ impl HeadReader {
 
     /// Frees unusually long header buffers and cached values, because the next request may not arrive for a long
     /// time.
-    fn trim(&mut self) {
+    fn free_long_values(&mut self) {
         self.fields = HeaderFields::new();
         let texts = [
             &mut self.path,
@@ -467,7 +467,7 @@ impl FieldSink for HeadReader {
 
     /// Reuses the headers of an earlier request that differs at most in `grpc-timeout`, whose new value is `timeout`.
     /// `outline` is the cache key. Returns false if the headers must be decoded.
-    fn repeat(&mut self, outline: &BlockOutline, timeout: Option<&[u8]>) -> bool {
+    fn try_reuse_cached_headers(&mut self, outline: &BlockOutline, timeout: Option<&[u8]>) -> bool {
         let Some(known) = self.known.find(outline) else { return false };
         let timeout = match timeout.map(parse_timeout) {
             None => known.timeout,
@@ -480,7 +480,7 @@ impl FieldSink for HeadReader {
     }
 
     /// Keeps the current headers' cache key, so that `finish` can cache them if they are accepted.
-    fn remember(&mut self, outline: &BlockOutline) {
+    fn set_cache_key(&mut self, outline: &BlockOutline) {
         self.outline = Some(outline.words().into());
     }
 

@@ -41,15 +41,15 @@ impl FieldSink for Reader {
         self.heads.field(tag, name, value);
     }
 
-    fn repeat(&mut self, outline: &BlockOutline, varying: Option<&[u8]>) -> bool {
+    fn try_reuse_cached_headers(&mut self, outline: &BlockOutline, varying: Option<&[u8]>) -> bool {
         let Some(repeated) = &mut self.repeated else { return false };
-        let is_known = self.heads.repeat(outline, varying);
+        let is_known = self.heads.try_reuse_cached_headers(outline, varying);
         *repeated += usize::from(is_known);
         is_known
     }
 
-    fn remember(&mut self, outline: &BlockOutline) {
-        self.heads.remember(outline);
+    fn set_cache_key(&mut self, outline: &BlockOutline) {
+        self.heads.set_cache_key(outline);
     }
 }
 

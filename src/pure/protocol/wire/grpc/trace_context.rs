@@ -26,10 +26,10 @@ impl TraceContext {
     /// invalid. The request then starts a new trace.
     pub fn parse(parent: &[u8], state: &[u8]) -> Option<TraceContext> {
         let mut parts = parent.split(|byte| *byte == b'-');
-        let [version] = hex(parts.next()?)?;
-        let trace_id: [u8; 16] = hex(parts.next()?)?;
-        let span_id: [u8; 8] = hex(parts.next()?)?;
-        let [flags] = hex(parts.next()?)?;
+        let [version] = decode_hex(parts.next()?)?;
+        let trace_id: [u8; 16] = decode_hex(parts.next()?)?;
+        let span_id: [u8; 8] = decode_hex(parts.next()?)?;
+        let [flags] = decode_hex(parts.next()?)?;
         // Later versions may have further parts and flags. Version 255 is forbidden.
         let is_known = version != 0 || parts.next().is_none() && flags <= (SAMPLED | RANDOM);
         if version == 255 || !is_known || trace_id == [0; 16] || span_id == [0; 8] {
@@ -41,7 +41,7 @@ impl TraceContext {
 }
 
 /// Decodes exactly `2 * N` lower-case hexadecimal digits; `None` for anything else.
-fn hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
+fn decode_hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),

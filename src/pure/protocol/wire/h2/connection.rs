@@ -450,7 +450,7 @@ impl<T: Default> H2Connection<T> {
 
     /// The time until which the client's requests are throttled for too many resets. `None` if they are not.
     pub fn delayed_until(&mut self, now: Monotonic) -> Option<Monotonic> {
-        let delayed = self.resets.missing(now) > RESETS_UNDELAYED_MAX;
+        let delayed = self.resets.missing_tokens(now) > RESETS_UNDELAYED_MAX;
         delayed.then(|| self.resets.refill_time(RESETS_UNDELAYED_MAX))
     }
 
@@ -488,12 +488,12 @@ impl<T: Default> H2Connection<T> {
 
     /// The current usage of each limit, as (name, used, limit).
     #[cfg(test)]
-    pub(crate) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
+    pub(crate) fn resource_levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         vec![
-            ("cheap_frames", self.cheap_frames.missing(now) as usize, FRAMES_WITHOUT_EFFECT_BURST as usize),
-            ("settings", self.settings_frames.missing(now) as usize, SETTINGS_FRAMES_BURST as usize),
-            ("resets", self.resets.missing(now) as usize, RESETS_BURST as usize),
-            ("resets undelayed", self.resets.missing(now) as usize, RESETS_UNDELAYED_MAX as usize),
+            ("cheap_frames", self.cheap_frames.missing_tokens(now) as usize, FRAMES_WITHOUT_EFFECT_BURST as usize),
+            ("settings", self.settings_frames.missing_tokens(now) as usize, SETTINGS_FRAMES_BURST as usize),
+            ("resets", self.resets.missing_tokens(now) as usize, RESETS_BURST as usize),
+            ("resets undelayed", self.resets.missing_tokens(now) as usize, RESETS_UNDELAYED_MAX as usize),
             ("control_replies", self.control_replies, etchd_stdx::limits::http2::CONTROL_REPLIES_MAX),
             ("output", self.output.len(), OUTPUT_BYTES_MAX),
             ("pings", self.ping_guard.strikes() as usize, 2),
@@ -529,7 +529,7 @@ impl<T: Default> H2Connection<T> {
     /// Removes all live streams at the end of the connection.
     pub fn take_all(&mut self) -> Vec<(StreamId, T)> {
         self.ready.clear();
-        self.take_block();
+        self.take_partial_block();
         let keys = self.streams.keys();
         let taken = keys.into_iter().filter_map(|key| self.remove(key, FinishKind::ByPeer));
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()
@@ -592,7 +592,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// True if stream `id` is above the last stream id in our final GOAWAY, and so is ignored.
-    fn is_beyond_drain(&self, id: u32) -> bool {
+    fn is_excluded_by_goaway(&self, id: u32) -> bool {
         matches!(self.phase, ConnectionPhase::Draining { last } if id > last)
     }
 
@@ -617,7 +617,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Counts one more long-lived stream, such as a watch. Raises MAX_CONCURRENT_STREAMS if such streams leave too
     /// few for other calls.
-    pub(super) fn count_endless(&mut self) {
+    pub(super) fn count_endless_stream(&mut self) {
         self.endless_streams += 1;
         let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);
         if self.streams_max < most.min(self.endless_streams + STREAMS_FOR_CALLS_MIN) {

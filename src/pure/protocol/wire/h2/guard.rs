@@ -33,12 +33,12 @@ impl TokenBucket {
     }
 
     /// Refunds tokens for useful work.
-    pub fn earn(&mut self, tokens: u32) {
+    pub fn refund(&mut self, tokens: u32) {
         self.tokens = self.tokens.saturating_add(tokens).min(self.tokens_max);
     }
 
     /// The number of tokens that are missing from a full bucket.
-    pub fn missing(&mut self, now: Monotonic) -> u32 {
+    pub fn missing_tokens(&mut self, now: Monotonic) -> u32 {
         self.refill(now);
         self.tokens_max - self.tokens
     }
@@ -46,11 +46,11 @@ impl TokenBucket {
     /// When the bucket will have refilled to within `missing` tokens of full, if none are taken or earned meanwhile.
     pub fn refill_time(&self, missing: u32) -> Monotonic {
         let due = (self.tokens_max - self.tokens).saturating_sub(missing);
-        self.refilled_at + self.per_token() * due
+        self.refilled_at + self.time_per_token() * due
     }
 
     /// The time that it takes to refill one token.
-    fn per_token(&self) -> Duration {
+    fn time_per_token(&self) -> Duration {
         Duration::from_nanos(1_000_000_000 / u64::from(self.per_second))
     }
 
@@ -60,7 +60,7 @@ impl TokenBucket {
             return;
         }
         let elapsed = now.since(self.refilled_at);
-        let per_token = self.per_token();
+        let per_token = self.time_per_token();
         let earned = u32::try_from(elapsed.as_nanos() / per_token.as_nanos()).unwrap_or(u32::MAX);
         // Carry a fractional token over, unless the bucket is full.
         if earned >= self.tokens_max - self.tokens {
@@ -136,7 +136,7 @@ pub struct WindowExemption {
 
 impl WindowExemption {
     /// Records `bytes` of sent DATA, which entitle the client to WINDOW_UPDATEs outside the rate limit.
-    pub fn sent(&mut self, bytes: usize) {
+    pub fn note_data_sent(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
     }
 

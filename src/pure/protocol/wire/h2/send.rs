@@ -117,7 +117,7 @@ impl<T: Default> H2Connection<T> {
         if let Some(stream) = self.streams.get_mut(key) {
             debug_assert!(stream.out.is_none());
             if !std::mem::replace(&mut stream.is_endless, true) {
-                self.count_endless();
+                self.count_endless_stream();
             }
         }
     }
@@ -154,7 +154,7 @@ impl<T: Default> H2Connection<T> {
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
         frame::write_short_headers(&mut self.output, id, trailers, true);
-        self.resets.earn(1);
+        self.resets.refund(1);
         self.finish_local(key);
         true
     }
@@ -404,7 +404,7 @@ impl<T: Default> H2Connection<T> {
         self.note_unqueued(is_endless, length);
         self.note_data_sent(length, frames);
         if end {
-            self.resets.earn(1);
+            self.resets.refund(1);
             self.finish_local(key);
         } else if finished {
             self.write_end(key, trailers);
@@ -418,8 +418,8 @@ impl<T: Default> H2Connection<T> {
         self.send_window -= bytes as i64;
         self.counters.data_bytes_sent += bytes as u64;
         self.ping_guard.note_response_sent();
-        self.returns.sent(bytes);
-        self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
+        self.returns.note_data_sent(bytes);
+        self.cheap_frames.refund(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
     /// Ends a response whose queue is empty with trailers or an empty DATA frame, and removes the stream. Does
@@ -431,7 +431,7 @@ impl<T: Default> H2Connection<T> {
             ResponseEnd::WithData => frame::write_data_head(&mut self.output, id, 0, true),
             ResponseEnd::Trailers(block) => self.write_header_block(id, &block, true),
         }
-        self.resets.earn(1);
+        self.resets.refund(1);
         self.finish_local(key);
     }
 

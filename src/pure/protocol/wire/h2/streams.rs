@@ -233,7 +233,7 @@ impl<T> H2Stream<T> {
 
     /// True if a substantial part of the response was sent: a full frame, or at least as much as is still queued. A
     /// client cannot achieve that by opening its window by a single byte.
-    pub(super) fn is_response_taken(&self) -> bool {
+    pub(super) fn is_response_substantially_sent(&self) -> bool {
         self.sent_bytes > 0 && self.sent_bytes as usize >= self.queue_bytes().min(FRAME_BYTES_MAX)
     }
 }

@@ -593,7 +593,7 @@ fn rejecting(streams: u32) -> Server {
 
 /// How much of a limit the client has used.
 fn used(server: &mut Server, bound: &str) -> usize {
-    let levels = server.connection.levels(server.now);
+    let levels = server.connection.resource_levels(server.now);
     levels.iter().find(|(name, ..)| *name == bound).expect("a bound's name").1
 }
 

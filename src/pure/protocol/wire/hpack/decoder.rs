@@ -32,12 +32,12 @@ pub trait FieldSink {
 
     /// Starts a new request by reusing the headers cached under the key `outline`, with a new value for the `VARYING`
     /// field. Returns false if they must be decoded; [`FieldSink::begin`] and the fields then follow.
-    fn repeat(&mut self, _outline: &BlockOutline, _varying: Option<&[u8]>) -> bool {
+    fn try_reuse_cached_headers(&mut self, _outline: &BlockOutline, _varying: Option<&[u8]>) -> bool {
         false
     }
 
     /// Gives the sink the key under which it may cache the headers that it has just received.
-    fn remember(&mut self, _outline: &BlockOutline) {}
+    fn set_cache_key(&mut self, _outline: &BlockOutline) {}
 }
 
 /// What [`HpackDecoder::outline`] learned about a block besides its outline.
@@ -149,7 +149,7 @@ impl HpackDecoder {
     /// the one field whose value may differ between requests. Returns `None` if the block is malformed or long, or if
     /// another literal field enters the dynamic table or has a name outside the static one.
     ///
-    /// Either [`HpackDecoder::decode`] or [`HpackDecoder::pass_over`] has to follow.
+    /// Either [`HpackDecoder::decode`] or [`HpackDecoder::skip_decoding`] has to follow.
     #[inline]
     pub fn outline(&mut self, block: &[u8], varying: &[u8]) -> Option<OutlineInfo> {
         if !block.is_empty() && block == self.repeatable {
@@ -223,7 +223,7 @@ impl HpackDecoder {
 
     /// Skips decoding the block just passed to `outline`, but still applies its dynamic table insertion, if any.
     /// `sink` only classifies that entry.
-    pub fn pass_over(&mut self, outlined: OutlineInfo, sink: &impl FieldSink) {
+    pub fn skip_decoding(&mut self, outlined: OutlineInfo, sink: &impl FieldSink) {
         if let OutlineInfo { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
             let (name, value) = self.scratch.split_at(name_bytes);
             self.insert(name_bytes, sink.classify(name, value));
@@ -256,7 +256,7 @@ impl HpackDecoder {
     ) -> Result<(), HpackError> {
         let position = index.checked_sub(1).ok_or(HpackError)?;
         if let Some(&(name, value)) = STATIC_TABLE.get(position) {
-            if !charge(left, name.len() + value.len()) {
+            if !charge_header_budget(left, name.len() + value.len()) {
                 return Ok(());
             }
             let tag = &mut self.static_tags[position];
@@ -267,7 +267,7 @@ impl HpackDecoder {
             return Ok(());
         }
         let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(HpackError)?;
-        if charge(left, entry.bytes.len()) {
+        if charge_header_budget(left, entry.bytes.len()) {
             let (name, value) = entry.bytes.split_at(entry.name_bytes);
             sink.field(entry.tag, name, value);
         }
@@ -287,7 +287,7 @@ impl HpackDecoder {
         let name_bytes = self.read_literal(name_index, rest)?;
         let (name, value) = self.scratch.split_at(name_bytes);
         let tag = sink.classify(name, value);
-        if charge(left, self.scratch.len()) {
+        if charge_header_budget(left, self.scratch.len()) {
             sink.field(tag, name, value);
         }
         if keep {
@@ -355,7 +355,7 @@ impl HpackDecoder {
 }
 
 /// Subtracts a field of `bytes` bytes from the header list's remaining size budget. Returns true if it fits.
-fn charge(left: &mut HeaderBudget, bytes: usize) -> bool {
+fn charge_header_budget(left: &mut HeaderBudget, bytes: usize) -> bool {
     *left = left.and_then(|left| left.checked_sub(bytes + ENTRY_OVERHEAD_BYTES));
     left.is_some()
 }

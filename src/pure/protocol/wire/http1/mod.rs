@@ -111,7 +111,7 @@ fn take_request_within(
     if hosts > 1 || hosts == 0 && request.version == HttpVersion::Http11 {
         return Err(Http1Error(400));
     }
-    let body = BodyFraming::of(&request.fields, request.version)?.unwrap_or(BodyFraming::NONE);
+    let body = BodyFraming::from_headers(&request.fields, request.version)?.unwrap_or(BodyFraming::NONE);
     input.drain(..head_bytes);
     Ok(Some((request, body)))
 }
@@ -133,7 +133,7 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(ResponseHead, BodyFr
         // Our requests never invite an informational response.
         100..200 => return Err(Http1Error(400)),
         204 | 304 => BodyFraming::NONE,
-        _ => BodyFraming::of(&response.fields, response.version)?.unwrap_or(BodyFraming::ToTheEnd),
+        _ => BodyFraming::from_headers(&response.fields, response.version)?.unwrap_or(BodyFraming::ToTheEnd),
     };
     input.drain(..head_bytes);
     Ok(Some((response, body)))

@@ -126,7 +126,7 @@ impl<'a> FieldReader<'a> {
             _ => {
                 // Use a copy: passing the reader's own address to a function would force it out of registers.
                 let mut copy = self.clone();
-                let value = copy.rare_value(number, wire_type)?;
+                let value = copy.read_rare_value(number, wire_type)?;
                 *self = copy;
                 value
             }
@@ -136,7 +136,7 @@ impl<'a> FieldReader<'a> {
 
     /// Reads a fixed-width value or skips a group. etcd's requests use neither, so this is the cold path.
     #[cold]
-    fn rare_value(&mut self, number: u32, wire_type: u8) -> Result<FieldValue<'a>, DecodeError> {
+    fn read_rare_value(&mut self, number: u32, wire_type: u8) -> Result<FieldValue<'a>, DecodeError> {
         match wire_type {
             1 => Ok(FieldValue::Fixed64(u64::from_le_bytes(self.array()?))),
             5 => Ok(FieldValue::Fixed32(u32::from_le_bytes(self.array()?))),

@@ -109,7 +109,7 @@ pub struct TransactionId {
 
 /// The database size that the first meta page declares, given the `first` bytes of the file. `None` if they hold no
 /// intact meta page. The file may turn out to be longer.
-pub fn announced_bytes<'a>(first: impl Iterator<Item = &'a u8>) -> Option<u64> {
+pub fn declared_database_bytes<'a>(first: impl Iterator<Item = &'a u8>) -> Option<u64> {
     let meta = MetaPage::at(&first.take(super::PAGE_BYTES).copied().collect::<Vec<u8>>(), 0).ok()?;
     meta.pages.checked_mul(meta.page_bytes)
 }

@@ -118,10 +118,10 @@ impl EtcdTables {
             "authRoles" => self.auth.roles.iter().map(Role::encode).collect(),
             "members" => {
                 let members = self.membership.members.iter();
-                members.map(|member| (hex(member.id), context::encode(member))).collect()
+                members.map(|member| (encode_member_id(member.id), context::encode(member))).collect()
             }
             "members_removed" => {
-                self.membership.removed.iter().map(|id| (hex(*id), b"removed".to_vec())).collect()
+                self.membership.removed.iter().map(|id| (encode_member_id(*id), b"removed".to_vec())).collect()
             }
             "cluster" => self.cluster_pairs(),
             _ => unreachable!("its pairs are written one by one"),
@@ -239,7 +239,7 @@ impl StoredDowngrade {
 }
 
 /// Encodes a member id as etcd writes it in keys: hexadecimal and without leading zeros.
-fn hex(id: u64) -> Vec<u8> {
+fn encode_member_id(id: u64) -> Vec<u8> {
     format!("{id:x}").into_bytes()
 }
 

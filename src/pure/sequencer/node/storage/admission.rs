@@ -148,7 +148,7 @@ impl WriteAdmission {
         let (space, reserved) = (memory.budget().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
-            let estimate_context = EstimateContext { ahead, space: space.for_writes(core, true, is_own) };
+            let estimate_context = EstimateContext { ahead, space: space.available_for_writes(core, true, is_own) };
             let need = request.as_ref().map_or_else(MemoryEstimate::default, |of| {
                 core.applier.need(&of.operation, estimate_context)
             });
@@ -159,7 +159,7 @@ impl WriteAdmission {
         if now.adds && rule == WritePolicy::Delayed && reclaim_status.has_checkpoints {
             return AdmissionVerdict::Waits;
         }
-        let left = space.for_writes(core, now.adds, is_own);
+        let left = space.available_for_writes(core, now.adds, is_own);
         if now.data > left {
             return if reclaim_status.is_cleaning {
                 AdmissionVerdict::Waits
@@ -178,7 +178,7 @@ impl WriteAdmission {
             if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiter_count()) };
         let fits = |bytes, space| bytes == 0 || reserved + bytes <= space;
         let fits_beside_others = reserved < space.budget.in_flight_max
-            && fits(data, space.for_writes(core, adds, is_own))
+            && fits(data, space.available_for_writes(core, adds, is_own))
             && fits(response, space.budget.response_max);
         if reserved == 0 || fits_beside_others {
             AdmissionVerdict::Fits(payload.len() as u64 + data + response)
@@ -218,7 +218,7 @@ impl WriteAdmission {
     ) {
         if memory.budget().is_some_and(|space| awaits_previous_terms(core, space)) {
             for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
-                self.put_back(core.now, AdmissionRequest::Own(ticket, proposal));
+                self.requeue_at_front(core.now, AdmissionRequest::Own(ticket, proposal));
             }
         }
     }
@@ -233,7 +233,7 @@ impl WriteAdmission {
     }
 
     /// Puts a request at the front of the queue. `since` is the time at which it was first queued.
-    pub(super) fn put_back(&mut self, since: Monotonic, request: AdmissionRequest) {
+    pub(super) fn requeue_at_front(&mut self, since: Monotonic, request: AdmissionRequest) {
         self.waiting_bytes += request.bytes();
         self.waiting.push_front((since, request));
     }
@@ -241,7 +241,7 @@ impl WriteAdmission {
     /// True if requests are queued and entries were applied since the last check, which may have released
     /// reservations.
     #[inline]
-    pub(super) fn has_updates(&self, core: &SharedNodeState) -> bool {
+    pub(super) fn may_have_released_memory(&self, core: &SharedNodeState) -> bool {
         self.has_waiting() && self.checked_at != core.applied
     }
 

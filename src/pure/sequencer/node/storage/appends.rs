@@ -75,7 +75,7 @@ impl AppendReservations {
         space: &RemainingBudget,
         message: &mut Message,
     ) -> (u64, Option<u64>) {
-        let (space, last, mut bytes) = (space.for_appends(core), core.raft.last_index(), 0);
+        let (space, last, mut bytes) = (space.available_for_appends(core), core.raft.last_index(), 0);
         for (position, entry) in message.entries.iter().enumerate().filter(|(_, entry)| entry.index > last) {
             // Uncommitted entries of earlier terms commit only together, so none can wait for another.
             let (ahead, reserved) = if entry.term < message.term && entry.index > message.commit {

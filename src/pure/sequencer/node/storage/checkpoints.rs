@@ -170,7 +170,7 @@ impl CheckpointScheduler {
 
     /// The approximate memory that a restart would need to replay the WAL. The first number counts from the last
     /// durable checkpoint, the second from the last checkpoint that has begun.
-    pub(super) fn replayed_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> (u64, u64) {
+    pub(super) fn replay_memory_bytes(&self, core: &SharedNodeState, log: &WalDriver) -> (u64, u64) {
         let since = |(lsn, applied): (Lsn, LogIndex)| {
             log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
         };
@@ -217,7 +217,7 @@ impl CheckpointScheduler {
             // Cleaning has made this much of the files obsolete.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
             || pause_at.is_some_and(|at| at <= core.now)
-            || is_disk_full && self.would_make_space(core, log);
+            || is_disk_full && self.would_free_disk_space(core, log);
         // The files that the last checkpoint has made obsolete are removed first. Under steady load the next
         // checkpoint is due at once, and these files would pile up.
         let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.is_tidy();
@@ -240,7 +240,7 @@ impl CheckpointScheduler {
             core.start_job(JobToken::Checkpoint, job);
         }
         if !self.is_removing
-            && let Some(number) = log.writer.poll_surplus()
+            && let Some(number) = log.writer.poll_segment_to_delete()
         {
             self.is_removing = true;
             core.start_job(JobToken::LogRemoval, FileJob::RemoveLogSegment { number });
@@ -257,7 +257,7 @@ impl CheckpointScheduler {
 
     /// True if a checkpoint that begins now would make files obsolete, because records were cleaned or because WAL
     /// segments are no longer needed.
-    fn would_make_space(&self, core: &SharedNodeState, log: &WalDriver) -> bool {
+    fn would_free_disk_space(&self, core: &SharedNodeState, log: &WalDriver) -> bool {
         core.applier.store().bytes().total < self.records_bytes
             || log.writer.would_release(log.writer.start_after(core.applied))
     }
@@ -301,13 +301,13 @@ impl CheckpointScheduler {
             CheckpointJobResult::Step => Ok(()),
             CheckpointJobResult::Durable(start) => {
                 self.durable = (self.begun_at, self.applied);
-                core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
-                self.lacks_space = self.writer.is_stepping();
+                core.applier.store_mut().retain_usable_originals(|file| self.writer.has_file(file));
+                self.lacks_space = self.writer.is_deferring_segments();
                 log.writer.release(start);
                 // The next segment may be one of those that were released.
                 log.retry_segment_now(core.now);
                 if !self.served.is_empty() || self.lacks_space {
-                    log.writer.give_back_spares();
+                    log.writer.discard_spare_segments();
                 }
                 if self.lacks_space {
                     self.request_follow_up();

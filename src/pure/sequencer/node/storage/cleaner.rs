@@ -85,7 +85,7 @@ impl CleanerDriver {
 
     /// Requests a pass that removes all dead records, once for each new value of `to`. Pass the compact revision
     /// while memory is short, and otherwise `None`.
-    pub(super) fn clean_all(&mut self, to: Option<Revision>) {
+    pub(super) fn demand_space_once_per_compaction(&mut self, to: Option<Revision>) {
         self.space_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
 
@@ -116,7 +116,7 @@ impl CleanerDriver {
 
     /// True if there is cleaning to do: a pass is running or awaited, or compacted versions are left that no reader
     /// pins.
-    pub(super) fn wants_slice(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
+    pub(super) fn has_cleaning_work(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
         let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn a_start_after_a_compaction_cleans_once() {
-        assert!(!CleanerDriver::new(-1).wants_slice(-1, None));
+        assert!(!CleanerDriver::new(-1).has_cleaning_work(-1, None));
         let mut cleaner = CleanerDriver::new(5);
-        assert!(cleaner.wants_slice(5, None));
+        assert!(cleaner.has_cleaning_work(5, None));
         cleaner.clean(&mut Store::new(1), None, &mut WorkBudget::new(100));
-        assert!(!cleaner.wants_slice(5, None));
+        assert!(!cleaner.has_cleaning_work(5, None));
     }
 }

@@ -118,14 +118,14 @@ impl WalDriver {
     pub(super) fn request_segments(
         &mut self,
         core: &mut SharedNodeState,
-        owed: impl Fn(&SharedNodeState, &WalDriver) -> u64,
+        bytes_to_leave_free: impl Fn(&SharedNodeState, &WalDriver) -> u64,
     ) {
         if self.queued.is_some() {
             return;
         }
         while let Some(need) = self.writer.poll_segment() {
             let NeedSegment { number, bytes, recycled } = need;
-            let leaves = if recycled.is_none() { owed(core, self) } else { 0 };
+            let leaves = if recycled.is_none() { bytes_to_leave_free(core, self) } else { 0 };
             // Puts stop if the current segment fills up before this one is ready.
             let urgent_after = self.writer.segment_bytes_left() / 2;
             core.start_job(
@@ -204,7 +204,7 @@ impl WalDriver {
 
     /// At shutdown, writes the final end mark and, if needed, an empty batch, to prove that all earlier writes are
     /// durable. Returns true while either is still in flight.
-    pub(crate) fn prove_end(&mut self, core: &mut SharedNodeState) -> bool {
+    pub(crate) fn mark_wal_end_durable(&mut self, core: &mut SharedNodeState) -> bool {
         let is_marked = self.has_last_mark && self.mark_at.is_none();
         if !is_marked && !self.is_marking && self.queued.is_none() {
             self.has_last_mark = true;

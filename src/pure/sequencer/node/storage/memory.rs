@@ -24,7 +24,7 @@ use self::thresholds::{
 use super::checkpoints::CheckpointScheduler;
 use super::log::WalDriver;
 use crate::node::core::SharedNodeState;
-use crate::node::memory_use::{MemoryUse, start_bytes};
+use crate::node::memory_use::{MemoryUse, extra_bytes_for_restart};
 use crate::node::reports::NodeReport;
 use etchd_consensus::raft::Entry;
 use etchd_state::api::requests::{LogOperation, PutView};
@@ -55,7 +55,7 @@ impl RemainingBudget {
 
     /// The bytes that entries may take at the stage `step`, as of the last measurement. Memory used since then is
     /// not subtracted.
-    fn for_entry(&self, step: EntryStage) -> u64 {
+    fn available_for_entry(&self, step: EntryStage) -> u64 {
         match step {
             EntryStage::Append(_) => self.budget.append_max,
             EntryStage::Apply => self.budget.apply_max,
@@ -66,7 +66,7 @@ impl RemainingBudget {
     /// The bytes still available to requests that are admitted now. `adds_data` is false for requests such as
     /// deletes, which may use more of the memory that is kept free. `is_local` is false for requests that another
     /// member has forwarded.
-    pub(crate) fn for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
+    pub(crate) fn available_for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
@@ -74,7 +74,7 @@ impl RemainingBudget {
 
     /// The bytes that a follower's unapplied entries may need in total, including the one that it is about to
     /// append.
-    pub(crate) fn for_appends(&self, core: &SharedNodeState) -> u64 {
+    pub(crate) fn available_for_appends(&self, core: &SharedNodeState) -> u64 {
         self.budget.append_max.saturating_sub(self.spent(core))
     }
 
@@ -236,7 +236,7 @@ impl MemoryPolicy {
     pub(super) fn is_due(&self, core: &SharedNodeState, written: u64, now: Monotonic) -> bool {
         self.space.as_ref().is_none_or(|space| {
             written.abs_diff(self.marks.written).max(space.received_bytes)
-                > space.budget.of_margin(REMEASURE_AFTER)
+                > space.budget.fraction_of_margin(REMEASURE_AFTER)
                 || self.marks.next_file != core.applier.store().next_file()
                 || self.marks.is_ready != core.is_ready()
                 || self.blocked.is_some_and(|blocked| blocked.is_obsolete(core))
@@ -257,25 +257,25 @@ impl MemoryPolicy {
         &mut self,
         core: &SharedNodeState,
         memory: MemoryUse,
-        around: &StorageConditions<'_>,
+        conditions: &StorageConditions<'_>,
     ) -> AccountedUsage {
         let (store, leases, auth) = (core.applier.store(), core.applier.leases(), core.applier.auth());
         let revision = auth.revision();
         self.auth_size.take_if(|size| size.revision != revision);
         let auth = self.auth_size.get_or_insert_with(|| AuthSize { revision, bytes: need::auth_bytes(auth) });
         let can_replay_wait =
-            !core.is_ready() && memory.budget.is_some() && !around.checkpoints.lacks_space();
+            !core.is_ready() && memory.budget.is_some() && !conditions.checkpoints.lacks_space();
         AccountedUsage {
             keys: store.key_bytes(),
             leases_and_auth: leases.len() as u64 * LEASE_BYTES + auth.bytes,
             records: store.bytes().total,
             records_in_memory: store.record_bytes_in_memory(),
-            queued: around.waiting_bytes + core.log_bytes(),
-            startup_extra: start_bytes(store),
+            queued: conditions.waiting_bytes + core.log_bytes(),
+            startup_extra: extra_bytes_for_restart(store),
             lease_expiry: leases.reserved_bytes(),
             cleaner_copy: store.copy_bytes(),
             blocked_entry: self.blocked.map_or(0, |blocked| blocked.bytes),
-            replay_backlog: if can_replay_wait { around.checkpoints.undurable_bytes(core) } else { 0 },
+            replay_backlog: if can_replay_wait { conditions.checkpoints.undurable_bytes(core) } else { 0 },
             is_starting: !core.is_ready(),
             is_single_member: core.raft.is_alone(),
             previous: self.space.as_ref().filter(|_| !self.is_store_replaced).map(
@@ -295,15 +295,15 @@ impl MemoryPolicy {
         &mut self,
         core: &mut SharedNodeState,
         memory: MemoryUse,
-        around: StorageConditions<'_>,
+        conditions: StorageConditions<'_>,
     ) -> bool {
-        let usage = self.usage(core, memory, &around);
+        let usage = self.usage(core, memory, &conditions);
         let (budget, store) = (MemoryBudget::new(memory, usage), core.applier.store());
         let mut space =
             RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
         self.blocked
-            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.for_entry(blocked.step));
-        let StorageConditions { log, checkpoints, is_cleaning, written, .. } = around;
+            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.available_for_entry(blocked.step));
+        let StorageConditions { log, checkpoints, is_cleaning, written, .. } = conditions;
         self.marks = MeasurementTriggers {
             at: core.now,
             written,
@@ -321,7 +321,7 @@ impl MemoryPolicy {
         // Each file of a checkpoint reduces the unwritten bytes, so writes wait for only one segment at a time. A
         // whole checkpoint can take longer than their timeout.
         let is_ahead = may_move && in_memory > trigger && checkpoints.unwritten_bytes(core) > trigger;
-        let (since_durable, since_begun) = checkpoints.replayed_bytes(core, log);
+        let (since_durable, since_begun) = checkpoints.replay_memory_bytes(core, log);
         let lags = is_crowded || is_ahead || since_durable > backlog_max || self.is_blocking() && may_move;
         if is_crowded || is_ahead || since_begun > trigger || self.is_blocking() && undurable > 0 {
             checkpoints.want();
@@ -353,7 +353,7 @@ impl MemoryPolicy {
         if state != MemoryState::Normal {
             space.budget.admission = AdmissionMode::Exact;
         }
-        self.enter(core, state, space);
+        self.enter_state(core, state, space);
         self.set_limits(core, &budget);
         core.counters.memory_budget = memory.budget;
         core.counters.bytes_in_files = usage.records - in_memory;
@@ -373,14 +373,14 @@ impl MemoryPolicy {
     }
 
     /// Switches to the memory state `state` and the budget `space`. Logs any change that affects clients.
-    fn enter(&mut self, core: &mut SharedNodeState, state: MemoryState, space: RemainingBudget) {
+    fn enter_state(&mut self, core: &mut SharedNodeState, state: MemoryState, space: RemainingBudget) {
         let before = std::mem::replace(&mut self.state, state);
         let was_short = before.rules().put == WritePolicy::Rejected;
         self.space = Some(space);
         let newly_blocked = if self.is_exhausted() && before != state { self.blocked } else { None };
         match (newly_blocked, was_short, self.shortage()) {
             (Some(BlockedEntry { bytes, step, .. }), ..) => {
-                core.report(NodeReport::EntryWaits { needed: bytes, left: space.for_entry(step) });
+                core.report(NodeReport::EntryWaits { needed: bytes, left: space.available_for_entry(step) });
             }
             (None, false, Some(memory)) => core.report(NodeReport::MemoryFull(memory)),
             (None, true, None) => core.report(NodeReport::MemoryAvailable),
@@ -433,7 +433,7 @@ impl MemoryPolicy {
         has_response: impl FnOnce() -> bool,
     ) -> MayApply {
         let Some(budget) = &self.space else { return MayApply::Yes };
-        let left = budget.for_entry(EntryStage::Apply).saturating_sub(budget.spent(core));
+        let left = budget.available_for_entry(EntryStage::Apply).saturating_sub(budget.spent(core));
         let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX
             + NEW_VERSIONS_FACTOR * core.applier.store().key_bytes();
         let (need, step) = match operation {
@@ -445,7 +445,7 @@ impl MemoryPolicy {
             LogOperation::DeleteRange(_) if most <= left => return MayApply::Yes,
             _ => (core.applier.need(operation, EstimateContext { ahead: 0, space: left }), EntryStage::Apply),
         };
-        let small = budget.budget.of_margin(RESPONSE_MIN);
+        let small = budget.budget.fraction_of_margin(RESPONSE_MIN);
         let for_response = budget.budget.response_max.saturating_sub(budget.spent(core));
         if need.data > 0 && !self.fits(core, need.data, step) {
             return MayApply::No;
@@ -463,7 +463,7 @@ impl MemoryPolicy {
     /// True if an entry may allocate `bytes`. Otherwise it is blocked until the next measurement.
     #[inline]
     fn fits(&mut self, core: &SharedNodeState, bytes: u64, step: EntryStage) -> bool {
-        let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.for_entry(step));
+        let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.available_for_entry(step));
         if !fits && !core.bugs().applies_anything {
             self.blocked = Some(BlockedEntry { bytes, step, since: core.now });
             self.is_outdated = true;

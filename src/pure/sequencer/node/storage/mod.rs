@@ -181,7 +181,7 @@ impl StorageManager {
 
     /// Decides whether a request may be written now, must wait, or is rejected. The quota and the disk reserve
     /// apply only to requests that add data (`cost > 0`).
-    fn may_write(&self, core: &SharedNodeState, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
+    fn may_write(&self, core: &SharedNodeState, proposal: &Proposal, earlier_requests_wait_for_memory: bool) -> MayWrite {
         // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
             return if core.stop == StopState::No {
@@ -199,7 +199,7 @@ impl StorageManager {
             if let Some(error) = core.applier.alarms().growth_error()
                 && (core.is_alone || is_full || !QuotaGate::has_space(core, proposal.cost))
             {
-                return MayWrite::Rejected(rejection_of(error));
+                return MayWrite::Rejected(rejection_for_alarm(error));
             }
             if is_full {
                 return MayWrite::Rejected(no_space);
@@ -228,7 +228,7 @@ impl StorageManager {
             MayWrite::Failed(RequestRejection::NoSpace)
         } else if core.committed.len() as u64 > backlog_max {
             MayWrite::Failed(RequestRejection::TooManyRequests)
-        } else if is_behind_held {
+        } else if earlier_requests_wait_for_memory {
             MayWrite::AfterOthers
         } else {
             match self.admission.check_own(core, &self.memory, proposal, self.reclaim_status()) {
@@ -286,7 +286,7 @@ impl StorageManager {
             return None;
         }
         match message.kind {
-            MessageKind::Propose if core.leads() || self.holds_for_next_leader(core) => {
+            MessageKind::Propose if core.leads() || self.must_queue_until_next_leader(core) => {
                 let is_behind_held = self.admission.has_waiting();
                 match self.check_forwarded(core, transfer, &message, is_behind_held) {
                     AdmissionVerdict::Fits(_) => return Some(message),
@@ -313,7 +313,7 @@ impl StorageManager {
 
     /// True if forwarded proposals must be queued here, because memory is tight and leadership is changing. If Raft
     /// held them and this member were elected, they would bypass admission.
-    fn holds_for_next_leader(&self, core: &SharedNodeState) -> bool {
+    fn must_queue_until_next_leader(&self, core: &SharedNodeState) -> bool {
         core.raft.is_between_leaders()
             && self.memory.budget().is_some_and(RemainingBudget::needs_exact_admission)
     }
@@ -325,13 +325,13 @@ impl StorageManager {
         core: &mut SharedNodeState,
         transfer: &mut LeaderTransfer,
         message: &Message,
-        is_behind_held: bool,
+        earlier_requests_wait_for_memory: bool,
     ) -> AdmissionVerdict {
         let verdict = match self.memory.rules().entry {
             WritePolicy::Rejected => {
                 AdmissionVerdict::TooLarge { needed: admission::bytes_of(message), left: 0 }
             }
-            _ if is_behind_held || self.holds_for_next_leader(core) => AdmissionVerdict::Waits,
+            _ if earlier_requests_wait_for_memory || self.must_queue_until_next_leader(core) => AdmissionVerdict::Waits,
             _ => self.admission.check_forwarded(core, &self.memory, message, self.reclaim_status()),
         };
         if let AdmissionVerdict::TooLarge { .. } = verdict {
@@ -436,12 +436,12 @@ impl StorageManager {
             }
             decision => decision,
         };
-        self.carry_out(core, ticket, proposal, decision);
+        self.execute_write_decision(core, ticket, proposal, decision);
     }
 
     /// Proposes, queues or rejects a request, as `decision` says.
     #[inline]
-    fn carry_out(
+    fn execute_write_decision(
         &mut self,
         core: &mut SharedNodeState,
         ticket: Ticket,
@@ -498,9 +498,9 @@ impl StorageManager {
                 }
                 AdmissionRequest::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
                     MayWrite::AfterOthers => {
-                        return self.admission.put_back(since, AdmissionRequest::Own(ticket, proposal));
+                        return self.admission.requeue_at_front(since, AdmissionRequest::Own(ticket, proposal));
                     }
-                    decision => self.carry_out(core, ticket, proposal, decision),
+                    decision => self.execute_write_decision(core, ticket, proposal, decision),
                 },
                 // The other member lets its clients time out, as for any proposal that is lost.
                 AdmissionRequest::Forwarded(_) if is_late || core.stop == StopState::Done => {}
@@ -512,7 +512,7 @@ impl StorageManager {
                     match self.check_forwarded(core, transfer, &message, false) {
                         AdmissionVerdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
                         AdmissionVerdict::Waits => {
-                            return self.admission.put_back(since, AdmissionRequest::Forwarded(message));
+                            return self.admission.requeue_at_front(since, AdmissionRequest::Forwarded(message));
                         }
                         AdmissionVerdict::TooLarge { .. } => {}
                     }
@@ -524,7 +524,7 @@ impl StorageManager {
     /// True if the requests that wait for memory must be checked again at once.
     #[inline]
     pub(super) fn should_recheck_queued(&self, core: &SharedNodeState) -> bool {
-        self.admission.has_updates(core)
+        self.admission.may_have_released_memory(core)
     }
 
     /// Continues the checkpoint. This is done before the replies of a turn are sent, because some of them
@@ -545,7 +545,7 @@ impl StorageManager {
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == CleaningPolicy::Thorough;
-        self.cleaner.clean_all(is_thorough.then(|| core.applier.store().compact_revision()));
+        self.cleaner.demand_space_once_per_compaction(is_thorough.then(|| core.applier.store().compact_revision()));
         self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 
@@ -724,7 +724,7 @@ impl StorageManager {
     /// the lowest revision that a running read or watch still needs.
     pub(super) fn wants_cleaning(&self, core: &SharedNodeState, oldest_pinned: Option<Revision>) -> bool {
         !self.memory.pauses_cleaner()
-            && self.cleaner.wants_slice(core.applier.store().compact_revision(), oldest_pinned)
+            && self.cleaner.has_cleaning_work(core.applier.store().compact_revision(), oldest_pinned)
     }
 
     /// Removes compacted history until `work` is spent. Then proposes or rejects the requests that waited for
@@ -776,7 +776,7 @@ impl StorageManager {
 }
 
 /// The rejection for a write that an alarm blocks with `error`.
-pub(super) fn rejection_of(error: ApplyError) -> RequestRejection {
+pub(super) fn rejection_for_alarm(error: ApplyError) -> RequestRejection {
     match error {
         ApplyError::Corrupt => RequestRejection::Corrupt,
         _ => RequestRejection::NoSpace,

@@ -42,14 +42,14 @@ impl QuotaGate {
     /// True if cleaning may free space: some records are dead, or the cleaner has work left that may find some.
     pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
-        bytes.retained < bytes.total || cleaner.wants_slice(core.applier.store().compact_revision(), None)
+        bytes.retained < bytes.total || cleaner.has_cleaning_work(core.applier.store().compact_revision(), None)
     }
 
     /// Raises the alarm, and rejects the request once that is done.
     pub(super) fn reject_after_alarm(&mut self, core: &mut SharedNodeState, ticket: Ticket) {
         self.rejected.push(ticket);
         if !self.is_raising {
-            self.raise_alarm(core);
+            self.raise_nospace_alarm(core);
         }
     }
 
@@ -87,7 +87,7 @@ impl QuotaGate {
             self.is_exceeded = true;
             cleaner.demand_space();
         } else {
-            self.raise_alarm(core);
+            self.raise_nospace_alarm(core);
         }
     }
 
@@ -115,12 +115,12 @@ impl QuotaGate {
     pub(super) fn raise_alarm_if_still_full(&mut self, core: &mut SharedNodeState) {
         let is_exceeded = std::mem::take(&mut self.is_exceeded) && !QuotaGate::has_space(core, 0);
         if is_exceeded || !self.rejected.is_empty() {
-            self.raise_alarm(core);
+            self.raise_nospace_alarm(core);
         }
     }
 
     /// Proposes the NOSPACE alarm for this member.
-    fn raise_alarm(&mut self, core: &mut SharedNodeState) {
+    fn raise_nospace_alarm(&mut self, core: &mut SharedNodeState) {
         self.is_raising = true;
         let member_id = core.config.member_id;
         let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::NO_SPACE };

@@ -92,7 +92,7 @@ impl DiskReserve {
         *self = match (*self, result) {
             (DiskReserve::Making(_), Ok(())) => DiskReserve::Held,
             (DiskReserve::Making(_), Err(NoSpace)) => {
-                log.writer.give_back_spares();
+                log.writer.discard_spare_segments();
                 DiskReserve::Spent(now + RETRY)
             }
             (DiskReserve::Freeing, _) => {

@@ -108,7 +108,7 @@ fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
         fixture.reports.iter().filter(|report| matches!(report, NodeReport::OtherList { .. })).count(),
         1
     );
-    fixture.node.list_check.read_ended(Some(fixture.now));
+    fixture.node.list_check.catch_up_read_ended(Some(fixture.now));
     fixture.settle();
     assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));
 }

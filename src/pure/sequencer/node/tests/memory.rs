@@ -2,7 +2,7 @@
 
 use super::space::{follower, large_put};
 use super::*;
-use crate::node::memory_use::start_bytes;
+use crate::node::memory_use::extra_bytes_for_restart;
 use etchd_state::api::cost;
 use etchd_state::api::requests::{
     AuthOperation, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, CompareOperand, Permission,
@@ -51,7 +51,7 @@ impl NodeFixture {
     fn uses(&mut self, used: u64, after: Duration) {
         self.now = self.now + after;
         let core = &self.node.core;
-        let used = used + core.log_bytes() - start_bytes(core.applier.store());
+        let used = used + core.log_bytes() - extra_bytes_for_restart(core.applier.store());
         self.node.core.now = self.now;
         self.node.storage.memory.forget_measurement();
         self.node.storage.memory_measured(&mut self.node.core, MemoryUse::within(LIMIT, used, None));

@@ -18,7 +18,7 @@ impl NodeFixture {
 #[test]
 fn writes_are_rejected_behind_a_long_backlog_and_after_the_stop() {
     let mut fixture = fixture();
-    fixture.node.testing().hold_applies(true);
+    fixture.node.testing().suspend_applies(true);
     (0..=limits::request::APPLY_BACKLOG_ENTRIES_MAX).for_each(|request| fixture.put(request + 2, "a"));
     fixture.settle();
     fixture.put(0, "a");
@@ -62,13 +62,13 @@ fn a_keepalive_does_not_wait_for_a_revoke_that_an_alarm_prevents() {
     fixture.propose(1, LogOperation::LeaseGrant(LeaseGrantRequest::new(2, 5)));
     fixture.settle();
     let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
-    fixture.node.testing().hold_applies(true);
+    fixture.node.testing().suspend_applies(true);
     fixture.propose(2, LogOperation::Alarm(alarm));
     fixture.settle();
     fixture.now = fixture.now + Duration::from_millis(2_100);
     fixture.send_request(3, SequencerRequest::KeepAlive(5));
     assert_eq!(fixture.node.testing().queues().expiring, 1);
-    fixture.node.testing().hold_applies(false);
+    fixture.node.testing().suspend_applies(false);
     assert_eq!(fixture.rejection(3), RequestRejection::Corrupt);
 }
 

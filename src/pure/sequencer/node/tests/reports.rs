@@ -52,7 +52,7 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
             fixture.settle();
         }
         let SequencerNode { core, reported_alarms, .. } = &mut fixture.node;
-        reported_alarms.report_old(core);
+        reported_alarms.report_inherited_alarms(core);
         fixture.settle();
         std::mem::take(&mut fixture.reports)
     };

@@ -159,7 +159,7 @@ impl<R: StoredKv> LongTxn<R> {
         let mut lengths = Vec::new();
         let length =
             measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
-        self.between = write_between(&self.response, &mut lengths.into_iter())
+        self.between = encode_parts_between_lists(&self.response, &mut lengths.into_iter())
             .into_iter()
             .map(UnsentPieces::new)
             .collect();
@@ -204,7 +204,7 @@ fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongLi
 
 /// Encodes a response without its ranges' records, split at the positions where those belong: n ranges give n + 1
 /// parts. `lengths` are the operations' encoded lengths, from `measure`.
-fn write_between<R: StoredKv>(
+fn encode_parts_between_lists<R: StoredKv>(
     txn: &TxnResponse<R>,
     lengths: &mut dyn Iterator<Item = usize>,
 ) -> VecDeque<BodyBuilder<R>> {
@@ -223,7 +223,7 @@ fn write_between<R: StoredKv>(
             ResponseOp::DeleteRange(delete) => delete.encode(&mut body),
             ResponseOp::Txn(txn) => {
                 // The nested response's first part continues the current part, and its last part stays open.
-                let mut inner = write_between(txn, lengths);
+                let mut inner = encode_parts_between_lists(txn, lengths);
                 append(&mut body, inner.pop_front().expect("there is an end"));
                 if let Some(last) = inner.pop_back() {
                     done.push_back(std::mem::replace(&mut body, last));

@@ -3,9 +3,9 @@
 use super::{BodyBuilder, BodyPiece, StoredKv};
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::work::WorkBudget;
-use etchd_store::mvcc::{RecordRef, require_some};
+use etchd_store::mvcc::{RecordRef, require_batch};
 
-/// How many of a message's upcoming records have already been passed to `require_some`.
+/// How many of a message's upcoming records have already been passed to `require_batch`.
 #[derive(Debug, Default)]
 pub struct RequiredRecords(usize);
 
@@ -21,7 +21,7 @@ impl RequiredRecords {
     ) -> bool {
         if next.is_unread() {
             if self.0 == 0 {
-                self.0 = require_some(all, work);
+                self.0 = require_batch(all, work);
             }
             if work.must_fetch() {
                 return false;

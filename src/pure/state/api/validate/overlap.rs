@@ -24,7 +24,7 @@ pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
     // Nearly all transactions consist of a few plain operations, which need no sets.
     let nested = ops.iter().any(|op| matches!(op, RequestOp::Txn(_)));
     let clash = match ops.len() {
-        _ if nested => touched(ops).is_none(),
+        _ if nested => collect_touched_keys(ops).is_none(),
         ..=PAIRWISE_OPS_MAX => has_conflict_pairwise(ops),
         _ => has_conflict_by_sorting(ops),
     };
@@ -63,18 +63,18 @@ fn has_conflict_by_sorting(ops: &[RequestOp]) -> bool {
         }
     }
     puts.sort_unstable();
-    puts.windows(2).any(|pair| pair[0] == pair[1]) || puts.iter().any(|(_, key)| deletes.deletes.cover(key))
+    puts.windows(2).any(|pair| pair[0] == pair[1]) || puts.iter().any(|(_, key)| deletes.deletes.contains_key(key))
 }
 
 /// Collects the keys that a branch puts and deletes; `None` if they conflict. It recurses as deeply as
 /// `check_structure`, so all other work is in separate functions, which keeps the stack frames small.
-fn touched(ops: &[RequestOp]) -> Option<TouchedKeys<'_>> {
+fn collect_touched_keys(ops: &[RequestOp]) -> Option<TouchedKeys<'_>> {
     let mut all = TouchedKeys::default();
     all.add_deletes(ops);
     for op in ops {
         if let RequestOp::Txn(txn) = op {
-            let success = touched(&txn.success)?;
-            let failure = touched(&txn.failure)?;
+            let success = collect_touched_keys(&txn.success)?;
+            let failure = collect_touched_keys(&txn.failure)?;
             all.add_nested(success, failure)?;
         }
     }
@@ -102,7 +102,7 @@ impl<'a> TouchedKeys<'a> {
     /// collected so far. The branches never conflict with each other, because only one runs.
     fn add_nested(&mut self, success: TouchedKeys<'a>, failure: TouchedKeys<'a>) -> Option<()> {
         for branch in [&success, &failure] {
-            if !disjoint(&self.puts, &branch.puts) || self.deletes.cover_any(&branch.puts) {
+            if !disjoint(&self.puts, &branch.puts) || self.deletes.contains_any_key(&branch.puts) {
                 return None;
             }
         }
@@ -117,7 +117,7 @@ impl<'a> TouchedKeys<'a> {
     fn add_puts(&mut self, ops: &'a [RequestOp]) -> Option<()> {
         for op in ops {
             if let RequestOp::Put(put) = op
-                && (self.deletes.cover(&put.key) || !self.puts.insert(&put.key))
+                && (self.deletes.contains_key(&put.key) || !self.puts.insert(&put.key))
             {
                 return None;
             }
@@ -160,14 +160,14 @@ impl<'a> DisjointIntervals<'a> {
         self.0.insert(start, end);
     }
 
-    fn cover(&self, key: &[u8]) -> bool {
+    fn contains_key(&self, key: &[u8]) -> bool {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
         before.is_some_and(|(_, &end)| (key, false) < end)
     }
 
-    fn cover_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
+    fn contains_any_key(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() <= self.0.len() {
-            keys.iter().any(|key| self.cover(key))
+            keys.iter().any(|key| self.contains_key(key))
         } else {
             self.0.iter().any(|(&start, &end)| {
                 let from = keys.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next();

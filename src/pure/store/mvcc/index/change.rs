@@ -200,7 +200,7 @@ impl KeyIndex {
                 self.merge_or_rebalance(node, at, fences);
                 // Only the root can be left with a single child.
                 if self.inner(node).len() == 1 {
-                    node = self.drop_root();
+                    node = self.collapse_root();
                     continue;
                 }
                 at = self.inner(node).search(key);
@@ -233,13 +233,13 @@ impl KeyIndex {
                 }
             }
             if self.inner(parent).len() == 1 {
-                self.drop_root();
+                self.collapse_root();
             }
         }
     }
 
     /// Replaces a root that has only one child with that child. Returns the new root.
-    fn drop_root(&mut self) -> NodeId {
+    fn collapse_root(&mut self) -> NodeId {
         let former = self.root.node;
         self.root.node = self.inner(former).node(0);
         self.root.height -= 1;

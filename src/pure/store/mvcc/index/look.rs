@@ -177,7 +177,7 @@ impl<'a> IndexRef<'a> {
             totals = inner.totals(at);
         }
         let mut live = LiveKeysIter { look: self, revision, path, leaf: self.leaf(node), left: 0 };
-        live.enter(node, totals);
+        live.enter_leaf(node, totals);
         live.left &= !low_bits(from.first_index_in(live.leaf));
         live
     }
@@ -197,7 +197,7 @@ pub(in super::super) struct LiveKeysIter<'a> {
 impl LiveKeysIter<'_> {
     /// Moves to a leaf and selects its live keys, or all of its keys if one was created or deleted after the
     /// revision.
-    fn enter(&mut self, leaf: NodeId, totals: SubtreeTotals) {
+    fn enter_leaf(&mut self, leaf: NodeId, totals: SubtreeTotals) {
         self.leaf = self.look.leaf(leaf);
         let all = low_bits(self.leaf.len());
         self.left = if totals.changed <= self.revision { self.leaf.live() } else { all };
@@ -222,7 +222,7 @@ impl LiveKeysIter<'_> {
                 if at + 1 < inner.len() {
                     prefetch::whole(self.look.leaf(inner.node(at + 1)));
                 }
-                self.enter(inner.node(at), inner.totals(at));
+                self.enter_leaf(inner.node(at), inner.totals(at));
                 return true;
             }
             level -= 1;

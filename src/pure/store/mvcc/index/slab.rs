@@ -85,7 +85,7 @@ impl<N: SlabNode> NodeSlab<N> {
     fn alloc_id(&mut self) -> NodeId {
         let id = match self.free.pop() {
             Some(id) => id,
-            None => self.begin_block(),
+            None => self.alloc_block(),
         };
         self.used[(id >> PLACE_BITS) as usize] += 1;
         id
@@ -140,7 +140,7 @@ impl<N: SlabNode> NodeSlab<N> {
     /// Allocates a block, in the place of a released one if possible. Returns its first node, and adds the others
     /// to the free list.
     #[cold]
-    fn begin_block(&mut self) -> NodeId {
+    fn alloc_block(&mut self) -> NodeId {
         let number = self.blocks.iter().position(|block| block.is_empty()).unwrap_or(self.blocks.len());
         let nodes = (FIRST_NODES << number.min(PLACE_BITS as usize)).min(BLOCK_NODES);
         self.set_block(number, (0..nodes).map(|_| N::default()).collect());

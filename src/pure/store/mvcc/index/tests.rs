@@ -76,7 +76,7 @@ impl Drop for World {
         let entries =
             self.model.values().map(|(entry, _)| *entry).chain(self.index.take_removed_separators());
         self.holds
-            .leave_to_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
+            .keep_alive_until_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
     }
 }
 
@@ -143,7 +143,7 @@ impl World {
     }
 
     fn view(&mut self) -> (IndexView, Arc<GenerationHold>) {
-        self.index.take_replaced_nodes(self.holds.old_nodes());
+        self.index.take_replaced_nodes(self.holds.replaced_nodes_mut());
         let hold = self.holds.hold();
         drop(self.holds.take_unreachable());
         self.index.free_nodes(self.holds.unreachable_nodes());

@@ -34,9 +34,9 @@ pub(super) fn gather(keys: &mut KeyMap, mut segments: Vec<NotesByTable>, images:
     workers.map(tables.enumerate(), |(number, mut table)| {
         let batch = pool.batch();
         table.reserve(segments.0.iter().map(|notes| notes.allocated_entries(number)).sum());
-        for notes in segments.0.iter().flat_map(|notes| notes.notes_of_table(number).chunks(TOGETHER)) {
+        for notes in segments.0.iter().flat_map(|notes| notes.records_of_table(number).chunks(TOGETHER)) {
             prefetch_records(notes, images);
-            notes.iter().for_each(|note| add_note(&mut table, *note, images, &batch));
+            notes.iter().for_each(|note| add_scanned_record(&mut table, *note, images, &batch));
         }
     });
 }
@@ -59,7 +59,7 @@ fn prefetch_records(notes: &[RecordNote], images: &[&[u8]]) {
 
 /// Adds a scanned record to `table`: as a further version if its key is there, or else as a new key. If the scan
 /// had already allocated an entry for a key that is there, that entry is freed.
-fn add_note(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
+fn add_scanned_record(table: &mut KeyTable<'_>, note: RecordNote, images: &[&[u8]], batch: &SlotBatch<'_>) {
     let append = |to: EntryRef, version: KeyVersion| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
         // The entry is not in the CPU cache, so it is read only if the table already has its hash.

@@ -62,7 +62,7 @@ pub fn salvage_segment(
     while offset < expected {
         let is_dead = dead.is_some_and(|dead| dead.is_marked(offset));
         if let Some(length) = salvage.intact_length_at(offset) {
-            salvage.keep(&content[offset..offset + length], is_dead);
+            salvage.keep_record(&content[offset..offset + length], is_dead);
             offset += length;
             continue;
         }
@@ -72,13 +72,13 @@ pub fn salvage_segment(
         let (end, record) = match (record, length) {
             (Some(record), Some(length)) => (offset + length, Some(record)),
             _ => {
-                let end = salvage.next_after(offset, length).unwrap_or(expected);
+                let end = salvage.next_intact_offset(offset, length).unwrap_or(expected);
                 (end, content.get(offset..end).and_then(repair))
             }
         };
-        match record.filter(|record| salvage.is_next(record)) {
+        match record.filter(|record| salvage.can_follow_last_kept(record)) {
             Some(record) => {
-                salvage.keep(&record, is_dead);
+                salvage.keep_record(&record, is_dead);
                 repaired += 1;
             }
             // A single dead record is no loss.
@@ -131,7 +131,7 @@ impl SegmentSalvage<'_> {
     /// The offset of the next intact record, or of the file's end, after the corrupt record at `offset` whose
     /// header claims `length`. If that length is wrong, searches byte by byte, and may mistake part of a lost
     /// record's value for a record. `None` if the search finds nothing.
-    fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
+    fn next_intact_offset(&self, offset: usize, length: Option<usize>) -> Option<usize> {
         let claimed = length.map(|length| offset + length);
         let claimed =
             claimed.filter(|end| *end == self.content.len() || self.intact_length_at(*end).is_some());
@@ -139,13 +139,13 @@ impl SegmentSalvage<'_> {
     }
 
     /// True if the record comes after the last one that was kept, and is not newer than the state.
-    fn is_next(&self, record: &[u8]) -> bool {
+    fn can_follow_last_kept(&self, record: &[u8]) -> bool {
         let position = records::peek(record).0;
         self.end < position && position.main <= self.newest
     }
 
     /// Appends a record to the salvaged segment.
-    fn keep(&mut self, record: &[u8], is_dead: bool) {
+    fn keep_record(&mut self, record: &[u8], is_dead: bool) {
         self.end = records::peek(record).0;
         let offset = self.image.append(&[record]);
         if is_dead {

@@ -78,7 +78,7 @@ impl NotesByTable {
     }
 
     /// The scanned records whose keys belong to hash table number `table`, in revision order.
-    pub(crate) fn notes_of_table(&self, table: usize) -> &[RecordNote] {
+    pub(crate) fn records_of_table(&self, table: usize) -> &[RecordNote] {
         let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.notes.0[begin as usize..self.ends[table] as usize]
     }
@@ -124,7 +124,7 @@ impl NoteCollector<'_> {
     /// Remembers a record's key hash for filling the key map later, and allocates a key entry if the record is
     /// probably the oldest of its key. A dead record is only counted in `dead_bytes`.
     #[inline]
-    fn note(&mut self, offset: usize, record: &CheckedRecord<'_>) {
+    fn collect_record(&mut self, offset: usize, record: &CheckedRecord<'_>) {
         if self.dead.as_ref().is_some_and(|dead| dead.is_marked(offset)) {
             self.dead_bytes += record.length as u64;
             return;
@@ -160,7 +160,7 @@ impl<'a> SegmentScan<'a> {
     /// Scans the part of the file that has been read so far. This is optional, and saves time if the new bytes are
     /// still in the CPU cache. Only [`SegmentScan::finish`] reports corruption.
     pub fn advance(&mut self, front: &[u8]) {
-        self.checker.advance(front, |offset, record| self.noter.note(offset, record));
+        self.checker.advance(front, |offset, record| self.noter.collect_record(offset, record));
     }
 
     /// Scans the rest. `image` is the whole file.
@@ -169,7 +169,7 @@ impl<'a> SegmentScan<'a> {
     /// Returns the corruption that was found.
     pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentCorruption> {
         let SegmentScan { checker, mut noter } = self;
-        let checked = checker.finish(image, |offset, record| noter.note(offset, record))?;
+        let checked = checker.finish(image, |offset, record| noter.collect_record(offset, record))?;
         let NoteCollector { number, dead, dead_bytes, notes, .. } = noter;
         Ok(ScannedSegment { checked, number, dead, dead_bytes, notes: NotesByTable::new(notes) })
     }

@@ -36,7 +36,7 @@ const PARTS_PER_THREAD: usize = 8;
 const AHEAD: usize = 32;
 
 /// Returns `entries` sorted by key. Their keys must be distinct, and `count` is how many there are.
-pub(super) fn by_key(
+pub(super) fn sorted_by_key(
     entries: impl Iterator<Item = EntryRef>,
     count: usize,
     workers: Workers,

@@ -36,7 +36,7 @@ fn assert_sorts(keys: &BTreeSet<Vec<u8>>, prng: &mut Prng) {
     let mut entries: Vec<EntryRef> = keys.iter().map(|key| maker.alloc_entry(key, version)).collect();
     for workers in [Workers::ALONE, Workers::spawned(2), Workers::spawned(3)] {
         entries.sort_by_cached_key(|_| prng.next_u64());
-        let sorted = sort::by_key(entries.iter().copied(), entries.len(), workers);
+        let sorted = sort::sorted_by_key(entries.iter().copied(), entries.len(), workers);
         let is_sorted = sorted.iter().map(|entry| entry.entry().key()).eq(keys);
         assert!(is_sorted, "{} keys, {} threads", keys.len(), workers.threads());
     }

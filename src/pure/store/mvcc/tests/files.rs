@@ -157,7 +157,7 @@ fn a_whole_record_of_another_file_is_not_served() {
         appender.append(&[images[content].bytes()]);
         let image = Arc::clone(appender.buffer());
         drop(appender);
-        image.note_span(images[place].span().expect("it is sealed").clone());
+        image.set_span_once(images[place].span().expect("it is sealed").clone());
         cache.map(&image);
         let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| RecordRef::open(image, offset)));
         assert_eq!(read.is_ok(), content == place);

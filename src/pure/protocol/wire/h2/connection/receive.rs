@@ -104,7 +104,7 @@ impl<T: Default> H2Connection<T> {
             *input = rest;
             FrameHead::parse(bytes)
         } else {
-            if !self.gather(now, HEAD_BYTES, input) {
+            if !self.buffer_partial(now, HEAD_BYTES, input) {
                 return Ok(ReadStep::Starved);
             }
             let bytes = *self.partial.first_chunk().expect("gathered a whole head");
@@ -112,7 +112,7 @@ impl<T: Default> H2Connection<T> {
             FrameHead::parse(&bytes)
         };
         self.counters.frames_received += 1;
-        self.check_order(head)?;
+        self.check_frame_allowed(head)?;
         self.reading = ReadPosition::Payload(head);
         if head.kind != kind::DATA {
             return self.read_payload(now, head, input, sink);
@@ -149,14 +149,14 @@ impl<T: Default> H2Connection<T> {
         *input = rest;
         stream.state = StreamState::HalfClosed;
         self.receive_window -= i64::from(head.length);
-        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        self.cheap_frames.refund(FRAMES_WITHOUT_EFFECT_EARNED);
         self.counters.frames_received += 1;
         self.counters.data_bytes_received += u64::from(head.length);
         Some(accepted)
     }
 
     /// Checks whether a frame is allowed at this point, regardless of its payload.
-    fn check_order(&mut self, head: FrameHead) -> Result<(), H2Error> {
+    fn check_frame_allowed(&mut self, head: FrameHead) -> Result<(), H2Error> {
         if head.length as usize > FRAME_BYTES_MAX {
             return Err(H2Error::Connection(H2ErrorCode::FrameSize, "frame above MAX_FRAME_SIZE"));
         }
@@ -176,7 +176,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Moves input to the `partial` buffer until that is `bytes` long. Returns true once it is.
-    fn gather(&mut self, now: Monotonic, bytes: usize, input: &mut &[u8]) -> bool {
+    fn buffer_partial(&mut self, now: Monotonic, bytes: usize, input: &mut &[u8]) -> bool {
         if self.partial.is_empty() {
             self.partial_at = now;
         }
@@ -202,7 +202,7 @@ impl<T: Default> H2Connection<T> {
             self.reading = ReadPosition::Head;
             return self.handle_frame(now, head, payload, sink);
         }
-        if !self.gather(now, length, input) {
+        if !self.buffer_partial(now, length, input) {
             return Ok(ReadStep::Starved);
         }
         self.reading = ReadPosition::Head;
@@ -272,7 +272,7 @@ impl<T: Default> H2Connection<T> {
             DataPart { key: None, left: length, pad_length_due: head.has(flag::PADDED), padding: 0, end };
         let key = self.data_target(now, head);
         match key {
-            Ok(Some(_)) if length > 0 => self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED),
+            Ok(Some(_)) if length > 0 => self.cheap_frames.refund(FRAMES_WITHOUT_EFFECT_EARNED),
             Ok(Some(_)) => {}
             Ok(None) | Err(_) => self.credit(i64::from(head.length)),
         }
@@ -288,7 +288,7 @@ impl<T: Default> H2Connection<T> {
             self.handle_absent_stream(now, head.stream, "DATA")?;
             return match self.streams.finish_kind(head.stream) {
                 Some(FinishKind::Early) => Ok(None),
-                _ if self.is_beyond_drain(head.stream) => Ok(None),
+                _ if self.is_excluded_by_goaway(head.stream) => Ok(None),
                 // The stream is no longer remembered. We may have ended it early, for example at a deadline, while
                 // its request was still in flight.
                 None => Ok(None),
@@ -398,18 +398,18 @@ impl<T: Default> H2Connection<T> {
             return self.handle_header_block(now, head.stream, end, fragment, sink);
         }
         let bytes = fragment.to_vec();
-        self.keep_block(HeaderBlock { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
+        self.store_partial_block(HeaderBlock { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
         Ok(ReadStep::Done)
     }
 
     /// Stores an incomplete header block until its next CONTINUATION frame, and charges its memory.
-    fn keep_block(&mut self, block: HeaderBlock) {
+    fn store_partial_block(&mut self, block: HeaderBlock) {
         self.account.charge(MemoryPurpose::Messages, block.bytes.capacity());
         self.block = Some(block);
     }
 
     /// Takes the incomplete header block, if any, and releases its memory charge.
-    pub(super) fn take_block(&mut self) -> Option<HeaderBlock> {
+    pub(super) fn take_partial_block(&mut self) -> Option<HeaderBlock> {
         let block = self.block.take()?;
         self.account.release(MemoryPurpose::Messages, block.bytes.capacity());
         Some(block)
@@ -424,7 +424,7 @@ impl<T: Default> H2Connection<T> {
         payload: &[u8],
         sink: &mut impl FieldSink,
     ) -> Result<ReadStep<'static, T>, H2Error> {
-        let mut block = self.take_block().expect("checked with the frame's head");
+        let mut block = self.take_partial_block().expect("checked with the frame's head");
         block.continuations += 1;
         let bytes = block.bytes.len() + payload.len();
         if block.continuations > CONTINUATION_FRAMES_MAX || bytes > HEADER_BLOCK_BYTES_MAX {
@@ -442,7 +442,7 @@ impl<T: Default> H2Connection<T> {
         {
             return Err(H2Error::Bound(bound, "no memory for the header block"));
         }
-        self.keep_block(block);
+        self.store_partial_block(block);
         Ok(ReadStep::Done)
     }
 
@@ -458,15 +458,15 @@ impl<T: Default> H2Connection<T> {
         let live = if id > self.stream_last { None } else { self.streams.find(id) };
         let part = match live {
             Some(_) => BlockKind::Trailers,
-            None if id > self.stream_last && !self.is_beyond_drain(id) => BlockKind::Head,
+            None if id > self.stream_last && !self.is_excluded_by_goaway(id) => BlockKind::Head,
             None => BlockKind::Ignored,
         };
         // Fast path: the sink has cached a block with the same outline, which was valid and had no content-length.
         let outlined = if part == BlockKind::Head { self.decoder.outline(block, S::VARYING) } else { None };
         if let Some(outlined) = outlined
-            && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
+            && sink.try_reuse_cached_headers(self.decoder.last_outline(), self.decoder.varying_value(outlined))
         {
-            self.decoder.pass_over(outlined, &HeaderValidator::new(sink, BlockKind::Ignored));
+            self.decoder.skip_decoding(outlined, &HeaderValidator::new(sink, BlockKind::Ignored));
             return self.open_stream(id, end, Ok(None));
         }
         // The blocks of rejected streams are decoded, too, to keep the HPACK table in sync.
@@ -482,7 +482,7 @@ impl<T: Default> H2Connection<T> {
                 }
             };
         if outlined.is_some() && matches!(verdict, Ok(None)) {
-            sink.remember(self.decoder.last_outline());
+            sink.set_cache_key(self.decoder.last_outline());
         }
         match (part, live) {
             (BlockKind::Head, _) => self.open_stream(id, end, verdict),
@@ -515,7 +515,7 @@ impl<T: Default> H2Connection<T> {
             self.remember_rejected_stream(id);
             return Ok(ReadStep::Done);
         }
-        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        self.cheap_frames.refund(FRAMES_WITHOUT_EFFECT_EARNED);
         let mut stream = H2Stream::new(id, STREAM_WINDOW_BYTES, self.peer.initial_window);
         stream.body_left = body_left.map(Box::new);
         stream.state = if end { StreamState::HalfClosed } else { StreamState::Open };
@@ -547,7 +547,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Handles HEADERS on a stream that is closed, or that a GOAWAY has excluded.
     fn handle_late_headers(&mut self, now: Monotonic, id: u32) -> Result<ReadStep<'static, T>, H2Error> {
-        if self.is_beyond_drain(id) {
+        if self.is_excluded_by_goaway(id) {
             self.stream_last = self.stream_last.max(id);
             self.charge_frame_without_effect(now)?;
             return Ok(ReadStep::Done);
@@ -582,7 +582,7 @@ impl<T: Default> H2Connection<T> {
         };
         self.counters.resets_received += 1;
         // A client that has read the response so far has paid for the stream, as with a complete response.
-        let is_paid = self.streams.get(key).is_some_and(H2Stream::is_response_taken);
+        let is_paid = self.streams.get(key).is_some_and(H2Stream::is_response_substantially_sent);
         if !is_paid && !self.waits.is_old_enough(head.stream) && !self.resets.take(now) {
             return Err(H2Error::Bound(ClientLimit::Resets, "too many resets"));
         }
@@ -599,7 +599,7 @@ impl<T: Default> H2Connection<T> {
 
     /// Fails with `what` as the text if the client has never opened this stream.
     fn check_not_idle(&self, id: u32, what: &'static str) -> Result<(), H2Error> {
-        if id == 0 || id.is_multiple_of(2) || id > self.stream_last && !self.is_beyond_drain(id) {
+        if id == 0 || id.is_multiple_of(2) || id > self.stream_last && !self.is_excluded_by_goaway(id) {
             return Err(H2Error::protocol(what));
         }
         Ok(())
@@ -672,7 +672,7 @@ impl<T: Default> H2Connection<T> {
             self.move_send_windows(change)?;
         }
         frame::write_settings_ack(&mut self.output);
-        self.count_reply()
+        self.count_control_reply()
     }
 
     /// Adds `change` to every stream's send window after the client has changed its initial window size (section
@@ -705,7 +705,7 @@ impl<T: Default> H2Connection<T> {
         }
         self.counters.pings_received += 1;
         frame::write_ping_ack(&mut self.output, payload);
-        self.count_reply()?;
+        self.count_control_reply()?;
         if let Some(policy) = &self.config.ping_policy
             && !self.ping_guard.admit(now, policy)
         {
@@ -741,7 +741,7 @@ impl<T: Default> H2Connection<T> {
     }
 
     /// Counts a queued acknowledgement or RST_STREAM, and fails if the client has left too many of them unread.
-    fn count_reply(&mut self) -> Result<(), H2Error> {
+    fn count_control_reply(&mut self) -> Result<(), H2Error> {
         self.control_replies += 1;
         if self.control_replies > CONTROL_REPLIES_MAX {
             return Err(H2Error::Bound(ClientLimit::ControlReplies, "client is not reading control frames"));
@@ -778,7 +778,7 @@ impl<T: Default> H2Connection<T> {
         }
         self.counters.resets_sent += 1;
         frame::write_reset(&mut self.output, id, code);
-        if let Err(H2Error::Bound(bound, text)) = self.count_reply() {
+        if let Err(H2Error::Bound(bound, text)) = self.count_control_reply() {
             self.close_for(bound, text);
         }
         let Some(key) = self.streams.find(id) else {

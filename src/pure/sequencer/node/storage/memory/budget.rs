@@ -167,20 +167,20 @@ impl MemoryBudget {
 
     /// This fraction of the bytes that are kept free.
     #[inline]
-    pub(super) fn of_margin(&self, fraction: Fraction) -> u64 {
+    pub(super) fn fraction_of_margin(&self, fraction: Fraction) -> u64 {
         fraction.of(self.permanent.margin())
     }
 
     /// True if too little memory is free for puts. If memory `was_short` before, the threshold is higher, so that
     /// the state does not flap.
     pub(super) fn is_short(&self, was_short: bool) -> bool {
-        let hysteresis = if was_short { self.of_margin(SHORTAGE_HYSTERESIS) } else { 0 };
+        let hysteresis = if was_short { self.fraction_of_margin(SHORTAGE_HYSTERESIS) } else { 0 };
         self.headroom < self.permanent.margin() + hysteresis
     }
 
     /// The bytes available to newly admitted requests, given that `spent` were used since the measurement.
     pub(super) fn write_max(&self, spent: u64, kind: WriteKind) -> u64 {
-        let above = |reserve| self.headroom.saturating_sub(spent).saturating_sub(self.of_margin(reserve));
+        let above = |reserve| self.headroom.saturating_sub(spent).saturating_sub(self.fraction_of_margin(reserve));
         let (put, delete, first_delete) = if kind.is_local {
             (LOCAL_PUT_RESERVE, LOCAL_DELETE_RESERVE, LOCAL_FIRST_DELETE_SHARE)
         } else {
@@ -197,15 +197,15 @@ impl MemoryBudget {
     }
 
     /// The byte limit of the in-memory Raft log. It includes the minimum [`LOG_MIN`] unless memory is exhausted.
-    pub(super) fn log_max(&self, is_exhausted: bool) -> u64 {
-        self.log_spare + if is_exhausted { 0 } else { self.of_margin(LOG_MIN) }
+    pub(super) fn log_max(&self, is_memory_exhausted: bool) -> u64 {
+        self.log_spare + if is_memory_exhausted { 0 } else { self.fraction_of_margin(LOG_MIN) }
     }
 
     /// The log limit while a snapshot of this size is installed. Measurements do not yet show the memory that the
     /// loaded state will need.
     pub(super) fn log_max_beside_snapshot(&self, snapshot_bytes: u64) -> u64 {
         let left = self.headroom.saturating_sub(SNAPSHOT_FACTOR.saturating_mul(snapshot_bytes));
-        LOG_SHARE.of(left).max(self.of_margin(LOG_MIN))
+        LOG_SHARE.of(left).max(self.fraction_of_margin(LOG_MIN))
     }
 
     /// The part of `log_max` that may be kept for lagging members.
