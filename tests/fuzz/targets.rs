@@ -550,7 +550,8 @@ pub(crate) fn etcd_files(input: &[u8]) {
         snapshots: vec![Bytes::copy_from_slice(snapshot)],
         log: vec![EtcdWalSegment { name, bytes: Bytes::copy_from_slice(log) }],
     };
-    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::from_database(database)) else {
+    let Ok(mut source) = EtcdSource::of_member(&files).or_else(|_| EtcdSource::from_database(database))
+    else {
         return;
     };
     while let Ok(Some((key, value))) = source.records.next() {

@@ -332,7 +332,9 @@ pub fn foundations() {
         compare(
             &format!("foundations: {what}, {CONNECTIONS} connections, {MESSAGE_BYTES} B"),
             &[
-                ("our reactor", &|| echo_cost(|job| serve_on_etchd_backend(full_ring_reactor, &job), directory)),
+                ("our reactor", &|| {
+                    echo_cost(|job| serve_on_etchd_backend(full_ring_reactor, &job), directory)
+                }),
                 ("our epoll edge", &|| echo_cost(|job| serve_on_etchd_backend(epoll, &job), directory)),
                 ("monoio", &|| echo_cost(serve_on_monoio, directory)),
                 ("glommio", &|| echo_cost(serve_on_glommio, directory)),

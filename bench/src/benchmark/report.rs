@@ -63,7 +63,8 @@ impl RunSummary {
 
     /// Formats the report.
     pub fn text(&self, form: ReportFormat) -> String {
-        let number = |value: f64| if form.is_precise { go::format_shortest(value) } else { format!("{value:.4}") };
+        let number =
+            |value: f64| if form.is_precise { go::format_shortest(value) } else { format!("{value:.4}") };
         let mut text = String::new();
         let mut add = |line: std::fmt::Arguments<'_>| text.write_fmt(line).expect("a string takes all");
         if let (Some(fastest), Some(slowest)) = (self.latencies.first(), self.latencies.last()) {

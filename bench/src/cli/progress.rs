@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn a_long_wait_is_not_silent() {
         let (mut progress, at) = (begun(), Duration::from_secs);
-        let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.due_reminder(at(second))).collect();
+        let mut lines: Vec<String> =
+            (0..=14).filter_map(|second| progress.due_reminder(at(second))).collect();
         progress.handle_event(RunEvent::Checking, at(20));
         lines.extend((20..=26).filter_map(|second| progress.due_reminder(at(second))));
         let expected = [

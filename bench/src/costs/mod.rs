@@ -183,7 +183,9 @@ impl CostRow {
 
 /// Sorts failures first, then the worst gains, and last the operations that only one server has.
 pub fn sort(rows: &mut [CostRow]) {
-    let rank = |row: &CostRow| if row.error.is_some() { 0.0 } else { row.gain_relative_to_target().unwrap_or(f64::INFINITY) };
+    let rank = |row: &CostRow| {
+        if row.error.is_some() { 0.0 } else { row.gain_relative_to_target().unwrap_or(f64::INFINITY) }
+    };
     rows.sort_by(|one, other| rank(one).total_cmp(&rank(other)));
 }
 

@@ -216,7 +216,8 @@ impl LoadWorker {
         for _ in 0..TURN_REQUESTS_MAX {
             let dues = (0..self.state.loads.len()).filter_map(|load| Some((self.next_due_time(load)?, load)));
             let Some((due, load)) = dues.min() else {
-                let allowed = self.state.loads.iter().filter_map(|load| load.source.pace.next_allowed_start());
+                let allowed =
+                    self.state.loads.iter().filter_map(|load| load.source.pace.next_allowed_start());
                 return retry.into_iter().chain(allowed.filter(|at| *at > now)).min();
             };
             if due > now {
@@ -258,8 +259,13 @@ impl LoadWorker {
         self.state.in_flight += 1;
         self.message.clear();
         let call = running.source.kind.begin(due, &mut self.message);
-        let purpose =
-            RequestPurpose::Request { load, due, began: self.state.now, call_tag: call.call_tag, is_first: true };
+        let purpose = RequestPurpose::Request {
+            load,
+            due,
+            began: self.state.now,
+            call_tag: call.call_tag,
+            is_first: true,
+        };
         self.links[link].connection.call(call.path, &self.message, call.has_single_message(), purpose);
         self.queue_if_has_output(link);
     }
@@ -430,7 +436,9 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
                 let times = CallTimes { due, began, ended: self.now };
                 self.loads[load].source.kind.on_response(times, call_tag, message);
             }
-            RequestPurpose::Watch(watcher) => self.watchers.handle_response(watcher, message, &self.window, self.now),
+            RequestPurpose::Watch(watcher) => {
+                self.watchers.handle_response(watcher, message, &self.window, self.now)
+            }
         }
     }
 
@@ -438,7 +446,9 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
     /// waits.
     fn next_stream_action(&mut self, call: &mut RequestPurpose) -> CallFollowUp {
         match *call {
-            RequestPurpose::Request { load, call_tag, .. } => self.loads[load].source.kind.next_stream_action(call_tag),
+            RequestPurpose::Request { load, call_tag, .. } => {
+                self.loads[load].source.kind.next_stream_action(call_tag)
+            }
             RequestPurpose::Watch(_) => CallFollowUp::Wait,
         }
     }
@@ -466,8 +476,13 @@ impl ResponseHandler<RequestPurpose> for WorkerState {
         }
         let mut message = Vec::new();
         if let Some(next) = running.source.kind.follow_up_call(call_tag, result.is_ok(), &mut message) {
-            let purpose =
-                RequestPurpose::Request { load, due, began: self.now, call_tag: next.call_tag, is_first: false };
+            let purpose = RequestPurpose::Request {
+                load,
+                due,
+                began: self.now,
+                call_tag: next.call_tag,
+                is_first: false,
+            };
             return self.again.push((purpose, next, message));
         }
         match result {

@@ -242,7 +242,11 @@ pub fn worker(
 }
 
 /// Builds the worker that preloads this thread's share of `keys`, putting each key once.
-pub fn preload_worker(keys: &KeySet, share: ThreadShare, links: Vec<(HeaderEncoder, ConnectionUse)>) -> LoadWorker {
+pub fn preload_worker(
+    keys: &KeySet,
+    share: ThreadShare,
+    links: Vec<(HeaderEncoder, ConnectionUse)>,
+) -> LoadWorker {
     let own = keys.count / u64::from(share.threads)
         + u64::from(u64::from(share.thread) < keys.count % u64::from(share.threads));
     let each = keys.value_size.0 + keys.prefix.len() + 32;

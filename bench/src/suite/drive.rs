@@ -323,8 +323,8 @@ mod tests {
             RequestSeries { write: Arc::new(write), ..puts },
             LoadConcurrency { connections: 1, streams: 1 },
         );
-        let why =
-            send_closed_loop(&target, &[], &requests, shape, LoadEnd::Count(10)).expect_err("the server is gone");
+        let why = send_closed_loop(&target, &[], &requests, shape, LoadEnd::Count(10))
+            .expect_err("the server is gone");
         assert!(why.contains("requests failed with"), "{why}");
     }
 

@@ -392,7 +392,10 @@ async fn run_main_loop(
         }
         let late = window.end.saturating_add(nanos(settings.grace));
         let is_given_up = settings.stops_at_loss && shared.has_lost.get();
-        if now >= late || is_given_up || due.is_none() && shared.with_worker(|worker| worker.is_done(now, QUIET)) {
+        if now >= late
+            || is_given_up
+            || due.is_none() && shared.with_worker(|worker| worker.is_done(now, QUIET))
+        {
             return (window.end, now);
         }
         let next = due.map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(shared.clock.now())));

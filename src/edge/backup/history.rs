@@ -290,7 +290,8 @@ impl HistoryPrinter<'_> {
         last: BackupPosition,
         BackupPosition { revision, time }: BackupPosition,
     ) -> Result<(), CommandFailure> {
-        let text = format!("HOLE: {what}, between {} UTC and {} UTC", format_utc(last.time), format_utc(time));
+        let text =
+            format!("HOLE: {what}, between {} UTC and {} UTC", format_utc(last.time), format_utc(time));
         let before = position_json(BackupPosition { revision: revision + 1, time });
         self.remark(&text, Some(json!({"type": "HOLE", "after": position_json(last), "before": before})))
     }

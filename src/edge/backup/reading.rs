@@ -167,7 +167,11 @@ impl OpenBackup {
             RestorePoint::Revision(revision) => revision <= extent.last.revision,
             RestorePoint::Time(time) => (extent.first.time..=extent.last.time).contains(&time),
         };
-        self.catalogue.chains().filter(|chain| chain.extent().is_some_and(covers)).flat_map(describe_missing_objects).collect()
+        self.catalogue
+            .chains()
+            .filter(|chain| chain.extent().is_some_and(covers))
+            .flat_map(describe_missing_objects)
+            .collect()
     }
 
     /// Explains why a point can't be restored, and what can be instead. `cause` is the read error, if there was

@@ -216,7 +216,10 @@ mod tests {
         for text in ["2026-03-29 2:30", "2026-10-25 2:30"] {
             assert!(parse(text, Some(&berlin), 0).unwrap_err().contains("clocks were changed"));
         }
-        assert_eq!(parse("2026-10-25 3:30", Some(&berlin), 0).map(format_utc).unwrap(), "2026-10-25 02:30:00.000");
+        assert_eq!(
+            parse("2026-10-25 3:30", Some(&berlin), 0).map(format_utc).unwrap(),
+            "2026-10-25 02:30:00.000"
+        );
     }
 
     #[test]

@@ -171,8 +171,8 @@ pub(crate) fn check_join(
     // The server's own certificates are the only credentials that it has. Either may be valid for clients.
     let certificates = [&config.security.clients, &config.security.peers].into_iter().flatten();
     let identities = certificates.map(|tls| tls.settings.outgoing.clone()).chain([Default::default()]);
-    let mut attempts =
-        identities.flat_map(|identity| urls().map(move |url| query_divergence_conditions(url, identity.clone())));
+    let mut attempts = identities
+        .flat_map(|identity| urls().map(move |url| query_divergence_conditions(url, identity.clone())));
     attempts.find_map(|found| found).map_or(Ok(()), |conditions| peers.check_divergence(conditions))
 }
 
@@ -185,7 +185,10 @@ fn has_v2_keys(client_url: &str, secure: Option<&PeerTls>) -> bool {
 
 /// Finds out, as a client with the certificate and key in `identity`, whether authentication or a NOSPACE alarm is
 /// on. Returns `None` if the member does not respond to this client.
-fn query_divergence_conditions(client_url: &str, identity: [std::path::PathBuf; 2]) -> Option<DivergenceConditions> {
+fn query_divergence_conditions(
+    client_url: &str,
+    identity: [std::path::PathBuf; 2],
+) -> Option<DivergenceConditions> {
     // Nothing secret is sent, and a forged response can only stop this start or leave it unchecked.
     let security = tls::ClientSettings { identity, ca_file: None, trusts_all: true };
     let tls = tls::TlsClient::new(&security).ok()?;

@@ -74,7 +74,11 @@ pub(crate) fn request(
                     drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
                     TlsFailure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
                 })?;
-                received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(connection_failure)?;
+                received
+                    .records
+                    .iter()
+                    .try_for_each(|records| stream.write_all(records))
+                    .map_err(connection_failure)?;
                 if received.has_opened {
                     tunnel.sent();
                     stream

@@ -287,7 +287,9 @@ impl WatchChecker<'_> {
                     if !fragment
                         && self.watch.request.progress_notify
                         && response.revision > last
-                        && self.expected_changes(response.revision).any(|change| change.kv.mod_revision > last)
+                        && self
+                            .expected_changes(response.revision)
+                            .any(|change| change.kv.mod_revision > last)
                     {
                         let text = format!("a header of {} with events up to {last} only", response.revision);
                         violations.push(self.watch_violation("C5", text));
@@ -295,8 +297,10 @@ impl WatchChecker<'_> {
                     }
                 }
                 ResponseKind::Progress => {
-                    let missing =
-                        self.expected_changes(response.revision).last().filter(|change| change.kv.mod_revision > last);
+                    let missing = self
+                        .expected_changes(response.revision)
+                        .last()
+                        .filter(|change| change.kv.mod_revision > last);
                     if let Some(change) = missing {
                         let (at, main) = (response.revision, change.kv.mod_revision);
                         violations.push(

@@ -333,7 +333,8 @@ impl World {
         let needs_tail =
             matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87));
         let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
-        let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) }) else {
+        let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) })
+        else {
             return;
         };
         self.count_corruption_event(what);

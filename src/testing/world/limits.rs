@@ -231,7 +231,11 @@ impl World {
 
     /// Checks that a member stayed within its memory limit while it loaded its data.
     pub(super) fn check_startup_memory(&mut self, member: usize, held: HeldMemory) {
-        self.check_within_memory_limit(member, HeldMemory { keys: held.keys + held.start, ..held }, "at its start");
+        self.check_within_memory_limit(
+            member,
+            HeldMemory { keys: held.keys + held.start, ..held },
+            "at its start",
+        );
     }
 
     /// Checks that a member is within its memory limit, and does not keep rejecting writes while its keys leave memory

@@ -82,7 +82,8 @@ impl World {
     /// Replaces a random member's disk with an empty one or an old copy, and returns whether it did. If the other
     /// voters do not form a quorum, it usually skips that, and always if the copy lists none of those voters.
     pub(super) fn replace_a_disk(&mut self) -> bool {
-        let number = if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_member_machine() };
+        let number =
+            if self.is_listed(0) && self.later.chance(1, 2) { 0 } else { self.draw_member_machine() };
         let id = self.id_of(number);
         let copy = self.machines[number].old_copy.clone().filter(|_| self.later.chance(1, 2));
         let is_other_voter = |member: &&Member| member.id != id && !member.is_learner;

@@ -9,7 +9,7 @@ use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::go_duration;
 
-use super::{count_flag, load_driver, is_on, load_shape, number, print, report, switch, text_flag};
+use super::{count_flag, is_on, load_driver, load_shape, number, print, report, switch, text_flag};
 use crate::benchmark::drive::LoadDriver;
 use crate::benchmark::go;
 use crate::benchmark::requests::{

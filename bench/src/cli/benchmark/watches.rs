@@ -10,7 +10,7 @@ use clap::{ArgMatches, Command};
 use etchd_protocol::wire::protobuf::put_bytes_field;
 use etchd_stdx::prng::Prng;
 
-use super::{count_flag, load_driver, is_on, load_shape, number, print, report, switch};
+use super::{count_flag, is_on, load_driver, load_shape, number, print, report, switch};
 use crate::benchmark::drive::{LoadDriver, LoadShape};
 use crate::benchmark::requests::{RangeSpec, SingleCallLoad, key};
 use crate::benchmark::samples::{RequestSample, RequestSamples, SharedSamples, ThreadSamples, take};
@@ -143,8 +143,11 @@ pub fn watch(arguments: &ArgMatches) -> Result<(), String> {
     print(&format!("Watch creation summary:\n{text}"))?;
     // As in the original, an event's latency is negligible, and only the throughput matters. It is 1 ns because
     // the report omits percentiles of 0.
-    let responded =
-        progress.take_received_events().iter().map(|event| RequestSample { began: event.at, took: 1 }).collect();
+    let responded = progress
+        .take_received_events()
+        .iter()
+        .map(|event| RequestSample { began: event.at, took: 1 })
+        .collect();
     let samples = RequestSamples { responded, ..RequestSamples::default() };
     let text = report(arguments, &driver, "watch-put", samples, driver.clock.now() - created)?;
     print(&format!("Watch events received summary:\n{text}"))

@@ -82,7 +82,12 @@ pub trait RequestKind: Send {
 
     /// Called when the call with this tag ends, successfully if `is_ok`. Appends the message of the operation's next
     /// call and returns that call, or returns `None` if the operation is complete.
-    fn follow_up_call(&mut self, _call_tag: u64, _is_ok: bool, _message: &mut Vec<u8>) -> Option<PendingCall> {
+    fn follow_up_call(
+        &mut self,
+        _call_tag: u64,
+        _is_ok: bool,
+        _message: &mut Vec<u8>,
+    ) -> Option<PendingCall> {
         None
     }
 

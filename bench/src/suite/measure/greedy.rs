@@ -135,7 +135,8 @@ pub fn impact_on_other_clients(subject: &mut ServerUnderTest<'_>) -> RowValues {
     );
     let load = |target, requests, shape| -> Result<_, String> {
         lower_client_priority()?;
-        let (responded, seconds, _) = drive::send_closed_loop(target, &[], requests, shape, LoadEnd::Time(time))?;
+        let (responded, seconds, _) =
+            drive::send_closed_loop(target, &[], requests, shape, LoadEnd::Time(time))?;
         Ok(Some(responded as f64 / seconds))
     };
     let greedy: [LoadThread<'_, Option<f64>>; 3] = [

@@ -53,8 +53,15 @@ impl StorageConnector {
 impl HttpConnector for StorageConnector {
     /// Builds an HTTP client for these options. It opens no connection yet.
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let tls = self.tls.get_or_init(|| trust::config(!is_option_enabled(options, Key::NoSystemCertificates))).clone();
-        let turn = if is_option_enabled(options, Key::RandomizeAddresses) { Clock.entropy_u64() as usize } else { 0 };
+        let tls = self
+            .tls
+            .get_or_init(|| trust::config(!is_option_enabled(options, Key::NoSystemCertificates)))
+            .clone();
+        let turn = if is_option_enabled(options, Key::RandomizeAddresses) {
+            Clock.entropy_u64() as usize
+        } else {
+            0
+        };
         let current = Mutex::new((turn, client(options, &tls, turn)?));
         let link = HttpTransport {
             options: options.clone(),
@@ -230,11 +237,12 @@ fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_st
         .https_only(!is_option_enabled(options, Key::AllowHttp))
         .dns_resolver(RotatingResolver { turn, sorts: is_option_enabled(options, Key::RandomizeAddresses) });
     let mut tls = tls.clone();
-    (builder, tls.alpn_protocols) = match (is_option_enabled(options, Key::Http2Only), is_option_enabled(options, Key::Http1Only)) {
-        (true, _) => (builder.http2_prior_knowledge(), vec!["h2".into()]),
-        (_, true) => (builder.http1_only(), vec!["http/1.1".into()]),
-        _ => (builder, vec!["h2".into(), "http/1.1".into()]),
-    };
+    (builder, tls.alpn_protocols) =
+        match (is_option_enabled(options, Key::Http2Only), is_option_enabled(options, Key::Http1Only)) {
+            (true, _) => (builder.http2_prior_knowledge(), vec!["h2".into()]),
+            (_, true) => (builder.http1_only(), vec!["http/1.1".into()]),
+            _ => (builder, vec!["h2".into(), "http/1.1".into()]),
+        };
     builder = match is_option_enabled(options, Key::AllowInvalidCertificates) {
         true => builder.tls_danger_accept_invalid_certs(true),
         false => builder.tls_backend_preconfigured(tls),

@@ -2,7 +2,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::live::{KeyComparison, LiveCluster, NOW, has_code, cluster_read_error};
+use super::live::{KeyComparison, LiveCluster, NOW, cluster_read_error, has_code};
 use super::options::UndoOptions;
 use super::past::BackedUpState;
 use super::preview::stale_preview_error;

@@ -32,7 +32,8 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    Ok(CommandClient::of(line)?.try_each_server(|connection| print_events(connection, &request, start_revision)))
+    Ok(CommandClient::of(line)?
+        .try_each_server(|connection| print_events(connection, &request, start_revision)))
 }
 
 /// Opens the watch, and prints its events. Returns `Ok` only when the output pipe is closed. `start` is the request's

@@ -114,7 +114,11 @@ impl MigrationAdvice {
     }
 
     /// Advice for `stage` with an optional reason to `wait` and `next` step, but no obstacles or warnings.
-    fn for_stage(stage: MigrationStage, wait: Option<String>, next: Option<MigrationStep>) -> MigrationAdvice {
+    fn for_stage(
+        stage: MigrationStage,
+        wait: Option<String>,
+        next: Option<MigrationStep>,
+    ) -> MigrationAdvice {
         MigrationAdvice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
 
@@ -165,7 +169,11 @@ fn advise_migration<'a>(
                     Some(format!("The users could not be compared. {USER_ADVICE}")),
                     None,
                 ),
-                None => MigrationAdvice::for_stage(MigrationStage::Ready, None, Some(steps.replace_by_etchd(voter))),
+                None => MigrationAdvice::for_stage(
+                    MigrationStage::Ready,
+                    None,
+                    Some(steps.replace_by_etchd(voter)),
+                ),
                 wait => MigrationAdvice::for_stage(MigrationStage::Comparing, wait, None),
             }
         }
@@ -234,7 +242,9 @@ fn advise_rollback<'a>(
         return (MigrationAdvice::for_stage(stage, None, Some(steps.restart_etcd(voter))), None);
     }
     let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
-        (_, Some((shadow, _)), _) => MigrationAdvice::for_stage(stage, None, Some(steps.remove_shadow(shadow))),
+        (_, Some((shadow, _)), _) => {
+            MigrationAdvice::for_stage(stage, None, Some(steps.remove_shadow(shadow)))
+        }
         (_, _, Some(new)) if is_short && new.has_run() => {
             return (MigrationAdvice::for_stage(stage, None, Some(steps.promote(new))), Some(new));
         }

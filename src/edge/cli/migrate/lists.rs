@@ -19,7 +19,10 @@ pub(super) fn disagreement(facts: &ClusterSurvey) -> Option<String> {
     let about = |id: u64| {
         let mut views: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (member, list) in &lists {
-            views.entry(describe_role(list.iter().find(|listed| listed.id == id))).or_default().push(member.name());
+            views
+                .entry(describe_role(list.iter().find(|listed| listed.id == id)))
+                .or_default()
+                .push(member.name());
         }
         let views: Vec<String> =
             views.iter().map(|(role, names)| format!("{role} according to {}", names.join(", "))).collect();

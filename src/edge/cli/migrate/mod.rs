@@ -37,7 +37,8 @@ const TRIAL: Duration = Duration::from_secs(24 * 3_600);
 /// # Errors
 /// The arguments are invalid.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    let (options, is_json) = (parse_options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+    let (options, is_json) =
+        (parse_options(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let facts = match survey::survey(&RemoteServers::of(line, Duration::from_secs(5))?) {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),

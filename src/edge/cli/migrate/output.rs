@@ -100,8 +100,9 @@ fn describe_cluster(facts: &ClusterSurvey) -> String {
             .entry(program_name(voter).map_or("with no response".to_owned(), |it| format!("running {it}")))
             .or_default() += 1;
     }
-    let voters =
-        programs.iter().map(|(program, count)| format!("{} {program}", count_with_noun(*count as u64, "voter")));
+    let voters = programs
+        .iter()
+        .map(|(program, count)| format!("{} {program}", count_with_noun(*count as u64, "voter")));
     format!("{}; {} of data", voters.collect::<Vec<_>>().join(", "), bytes(facts.data_bytes() as f64))
 }
 

@@ -298,8 +298,9 @@ impl<'a> StepBuilder<'a> {
     fn etcdctl_words(&self, leaving: Option<&SurveyedMember>, command: &str) -> Vec<String> {
         let staying =
             self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
-        let responding = staying
-            .filter_map(|voter| Some((!self.facts.is_leader(voter), &voter.response.as_ref().ok()?.endpoint)));
+        let responding = staying.filter_map(|voter| {
+            Some((!self.facts.is_leader(voter), &voter.response.as_ref().ok()?.endpoint))
+        });
         // `false` sorts first, so the leader wins.
         let endpoint = responding.min().map_or("", |(_, endpoint)| endpoint);
         let mut all = vec![format!("ETCDCTL_ENDPOINTS={}", quoted(endpoint)), "etcdctl".to_owned()];

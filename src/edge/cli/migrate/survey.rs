@@ -42,7 +42,9 @@ struct FirstVoter<'a> {
 pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<String>> {
     let mut failures = Vec::new();
     let mut first = servers.endpoints.iter().filter_map(|endpoint| {
-        query_status_and_members(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
+        query_status_and_members(servers, endpoint)
+            .map_err(|why| failures.push(format!("{endpoint}: {why}")))
+            .ok()
     });
     let Some(FirstVoter { endpoint, mut connection, list, status }) = first.next() else {
         return Err(failures);
@@ -94,7 +96,10 @@ pub(crate) fn survey(servers: &RemoteServers) -> Result<ClusterSurvey, Vec<Strin
 }
 
 /// Reads an endpoint's status and member list.
-fn query_status_and_members<'a>(servers: &RemoteServers, endpoint: &'a str) -> Result<FirstVoter<'a>, CallError> {
+fn query_status_and_members<'a>(
+    servers: &RemoteServers,
+    endpoint: &'a str,
+) -> Result<FirstVoter<'a>, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
     let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
     // Without a leader only the member's local list can be read, which is enough for a diagnosis.

@@ -85,7 +85,8 @@ fn replace(mut servers: RemoteServers, options: &ReplaceOptions) -> Result<i32, 
     let cluster_id = cluster_id(&facts).ok_or("no member reported its status")?;
     // The given endpoints may all lead to the member that is about to be removed.
     let voters = facts.voters().filter(|voter| voter.listed.name != options.name);
-    let mut endpoints: Vec<String> = voters.filter_map(|voter| responding_endpoint(voter).ok().cloned()).collect();
+    let mut endpoints: Vec<String> =
+        voters.filter_map(|voter| responding_endpoint(voter).ok().cloned()).collect();
     servers.endpoints.retain(|given| !endpoints.contains(given));
     endpoints.append(&mut servers.endpoints);
     servers.endpoints = endpoints;
@@ -234,8 +235,16 @@ impl Replacer<'_> {
     }
 
     /// Sends a request to the leader, because a follower forwards a promotion without the client's certificate.
-    fn send_to_leader(&self, facts: &ClusterSurvey, rpc: Rpc, request: &impl Encode) -> Result<(), ReplaceBlocker> {
-        let leader = facts.voters().find(|voter| facts.is_leader(voter)).and_then(|leader| responding_endpoint(leader).ok());
+    fn send_to_leader(
+        &self,
+        facts: &ClusterSurvey,
+        rpc: Rpc,
+        request: &impl Encode,
+    ) -> Result<(), ReplaceBlocker> {
+        let leader = facts
+            .voters()
+            .find(|voter| facts.is_leader(voter))
+            .and_then(|leader| responding_endpoint(leader).ok());
         let leader =
             leader.ok_or_else(|| ReplaceBlocker::Transient("the leader does not respond".to_owned()))?;
         let mut connection = self.servers.connect(leader).map_err(ReplaceBlocker::Transient)?;
@@ -275,7 +284,8 @@ fn start_instructions(facts: &ClusterSurvey, learner: u64, options: &ReplaceOpti
         };
         cluster.extend(member.listed.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
-    let voters: Vec<&str> = facts.voters().filter_map(|voter| Some(&**responding_endpoint(voter).ok()?)).collect();
+    let voters: Vec<&str> =
+        facts.voters().filter_map(|voter| Some(&**responding_endpoint(voter).ok()?)).collect();
     format!(
         "
 The new member {learner:x} has not joined yet. Unless it is already

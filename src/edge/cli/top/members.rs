@@ -80,7 +80,12 @@ fn request_member_list(requester: &mut UsageClient<'_>) -> Result<(u64, Vec<List
 
 /// Turns a member list into targets, sorted by name. The list came from member `own` at `endpoint`, over TLS if
 /// `is_secure`.
-fn to_targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<TargetMember> {
+fn to_targets(
+    mut members: Vec<ListedMember>,
+    own: u64,
+    endpoint: &str,
+    is_secure: bool,
+) -> Vec<TargetMember> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
     let target = |ListedMember { id, name, client_urls, .. }| {
         let mut endpoints = usable_urls(&client_urls, is_secure);

@@ -42,13 +42,14 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     };
     let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);
     let (is_cluster, servers) = (line.is_set("cluster")?, RemoteServers::of(line, Duration::from_secs(5))?);
-    let targets = match if is_cluster { members::list(&servers) } else { Ok(TargetMember::from_endpoints(&servers)) } {
-        Ok(targets) => targets,
-        Err(failures) => {
-            eprintln!("{failures}");
-            return Ok(1);
-        }
-    };
+    let targets =
+        match if is_cluster { members::list(&servers) } else { Ok(TargetMember::from_endpoints(&servers)) } {
+            Ok(targets) => targets,
+            Err(failures) => {
+                eprintln!("{failures}");
+                return Ok(1);
+            }
+        };
     let is_live = !is_once && !is_json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     Ok(if is_live {
         live::run(servers, targets, choice)

@@ -4,7 +4,7 @@ use super::client::StatsFailure;
 use super::members::MemberSample;
 use super::state::MemberCondition;
 use super::summary::{self, TopRow, TopSummary};
-use super::text::{self, display_width, elide_middle, pad, escape_for_terminal};
+use super::text::{self, display_width, elide_middle, escape_for_terminal, pad};
 use etchd_state::usage::ReportWindow;
 use etchd_state::usage::messages::{LatencySummary, TopResponse};
 use etchd_tool::units;
@@ -189,7 +189,10 @@ fn core_loads(report: &TopResponse, width: usize) -> String {
     if percents.len() < width {
         return percents;
     }
-    elide_middle(&loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(), width - 1)
+    elide_middle(
+        &loads().map(|load| char::from(b'0' + (10.0 * load).min(9.0) as u8)).collect::<String>(),
+        width - 1,
+    )
 }
 
 /// Lists as many of the largest prefixes as fit in `width`.
@@ -197,7 +200,8 @@ fn largest_prefixes_line(summary: &TopSummary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();
     for (prefix, bytes) in largest {
-        let next = format!(" {} {}", elide_middle(&text::prefix(prefix), width / 2), units::bytes(*bytes as f64));
+        let next =
+            format!(" {} {}", elide_middle(&text::prefix(prefix), width / 2), units::bytes(*bytes as f64));
         if display_width(&line) + display_width(&next) > width {
             break;
         }

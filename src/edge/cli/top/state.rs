@@ -84,7 +84,10 @@ mod tests {
             let state =
                 state_of(&StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() });
             assert_eq!(state.quota_bytes, 0);
-            MemberCondition::ALL.into_iter().filter(|condition| condition.applies_to(&state)).collect::<Vec<_>>()
+            MemberCondition::ALL
+                .into_iter()
+                .filter(|condition| condition.applies_to(&state))
+                .collect::<Vec<_>>()
         };
         let (alarm, disk) = ("memberID:1 alarm:NOSPACE ", "no space on the disk of the log: at least 40 MiB");
         assert_eq!(conditions(1, &[]), []);

@@ -128,7 +128,10 @@ mod tests {
 
     #[test]
     fn names_keep_their_ends() {
-        assert_eq!([9, 7, 1, 0].map(|width| elide_middle("abcdefghi", width)), ["abcdefghi", "ab..ghi", ".", ""]);
+        assert_eq!(
+            [9, 7, 1, 0].map(|width| elide_middle("abcdefghi", width)),
+            ["abcdefghi", "ab..ghi", ".", ""]
+        );
         assert_eq!([8, 7, 5].map(|width| elide_middle("東西南北", width)), ["東西南北", "東..北", "..北"]);
         assert_eq!(pad("東", 3), "東 ");
     }

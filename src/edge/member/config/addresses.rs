@@ -77,8 +77,10 @@ impl AddressConfig {
         if needs_advertised && !options.is_set("advertise-client-urls") {
             found.reject("--advertise-client-urls is required when --listen-client-urls is set explicitly");
         }
-        let peer_replaced = replace_default_advertised_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
-        let client_replaced = replace_default_advertised_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
+        let peer_replaced =
+            replace_default_advertised_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
+        let client_replaced =
+            replace_default_advertised_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
         if let (true, Some(address)) = (peer_replaced || client_replaced, host.default_address) {
             found
                 .notices
@@ -246,7 +248,12 @@ fn check_hosts(peer: &[Url], client: &[Url], found: &mut ConfigFindings) {
 
 /// If `advertised` is just the `default` URL and the first listen URL is on `0.0.0.0`, advertises that port at the
 /// address on the default route, because other machines cannot use `localhost`. Returns true if it did.
-fn replace_default_advertised_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &HostFacts<'_>) -> bool {
+fn replace_default_advertised_host(
+    advertised: &mut [Url],
+    default: &str,
+    listened: &[Url],
+    host: &HostFacts<'_>,
+) -> bool {
     let Some(address) = host.default_address else { return false };
     let [only] = advertised else { return false };
     let first = listened.first().and_then(Url::host_port);

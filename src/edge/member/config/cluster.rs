@@ -269,11 +269,17 @@ fn check_advertised_urls(
 /// True if two members have the same peer URLs, literally or after resolving host names.
 pub fn have_same_urls(left: &Member, right: &Member, host_address: HostResolver<'_>) -> bool {
     let [left, right] = [left, right].map(|member| urls::parse_list(&member.peer_urls.join(",")));
-    left.is_ok_and(|left| right.is_ok_and(|right| describe_url_mismatch(&left, &right, host_address).is_none()))
+    left.is_ok_and(|left| {
+        right.is_ok_and(|right| describe_url_mismatch(&left, &right, host_address).is_none())
+    })
 }
 
 /// Describes how two lists of URLs differ. `None` if they match, literally or after resolving host names.
-fn describe_url_mismatch(advertised: &[Url], listed: &[Url], host_address: HostResolver<'_>) -> Option<String> {
+fn describe_url_mismatch(
+    advertised: &[Url],
+    listed: &[Url],
+    host_address: HostResolver<'_>,
+) -> Option<String> {
     let quoted = |urls: &[Url]| tls::quoted(&url_strings(urls));
     if advertised.len() != listed.len() {
         return Some(format!("len({}) != len({})", quoted(advertised), quoted(listed)));

@@ -63,7 +63,10 @@ impl CredentialConfig {
 }
 
 /// Reads `jwt,name=value,...`. Returns `None` for `simple`, whose options have no effect.
-fn parse_auth_token_flag(text: &str, notices: &mut Vec<ConfigNotice>) -> Result<Option<SignedTokens>, ConfigError> {
+fn parse_auth_token_flag(
+    text: &str,
+    notices: &mut Vec<ConfigNotice>,
+) -> Result<Option<SignedTokens>, ConfigError> {
     let invalid = |why: String| ConfigError(format!("{INVALID}: --auth-token={text}: {why}"));
     let mut parts = text.split(',');
     let kind = parts.next().unwrap_or_default();

@@ -578,7 +578,8 @@ fn read_environment(
         match read(flag, value) {
             Ok(read) => {
                 options.set.insert(flag.name, read);
-                let value = if is_password(flag.name, value) { "(hidden)" } else { redact_private_key(flag, value) };
+                let value =
+                    if is_password(flag.name, value) { "(hidden)" } else { redact_private_key(flag, value) };
                 notices
                     .push(ConfigNotice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
             }

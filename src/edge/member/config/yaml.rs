@@ -127,7 +127,8 @@ fn check_tags(text: &str) -> Result<(), String> {
     scanner.set_input(spaced.as_bytes());
     loop {
         // The scanner reads ahead, so an error can hide such a tag before it.
-        let Token { data, end_mark, .. } = Scanner::scan(&mut scanner).map_err(|error| describe_error(&error))?;
+        let Token { data, end_mark, .. } =
+            Scanner::scan(&mut scanner).map_err(|error| describe_error(&error))?;
         let rest = spaced.get(end_mark.index as usize..).unwrap_or_default();
         match data {
             TokenData::StreamEnd => return Ok(()),

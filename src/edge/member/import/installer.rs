@@ -10,7 +10,9 @@ use super::received::{LockedFiles, begin_snapshot_import, check_records};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
 use crate::recovery::{RecoveryDirectory, recover_error};
-use etchd_platform::disk::{DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, with_huge_pages_if_large};
+use etchd_platform::disk::{
+    DataDirectory, JobThrottle, SnapshotInstall, TransientDatabase, with_huge_pages_if_large,
+};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{memory, system};
 use etchd_sequencer::etcd::import::EtcdImport;

@@ -105,7 +105,8 @@ pub(super) fn begin_snapshot_import(
     mark: InstallMark,
     pages: PageSource,
 ) -> Result<EtcdImport<'_>, ImportFailure> {
-    mark.import(EtcdSource::from_database(database).map_err(unusable_snapshot)?, pages).map_err(unusable_snapshot)
+    mark.import(EtcdSource::from_database(database).map_err(unusable_snapshot)?, pages)
+        .map_err(unusable_snapshot)
 }
 
 /// Validates a received database by converting all its records and discarding the result.

@@ -190,7 +190,8 @@ fn required_wal_segments(
 
 /// Returns the WAL segments that may have entries after this index.
 fn wal_segments_after(path: &Path, after: u64) -> Result<Vec<EtcdWalSegment>, ImportFailure> {
-    let names: Vec<SegmentName> = sorted_file_names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let names: Vec<SegmentName> =
+        sorted_file_names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
     let first = names.iter().rposition(|name| name.index <= after).unwrap_or(0);
     let segment = |name: &SegmentName| {
         let file = map(&path.join(name.to_string()))?;

@@ -20,8 +20,8 @@ use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
 use etchd_platform::disk::{
     DataDirLayout, DataDirectory, DiskError, DiskOptions, IMPORTED, MEMBER, OWN, SyncPolicy,
-    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside, is_legacy_etchd_symlink,
-    is_there, move_directory, sync_directory, sync_parent,
+    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside,
+    is_legacy_etchd_symlink, is_there, move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;

@@ -78,7 +78,9 @@ impl ClientListeners {
         };
         match rejection {
             Some(reason) => listener_set.reject_all(config, UnreadyReason::Starting(reason))?,
-            None => listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_metrics_only)?,
+            None => {
+                listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_metrics_only)?
+            }
         }
         Ok(listener_set)
     }

@@ -443,7 +443,10 @@ pub fn take_start(restored: &RestoredState, recovered: &mut RecoveredWal) -> Opt
 /// Builds Raft's log from the WAL's `entries`. Returns the term and index before its first entry, and its entries. All
 /// are kept if they begin where the checkpoint says that the WAL does. Otherwise early entries were overwritten or
 /// dropped, and only those after the checkpoint are kept.
-fn raft_log_from_entries(restored: &RestoredState, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
+fn raft_log_from_entries(
+    restored: &RestoredState,
+    mut entries: Vec<Entry>,
+) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
     if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
         return (before, entries);

@@ -9,7 +9,8 @@
 
 use super::payloads::PayloadPolicy;
 use super::{
-    DataDirContent, OnProgress, RecoverError, RecoveryDirectory, create, read_log, read_checkpoint_and_wal, resume,
+    DataDirContent, OnProgress, RecoverError, RecoveryDirectory, create, read_checkpoint_and_wal, read_log,
+    resume,
 };
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::VoteFloor;

@@ -61,7 +61,9 @@ pub(super) fn check(options: &FlagOptions, config: &ServerConfig, form: CheckFor
     let report = run_checks(config);
     let text = match form {
         CheckFormat::Json => format_json_report(options, config, &report),
-        CheckFormat::Text if std::io::stdout().is_terminal() => wrapped(&format_text_report(options, &report), 13),
+        CheckFormat::Text if std::io::stdout().is_terminal() => {
+            wrapped(&format_text_report(options, &report), 13)
+        }
         CheckFormat::Text => format_text_report(options, &report),
     };
     match print(&text) {

@@ -140,7 +140,9 @@ impl PeerLinks {
                     }
                     self.accepted.recycle(plain);
                 }
-                TlsEvent::Ended(key, _) if self.names.contains_key(&key) => self.close_and_report(io, ConnId(key), now),
+                TlsEvent::Ended(key, _) if self.names.contains_key(&key) => {
+                    self.close_and_report(io, ConnId(key), now)
+                }
                 TlsEvent::Sent(key) => {
                     if let Some(connection) = self.names.get(&key) {
                         self.peers.handle_written(now, *connection);

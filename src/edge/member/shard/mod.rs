@@ -378,7 +378,11 @@ impl<I: Io> EventLoop<I> {
 
     /// Passes a completion to the peer links, the TLS layer, the shard or the sequencer. A wakeup begins the
     /// shutdown if one was requested. Fails if a WAL write, a file job or a snapshot install has failed.
-    fn dispatch_completion(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), LoopExit> {
+    fn dispatch_completion(
+        &mut self,
+        completion: Completion<I::Socket>,
+        now: Monotonic,
+    ) -> Result<(), LoopExit> {
         match completion {
             Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
             Completion::Received { conn, mut bytes } if self.is_peer_connection(conn) => {

@@ -50,8 +50,11 @@ impl ShardPicker {
     pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> ShardPicker {
         let load = |slot: &ShardSlot| ShardLoad { slot: slot.clone(), given: 0 };
         let cores = slots.len();
-        let shards =
-            slots.iter().enumerate().map(|(core, slot)| serves_clients(core, cores).then(|| load(slot))).collect();
+        let shards = slots
+            .iter()
+            .enumerate()
+            .map(|(core, slot)| serves_clients(core, cores).then(|| load(slot)))
+            .collect();
         ShardPicker { shards, connections_max, warned: None }
     }
 

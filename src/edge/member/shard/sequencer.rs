@@ -161,7 +161,10 @@ impl SequencerDriver {
         if may_clean {
             self.next_slice = None;
         }
-        if may_clean && self.node.wants_cleaning(None) && self.publisher.have_readers_reached(self.compacted.1) {
+        if may_clean
+            && self.node.wants_cleaning(None)
+            && self.publisher.have_readers_reached(self.compacted.1)
+        {
             // Every revision that a shard pinned before leaving the epoch is now visible.
             let sent = self.links.as_ref().and_then(|links| links.snapshots.oldest_pinned());
             let oldest_pinned = slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min();

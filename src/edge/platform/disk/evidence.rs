@@ -170,7 +170,8 @@ impl CorruptionEvidence {
             fs::rename(&received, evidence.join(RECEIVED))?;
             sync_directory(&evidence).and_then(|()| sync_directory(&self.home))?;
         }
-        for ((source, part), files) in self.sources.iter().zip(checkpoint_and_wal_dirs(&evidence)).zip(files) {
+        for ((source, part), files) in self.sources.iter().zip(checkpoint_and_wal_dirs(&evidence)).zip(files)
+        {
             for file in files {
                 let target = part.join(file.file_name().expect("it is an entry"));
                 // Renaming does nothing if both names are links to one file.
@@ -281,8 +282,9 @@ mod tests {
             };
             let files_after = |later| {
                 evidence.prune(Clock.unix_time() + later).expect("prunes");
-                let count =
-                    |path: PathBuf| checkpoint_and_wal_dirs(&path).iter().map(|part| entries(part, is_data).len()).sum();
+                let count = |path: PathBuf| {
+                    checkpoint_and_wal_dirs(&path).iter().map(|part| entries(part, is_data).len()).sum()
+                };
                 evidence.directories().into_iter().map(count).collect::<Vec<usize>>()
             };
             [true, false, false].into_iter().for_each(repair);

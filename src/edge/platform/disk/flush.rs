@@ -330,7 +330,10 @@ mod tests {
     #[test]
     fn where_the_flag_is_rejected_there_is_no_choice() {
         let mut flush = FlushSelector::new();
-        assert_eq!((flush.async_durability(false), flush.is_dsync_support_unknown()), (DurabilityMethod::Write, true));
+        assert_eq!(
+            (flush.async_durability(false), flush.is_dsync_support_unknown()),
+            (DurabilityMethod::Write, true)
+        );
         flush.record_dsync_support(false);
         assert_eq!(with_flag(&mut flush, 10_000, QUICK, SLOW), 0);
     }

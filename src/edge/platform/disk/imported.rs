@@ -18,7 +18,9 @@ use super::directory::{sync_directory, sync_parent};
 use super::foreign::{has_database_of_etcd, is_etcd_file_name};
 use super::layout::{DATABASE, DataDirLayout, IMPORTED, MEMBER, ROLLED_BACK, snap_dir};
 use super::notes::NoteKind;
-use super::paths::{create_directory, entries, is_stored_separately, is_there, remove_if_there, rename_to_numbered};
+use super::paths::{
+    create_directory, entries, is_stored_separately, is_there, remove_if_there, rename_to_numbered,
+};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
 use crate::os::system;
 
@@ -38,7 +40,8 @@ struct MoveDestination {
 fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
     let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
     let outside = data_dir.join(IMPORTED);
-    let (root, base) = if is_stored_separately(&member, data_dir) || is_stored_separately(&outside, data_dir) {
+    let (root, base) = if is_stored_separately(&member, data_dir) || is_stored_separately(&outside, data_dir)
+    {
         (member.join(IMPORTED), member.join(IMPORTED))
     } else {
         (outside.clone(), outside.join(MEMBER))
@@ -170,7 +173,9 @@ pub fn delete_wal_of_etcd(directory: &Path) -> io::Result<()> {
 
 /// True for a directory that is neither a symlink nor a mount point.
 fn is_plain_directory(path: &Path) -> bool {
-    path.is_dir() && !path.is_symlink() && path.parent().is_some_and(|parent| !is_stored_separately(path, parent))
+    path.is_dir()
+        && !path.is_symlink()
+        && path.parent().is_some_and(|parent| !is_stored_separately(path, parent))
 }
 
 /// Removes a file or a directory tree. It follows no symlink, and fails at a mount point.

@@ -21,7 +21,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use super::paths::{is_stored_separately, is_mount_point, is_there};
+use super::paths::{is_mount_point, is_stored_separately, is_there};
 use super::segments::has_segments;
 
 /// etcd's subdirectory of its data directory.
@@ -73,7 +73,8 @@ impl DataDirLayout {
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
         let is_separate = if has_segments(&own_directory(data_dir).join("log")) {
-            is_named_outside && is_stored_separately(&wal, &member) || wal_dir_flag.is_some() && has_segments(&wal)
+            is_named_outside && is_stored_separately(&wal, &member)
+                || wal_dir_flag.is_some() && has_segments(&wal)
         } else {
             is_stored_separately(&wal, &member) || has_segments(&wal)
         };
@@ -136,8 +137,9 @@ pub fn own_directory(data_dir: &Path) -> PathBuf {
 /// `member`.
 pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
-    let is_data =
-        is_there(&former) && !is_legacy_etchd_symlink(&former) && !is_same_file(&former, &data_dir.join(link_target()));
+    let is_data = is_there(&former)
+        && !is_legacy_etchd_symlink(&former)
+        && !is_same_file(&former, &data_dir.join(link_target()));
     // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {
         let directory = data_dir.join(RECEIVED);

@@ -165,10 +165,17 @@ mod tests {
             symlink(path(target), path(link)).expect("links");
         }
         let member = path("data/member");
-        assert!(!is_stored_separately(&path("link/member/wal"), &member) && !is_stored_separately(&path("link/member/new"), &member));
-        assert!(is_stored_separately(&path("data/member/snap"), &member) && is_stored_separately(&path("data/gone"), &path("data")));
         assert!(
-            is_inside(Path::new("/proc"), Path::new("/")) && is_stored_separately(Path::new("/proc"), Path::new("/"))
+            !is_stored_separately(&path("link/member/wal"), &member)
+                && !is_stored_separately(&path("link/member/new"), &member)
+        );
+        assert!(
+            is_stored_separately(&path("data/member/snap"), &member)
+                && is_stored_separately(&path("data/gone"), &path("data"))
+        );
+        assert!(
+            is_inside(Path::new("/proc"), Path::new("/"))
+                && is_stored_separately(Path::new("/proc"), Path::new("/"))
         );
     }
 

@@ -22,8 +22,8 @@ use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
     DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
-    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates, is_legacy_etchd_symlink,
-    own_directory, snap_dir,
+    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates,
+    is_legacy_etchd_symlink, own_directory, snap_dir,
 };
 use super::lock::{LOCK, lock_member};
 use super::mirror::MIRROR_NOTE;

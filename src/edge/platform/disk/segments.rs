@@ -114,10 +114,12 @@ impl LogFiles {
 
     /// Creates a segment of `bytes` zeros. On return, both its content and its name are durable.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.create_segment_throttled(number, bytes, &JobThrottle::default()).map_err(|error| DiskError::Failed {
-            action: "create WAL segment",
-            path: self.segment_path(number),
-            error: error.into(),
+        self.create_segment_throttled(number, bytes, &JobThrottle::default()).map_err(|error| {
+            DiskError::Failed {
+                action: "create WAL segment",
+                path: self.segment_path(number),
+                error: error.into(),
+            }
         })
     }
 

@@ -189,7 +189,9 @@ where
         let now = Clock.unix_time();
         let time = timestamp(now.as_secs(), now.subsec_micros());
         writer.write_str(&match TERMINAL.get() {
-            Some(terminal) => terminal.format_event_lines(&time, level_name(metadata), metadata.target(), &fields),
+            Some(terminal) => {
+                terminal.format_event_lines(&time, level_name(metadata), metadata.target(), &fields)
+            }
             None => format_line(self.format, &time, level_name(metadata), &caller(metadata), &fields),
         })
     }

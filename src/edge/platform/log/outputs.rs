@@ -143,7 +143,8 @@ impl LogOutputs {
             let lines = Arc::clone(&queue);
             let write = move || {
                 loop {
-                    lines.write_next(|line| output.write(line.priority, &line.text), warn_about_dropped_lines);
+                    lines
+                        .write_next(|line| output.write(line.priority, &line.text), warn_about_dropped_lines);
                 }
             };
             let thread = thread::Builder::new().name("log".to_owned()).spawn(write);

@@ -23,7 +23,13 @@ pub(super) struct TerminalState {
 impl TerminalState {
     /// Formats an event as zero or more lines. `time` is a [`timestamp`](super::timestamp). A [`SUMMARY`] event
     /// also ends the startup phase.
-    pub(super) fn format_event_lines(&self, time: &str, level: &str, target: &str, fields: &EventFields) -> String {
+    pub(super) fn format_event_lines(
+        &self,
+        time: &str,
+        level: &str,
+        target: &str,
+        fields: &EventFields,
+    ) -> String {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);
             // Do not wrap these lines: they contain commands to copy.

@@ -93,7 +93,11 @@ impl Acceptors {
 
     /// Ends the pauses that are over, and calls `resumed` with the index of each such listener. Returns the time
     /// until the next pause ends, or `None` if no listener is paused.
-    pub(crate) fn resume_due_listeners(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
+    pub(crate) fn resume_due_listeners(
+        &mut self,
+        now: Monotonic,
+        mut resumed: impl FnMut(usize),
+    ) -> Option<Duration> {
         let mut next: Option<Duration> = None;
         for (index, acceptor) in self.0.iter_mut().enumerate() {
             let Some(until) = acceptor.paused_until else { continue };

@@ -90,7 +90,11 @@ fn is_index_node_block(layout: Layout) -> bool {
 #[inline(never)]
 unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     // SAFETY: the caller promises that.
-    if is_index_node_block(layout) { map_index_node_block(layout) } else { unsafe { System.alloc(system_layout(layout)) } }
+    if is_index_node_block(layout) {
+        map_index_node_block(layout)
+    } else {
+        unsafe { System.alloc(system_layout(layout)) }
+    }
 }
 
 /// Allocates a block of index nodes from the store's memory, or returns null.

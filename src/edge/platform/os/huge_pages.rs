@@ -206,7 +206,8 @@ fn take_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<UnusedRegion>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(UnusedRegion::new)?;
         // No request waits for a load, and the loaded data is read for a long time, so take the faults here.
-        let start = if is_loading { Some(region.take_front(bytes)) } else { region.take_if_prefaulted(bytes) };
+        let start =
+            if is_loading { Some(region.take_front(bytes)) } else { region.take_if_prefaulted(bytes) };
         place.set(Some(region));
         start
     };

@@ -142,7 +142,8 @@ fn free_if_shared_in(root: &Path) -> Option<u64> {
         Cgroup::V1(directory) => field(&read_or_empty(&directory.join("memory.stat")), "total_swap "),
         Cgroup::V2(directory) => read_number(&directory.join("memory.swap.current")),
     });
-    let machine_swap = kib_field_as_bytes(&read_or_empty(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
+    let machine_swap =
+        kib_field_as_bytes(&read_or_empty(&root.join("proc/meminfo")), "SwapFree:").unwrap_or(0);
     let free_swap = swap.saturating_sub(swapped.unwrap_or(0)).min(machine_swap);
     (others >= EMPTY_MEMBER_BYTES).then(|| available.saturating_add(free_swap))
 }
@@ -176,7 +177,8 @@ fn groups(root: &Path) -> Vec<Cgroup> {
 fn limits_in(root: &Path) -> MemoryLimits {
     let machine = read_or_empty(&root.join("proc/meminfo"));
     let mut memory = kib_field_as_bytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
-    let (mut swap, mut both, mut high) = (kib_field_as_bytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
+    let (mut swap, mut both, mut high) =
+        (kib_field_as_bytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
     let mut swappiness = None;
     for group in groups(root) {
         match group {
@@ -201,8 +203,8 @@ fn limits_in(root: &Path) -> MemoryLimits {
     }
     // With a swappiness of 0, the kernel OOM-kills a process at a cgroup's limit instead of swapping.
     let shuns_swap = swappiness.or(read_number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
-    let is_locked =
-        kib_field_as_bytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
+    let is_locked = kib_field_as_bytes(&read_or_empty(&root.join("proc/self/status")), "VmLck:")
+        .is_some_and(|bytes| bytes > 0);
     let with_swap =
         |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
     MemoryLimits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }

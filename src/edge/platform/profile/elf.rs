@@ -78,8 +78,10 @@ impl ElfFile {
         let sections = sections?;
         let names = &sections.get(usize::from(le_u16_at(&head, 62)?))?.1;
         let names = read(&file, names.offset, names.size)?;
-        let named =
-            |(name, section): (u32, ElfSection)| ElfSection { name: c_string_at(&names, name).to_vec(), ..section };
+        let named = |(name, section): (u32, ElfSection)| ElfSection {
+            name: c_string_at(&names, name).to_vec(),
+            ..section
+        };
         let sections = sections.into_iter().map(named).collect();
         Some(ElfFile { file, sections, segments })
     }

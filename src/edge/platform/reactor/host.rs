@@ -84,7 +84,11 @@ impl OptionalFaultHook {
     }
 
     /// Lets a test's hook, if there is one, change an operation's [`io::Result`]. `WouldBlock` bypasses the hook.
-    pub(crate) fn rewrite_io_result(&mut self, operation: IoOperation, result: io::Result<usize>) -> io::Result<usize> {
+    pub(crate) fn rewrite_io_result(
+        &mut self,
+        operation: IoOperation,
+        result: io::Result<usize>,
+    ) -> io::Result<usize> {
         if self.0.is_none() {
             return result;
         }

@@ -169,7 +169,10 @@ mod tests {
     #[test]
     fn a_base_follows_a_change_of_the_users_at_once_but_not_every_change() {
         assert_eq!(base_start_seconds(1_000, |_| AuthVersion { revision: 4, enabled: false }), [0]);
-        assert_eq!(base_start_seconds(1_000, |second| AuthVersion { revision: 4, enabled: second >= 20 }), [0, 20]);
+        assert_eq!(
+            base_start_seconds(1_000, |second| AuthVersion { revision: 4, enabled: second >= 20 }),
+            [0, 20]
+        );
         let constantly = |second| AuthVersion { revision: second, enabled: true };
         assert_eq!(base_start_seconds(1_000, constantly), [0, 10, 20, 30, 310, 610, 910]);
     }

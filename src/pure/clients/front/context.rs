@@ -231,7 +231,12 @@ impl ShardContext {
 
     /// Ends a call that its client has cancelled or whose deadline has passed. If a sequencer reply is pending, the
     /// metrics count the end only when that reply arrives, except for a Lock or Campaign call.
-    pub(super) fn end_abandoned_call(&mut self, connection: &mut ClientConnection, key: SlabKey, status: &Status) {
+    pub(super) fn end_abandoned_call(
+        &mut self,
+        connection: &mut ClientConnection,
+        key: SlabKey,
+        status: &Status,
+    ) {
         if let Some(call) = self.calls.get(key) {
             let origin = call.origin;
             // No client waits for the reply to a departed contender.

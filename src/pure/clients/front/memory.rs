@@ -92,7 +92,11 @@ impl MemoryLedger {
     /// is split equally among clients, then among each client's connections, so all allowances add up to at most half
     /// the limit.
     #[inline]
-    pub(crate) fn allowance_under_pressure(&self, connection: &ClientConnection, shares: &ClientShares) -> Option<usize> {
+    pub(crate) fn allowance_under_pressure(
+        &self,
+        connection: &ClientConnection,
+        shares: &ClientShares,
+    ) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max)
             .then(|| self.held_bytes_max / 2 / shares.memory_share_divisor(connection.client))
     }
@@ -103,7 +107,9 @@ impl MemoryLedger {
         let excess =
             |most| connection.memory.client().held(HeldResource::Bytes).saturating_sub(most) as usize;
         connection.session.set_pressure(MemoryPressure {
-            is_shard_full: self.allowance_under_pressure(connection, shares).is_some_and(|share| connection.held_bytes > share),
+            is_shard_full: self
+                .allowance_under_pressure(connection, shares)
+                .is_some_and(|share| connection.held_bytes > share),
             client_excess: self.budgets.client.map_or(0, excess),
         });
     }

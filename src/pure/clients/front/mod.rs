@@ -739,7 +739,11 @@ impl ClientFrontend {
 
     /// Runs `serve` on a connection, and then updates its scheduling state: queued input, pending output, whether
     /// to read from it, and its timer.
-    fn serve_connection(&mut self, key: SlabKey, serve: impl FnOnce(&mut ShardContext, &mut ClientConnection)) {
+    fn serve_connection(
+        &mut self,
+        key: SlabKey,
+        serve: impl FnOnce(&mut ShardContext, &mut ClientConnection),
+    ) {
         let Some(mut connection) = self.connections.take(key) else { return };
         serve(&mut self.context, &mut connection);
         self.context.update_accounting(&mut connection);

@@ -108,8 +108,10 @@ fn run(request: &mut IncomingRequest<'_>) {
     }
     let (origin, message) = (request.origin(), request.message);
     let ConnectionScope { context, view, .. } = request.scope();
-    let before =
-        context.recorder.before_handler(&origin, message, view, context.now).then(|| read_cost_counters(request));
+    let before = context
+        .recorder
+        .before_handler(&origin, message, view, context.now)
+        .then(|| read_cost_counters(request));
     call_handler(request);
     if let Some(before) = before {
         let after = read_cost_counters(request);
@@ -150,7 +152,9 @@ fn call_handler(request: &mut IncomingRequest<'_>) {
         Ok(NextAction::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
         Err(status) => to.end(&status),
     }
-    to.context.recorder.offer_key(&to.origin, &mut to.context.calls, || meter::peek_request_key(rpc, message));
+    to.context
+        .recorder
+        .offer_key(&to.origin, &mut to.context.calls, || meter::peek_request_key(rpc, message));
 }
 
 /// Accepts a message on the request stream whose call is `stream`. It is handled now or after ReadIndex, in order.

@@ -208,7 +208,11 @@ impl<'s> JsonReader<'s, '_> {
             },
         };
         is_taken.ok_or_else(|| {
-            let text = format!("invalid value for {kind} field {}: {}", to_camel_case(&field.name), token.source_text());
+            let text = format!(
+                "invalid value for {kind} field {}: {}",
+                to_camel_case(&field.name),
+                token.source_text()
+            );
             self.tokens.error(token.at, &text)
         })
     }

@@ -615,8 +615,8 @@ impl WatchFlow {
         }
         self.unreserve(registry, registry.watchers[number].stream, list);
         // Clients resume after the header's revision, so it must not cover an event of a later response.
-        let revision =
-            self.complete_revision_for(&registry.watchers[number]) + i64::from(registry.has_bug(WatchBug::HeaderAhead));
+        let revision = self.complete_revision_for(&registry.watchers[number])
+            + i64::from(registry.has_bug(WatchBug::HeaderAhead));
         self.queue(registry, number, list, revision);
     }
 

@@ -434,7 +434,10 @@ impl WatchHub {
     /// The limit in bytes on the messages that a stream's session may hold unsent, in addition to what is queued
     /// here.
     pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
-        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.budget().session_unsent_limit(stream))
+        self.registry
+            .streams
+            .get(key.0)
+            .map_or(0, |stream| self.registry.budget().session_unsent_limit(stream))
     }
 
     /// The number of watch ids in use on a stream. A watch that the server has cancelled keeps its id until the

@@ -244,7 +244,9 @@ impl WatchIndex {
             NodeWatchers::One(_, current) => *current = class,
             NodeWatchers::Many(many) => {
                 let places = &mut self.places;
-                many.move_to_class(position, class, |moved, position| places[moved as usize].position = position);
+                many.move_to_class(position, class, |moved, position| {
+                    places[moved as usize].position = position
+                });
             }
         }
     }

@@ -46,7 +46,8 @@ const RULES: [ReleaseChange; 5] = [
 impl ReleaseChange {
     /// True if etcd `version` lacks this change. Changes to authentication are ignored unless the cluster `has_users`.
     pub fn is_missing_in(&self, version: &str, has_users: bool) -> bool {
-        parse_release(version).is_some_and(|(minor, patch)| patch < self.since[minor]) && self.is_relevant(has_users)
+        parse_release(version).is_some_and(|(minor, patch)| patch < self.since[minor])
+            && self.is_relevant(has_users)
     }
 
     /// False if the change concerns only authentication and the cluster has no users.

@@ -87,7 +87,8 @@ impl StreamReceiver {
             core.connections.touch(stream.connection).is_outstanding = false;
             let cluster = parse_cluster_id(head.field("x-etcd-cluster-id"));
             if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
-                core.members.report_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
+                core.members
+                    .report_event(id.member, PeerEvent::OfOtherCluster { member: id.member, cluster });
             }
             if head.status == 410 {
                 core.effects.push_back(PeerEffect::Removed);

@@ -301,7 +301,8 @@ fn deliver_posted_message(core: &mut PeerState, body: &Bytes) -> Result<PeerHttp
         );
     };
     if let Some(envelope) = envelope {
-        core.members.update_counts(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
+        core.members
+            .update_counts(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
         if !core.deliver(envelope.message) {
             return Err(
                 PeerHttpResponse::error(500, "error processing raft message").with_cluster_id(&core.config)

@@ -369,7 +369,9 @@ impl Raft {
             MessageKind::Propose => return self.handle_proposals(message),
             MessageKind::ReadIndex => return self.handle_read(message),
             MessageKind::TransferLeader if !self.leads() => return Err(MessageRejected::NoLeader),
-            MessageKind::TimeoutNow if !self.may_campaign() || self.has_committed_conf_change_after(self.applied()) => {
+            MessageKind::TimeoutNow
+                if !self.may_campaign() || self.has_committed_conf_change_after(self.applied()) =>
+            {
                 return Err(MessageRejected::NotReady);
             }
             MessageKind::AppendResponse if self.handle_if_late_response(&message) => return Ok(()),

@@ -81,7 +81,11 @@ impl PendingWrites {
 
     /// Records a write submitted to the disk, and returns its ticket. `blocks_all_messages` is true if no message may
     /// be sent before the write is durable, as for a new term or vote.
-    pub(super) fn record_submitted(&mut self, write: PendingWrite, blocks_all_messages: bool) -> PersistTicket {
+    pub(super) fn record_submitted(
+        &mut self,
+        write: PendingWrite,
+        blocks_all_messages: bool,
+    ) -> PersistTicket {
         self.given = PersistTicket(self.given.0 + 1);
         if blocks_all_messages {
             self.promise = self.given;

@@ -43,7 +43,9 @@ pub fn verify(number: u64, bytes: u64, mut file: impl Read) -> io::Result<()> {
         buffer.truncate(BLOCK_BYTES);
         file.read_exact(&mut buffer)?;
         let batch = BatchHeader::decode(&buffer)
-            .filter(|batch| is_batch_at_offset(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes)
+            .filter(|batch| {
+                is_batch_at_offset(batch, &segment, offset) && offset + u64::from(batch.bytes) <= bytes
+            })
             .ok_or_else(|| corrupt(WalCorruption::BatchHeader, offset))?;
         buffer.resize(batch.bytes as usize, 0);
         file.read_exact(&mut buffer[BLOCK_BYTES..])?;
@@ -77,9 +79,9 @@ impl IntactWalState {
         let (mut offset, mut end) = (SEGMENT_HEADER_BYTES, Some(SEGMENT_HEADER_BYTES));
         while offset < image.len() {
             let is_own = |batch: &BatchHeader| {
-                segment
-                    .as_ref()
-                    .map_or(batch.segment == number, |segment| is_batch_at_offset(batch, segment, offset as u64))
+                segment.as_ref().map_or(batch.segment == number, |segment| {
+                    is_batch_at_offset(batch, segment, offset as u64)
+                })
             };
             let Some(batch) = BatchHeader::decode(&image[offset..]).filter(is_own) else {
                 offset += BLOCK_BYTES;

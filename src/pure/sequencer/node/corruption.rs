@@ -144,7 +144,8 @@ impl CorruptionChecker {
     #[inline]
     fn is_due_for_alarm(&mut self, core: &SharedNodeState) -> bool {
         let has_alarm = core.applier.alarms().has(kind::CORRUPT);
-        if !(has_alarm && core.policy.self_repair && core.is_ready() && has_other_members(core)) || core.is_shadow()
+        if !(has_alarm && core.policy.self_repair && core.is_ready() && has_other_members(core))
+            || core.is_shadow()
         {
             (self.alarm_at, self.alarm_search) = (None, None);
             return false;
@@ -309,7 +310,9 @@ impl CorruptionChecker {
         let hashes: Vec<(u64, u32)> = theirs.chain([(core.config.member_id, own.hash)]).collect();
         let members = running.responses.len() + 1;
         if hashes.iter().any(|(_, hash)| *hash != own.hash) {
-            members_in_minority(&hashes, members).into_iter().for_each(|member| raise_corrupt_alarm(core, member));
+            members_in_minority(&hashes, members)
+                .into_iter()
+                .for_each(|member| raise_corrupt_alarm(core, member));
         } else if hashes.len() == members {
             self.same_at = own.revision;
         } else {
@@ -435,7 +438,11 @@ mod tests {
 
     #[test]
     fn the_majority_is_right() {
-        assert_eq!(members_in_minority(&[(2, 5), (3, 5), (1, 6)], 3), [1], "the leader itself may be the one");
+        assert_eq!(
+            members_in_minority(&[(2, 5), (3, 5), (1, 6)], 3),
+            [1],
+            "the leader itself may be the one"
+        );
         assert_eq!(members_in_minority(&[(2, 5), (3, 7), (1, 6)], 3), [0]);
         assert_eq!(members_in_minority(&[(2, 5), (1, 6)], 2), [0]);
         assert_eq!(members_in_minority(&[(2, 5), (3, 5), (1, 6)], 5), [0], "two have not answered");

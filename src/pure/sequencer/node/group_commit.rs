@@ -19,7 +19,10 @@ const PROPOSALS_MAX: usize = 32;
 
 /// The deadline until which the leader holds queued proposals back to batch them; `None` if there are none, or they
 /// should be proposed now. `writing_since` is the start of the WAL write in flight.
-pub(super) fn batching_deadline(core: &SharedNodeState, writing_since: Option<Monotonic>) -> Option<Monotonic> {
+pub(super) fn batching_deadline(
+    core: &SharedNodeState,
+    writing_since: Option<Monotonic>,
+) -> Option<Monotonic> {
     let began = writing_since?;
     if core.is_alone || !core.leads() {
         return None;
@@ -30,7 +33,12 @@ pub(super) fn batching_deadline(core: &SharedNodeState, writing_since: Option<Mo
 
 /// The end of the batching window for a WAL write that started at `began`. `None` if the window has passed, or if
 /// batching does not pay for these numbers of queued proposals and uncommitted entries.
-fn batching_window_end(proposals: usize, uncommitted: u64, began: Monotonic, now: Monotonic) -> Option<Monotonic> {
+fn batching_window_end(
+    proposals: usize,
+    uncommitted: u64,
+    began: Monotonic,
+    now: Monotonic,
+) -> Option<Monotonic> {
     let pays = (1..PROPOSALS_MAX).contains(&proposals) && uncommitted >= UNCOMMITTED_MIN;
     Some(began + WAIT).filter(|end| pays && now < *end)
 }

@@ -102,7 +102,11 @@ impl MembershipChanges {
     /// On the leader, queues two kinds of forwarded membership change instead of passing them to Raft. Returns true
     /// if it has consumed `message`. The leader's own removal must wait for a leadership transfer. A URL update
     /// must wait for the previous change, because Raft would drop it, and its sender does not retry.
-    pub(super) fn intercept_forwarded_change(&mut self, core: &mut SharedNodeState, message: &Message) -> bool {
+    pub(super) fn intercept_forwarded_change(
+        &mut self,
+        core: &mut SharedNodeState,
+        message: &Message,
+    ) -> bool {
         let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
         if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
             return false;

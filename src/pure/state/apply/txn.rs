@@ -375,7 +375,11 @@ impl CompareRun {
                 record.require(work);
             }
             self.has_fetched = work.must_fetch();
-            return if self.has_fetched { SliceStep::More } else { SliceStep::Done(compare_holds(compare, &record)) };
+            return if self.has_fetched {
+                SliceStep::More
+            } else {
+                SliceStep::Done(compare_holds(compare, &record))
+            };
         }
         let walk = self.walk.get_or_insert_with(|| {
             let keys = key_range(&compare.key, &compare.range_end);

@@ -71,7 +71,11 @@ impl AuthState {
     }
 
     /// Checks whether the caller may request this operation at all.
-    fn check_caller_permission(&self, caller: Caller<'_>, operation: &AuthOperation) -> Result<(), AuthError> {
+    fn check_caller_permission(
+        &self,
+        caller: Caller<'_>,
+        operation: &AuthOperation,
+    ) -> Result<(), AuthError> {
         match operation {
             AuthOperation::Status | AuthOperation::Authenticate(_) => Ok(()),
             AuthOperation::UserGet(request) => rules::check_user_get(self, caller, &request.name),

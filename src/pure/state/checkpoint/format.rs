@@ -140,7 +140,11 @@ impl Manifest {
             },
         );
         builder.finish_minimal(root);
-        prepend_header(MANIFEST_MAGIC, if has_lists { LISTS_VERSION } else { FORMAT_VERSION }, builder.finished_data())
+        prepend_header(
+            MANIFEST_MAGIC,
+            if has_lists { LISTS_VERSION } else { FORMAT_VERSION },
+            builder.finished_data(),
+        )
     }
 
     /// Decodes a manifest file.

@@ -249,7 +249,9 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
             checkpoints += 1;
             checkpointer.begin(snapshot(&mut store, ReplicatedState::default(), 1 + checkpoints));
             match disk.finish_within(&mut checkpointer, capacity) {
-                CheckpointJobResult::Durable(_) => store.retain_usable_originals(|file| checkpointer.has_file(file)),
+                CheckpointJobResult::Durable(_) => {
+                    store.retain_usable_originals(|file| checkpointer.has_file(file))
+                }
                 CheckpointJobResult::TooLarge => continue,
                 other => panic!("{other:?} at checkpoint {checkpoints}"),
             }
@@ -261,7 +263,11 @@ fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
                 break;
             }
         }
-        assert_eq!(checkpointer.is_deferring_segments(), tenths.start == 0, "after {checkpoints} checkpoints");
+        assert_eq!(
+            checkpointer.is_deferring_segments(),
+            tenths.start == 0,
+            "after {checkpoints} checkpoints"
+        );
     }
     assert!(disk.bytes() < capacity * 2 / 5, "{} of {capacity}", disk.bytes());
     assert_eq!(disk.restore().expect("is whole").store.bytes(), store.bytes());

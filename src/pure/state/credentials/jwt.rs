@@ -231,7 +231,8 @@ impl Jwt {
         let signer = self.signer.as_ref().ok_or(VERIFY_ONLY)?;
         let expires = unix_seconds.cast_signed().saturating_add(self.ttl_seconds);
         let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method);
-        let claims = format!(r#"{{"exp":{expires},"revision":{revision},"username":{}}}"#, go_json_string(name));
+        let claims =
+            format!(r#"{{"exp":{expires},"revision":{revision},"username":{}}}"#, go_json_string(name));
         let mut token = BASE64.encode(header);
         token.push('.');
         BASE64.encode_string(claims, &mut token);
@@ -324,7 +325,8 @@ fn read_keys(
     if public.is_empty() {
         return Err(JwtSetupError::MissingKey);
     }
-    let keys = algorithms.iter().map(|way| ParsedPublicKey::new(*way, &public)).collect::<Result<Vec<_>, _>>();
+    let keys =
+        algorithms.iter().map(|way| ParsedPublicKey::new(*way, &public)).collect::<Result<Vec<_>, _>>();
     let keys = keys.map_err(|_| JwtSetupError::Public(kind))?;
     Ok((signer, JwtVerifier::Public(keys)))
 }

@@ -127,7 +127,11 @@ impl GarbageGenerations {
 
     /// Called when the store is dropped. Keeps `garbage`, `chains` and the garbage of all generations alive until
     /// the last view is gone.
-    pub(crate) fn keep_alive_until_last_view(&mut self, mut garbage: Vec<UnlinkedMemory>, chains: Vec<ChunkChain>) {
+    pub(crate) fn keep_alive_until_last_view(
+        &mut self,
+        mut garbage: Vec<UnlinkedMemory>,
+        chains: Vec<ChunkChain>,
+    ) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));
         assert!(set.is_ok(), "a store goes once");

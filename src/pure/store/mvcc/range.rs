@@ -202,7 +202,8 @@ impl RangeWalk {
         let keys = self.query.keys.clone();
         let end = end(&keys);
         let mut last = None;
-        let entries = view.index.as_index_ref().live_from(resume_bound(&keys, from.as_ref()), self.query.revision);
+        let entries =
+            view.index.as_index_ref().live_from(resume_bound(&keys, from.as_ref()), self.query.revision);
         for entry in prefetched(view, entries, self.query.revision, from.is_some()) {
             if end.is_some_and(|end| entry.key() >= end) || self.has_enough_records() {
                 return SliceStep::Done(());

@@ -180,8 +180,11 @@ impl Store {
         let newest = found.map(|entry| entry.entry().newest());
         let replaced = newest.filter(KeyVersion::is_live);
         let (create, version) = replaced.map_or((main, 1), |r| (r.create, r.version + 1));
-        let version =
-            self.append_record(key, value, KeyVersion { main, create, version, lease, addr: RecordAddress(0) });
+        let version = self.append_record(
+            key,
+            value,
+            KeyVersion { main, create, version, lease, addr: RecordAddress(0) },
+        );
         match (found, newest) {
             (Some(entry), Some(newest)) => {
                 self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));

@@ -10,7 +10,9 @@ fn make_read_overlap_write(history: &mut History, _: &mut GroundTruth) {
 }
 
 pub(super) const PAIRS: &[HistoryPair] = &[
-    pair("C1", "a stale read", "comes later in the order", make_read_overlap_write, |h, _| h.calls[2].invoked = 41),
+    pair("C1", "a stale read", "comes later in the order", make_read_overlap_write, |h, _| {
+        h.calls[2].invoked = 41
+    }),
     pair(
         "C1",
         "a write without effect before one that ended earlier",

@@ -90,9 +90,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         |h, _| respond(h, 9, 4, ResponseBody::Delete { deleted: 1, previous: Vec::new() }),
     )
     .also(&["C1"]),
-    pair("C8", "half of an acknowledged delete is lost", "was told of revision 6", add_two_key_delete, |_, t| {
-        t.revisions[4].changes.pop();
-    })
+    pair(
+        "C8",
+        "half of an acknowledged delete is lost",
+        "was told of revision 6",
+        add_two_key_delete,
+        |_, t| {
+            t.revisions[4].changes.pop();
+        },
+    )
     .also(&["C1"]),
     pair("C8", "half of a transaction", "nobody can have made revision 5", add_two_unwatched_puts, |_, t| {
         t.revisions[3].changes.pop();

@@ -67,9 +67,13 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         add_revoke,
         |h, _| last(h).request = RecordedRequest::Revoke(LeaseRevokeRequest { id: 8 }),
     ),
-    pair("C7", "a lease ends before its revoke was asked for", "got 2 s at 1000000000", add_revoke, |h, _| {
-        last(h).invoked = SECOND / 10 * 14
-    }),
+    pair(
+        "C7",
+        "a lease ends before its revoke was asked for",
+        "got 2 s at 1000000000",
+        add_revoke,
+        |h, _| last(h).invoked = SECOND / 10 * 14,
+    ),
     pair(
         "C7",
         "a lease never ends",

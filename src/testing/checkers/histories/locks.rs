@@ -19,7 +19,13 @@ fn lock_call(
 
 /// Publishes the next revision at time `at`, which puts or deletes `key` with lease 9. Also removes the watches, which
 /// would miss it.
-fn publish_lock_change(history: &mut History, truth: &mut GroundTruth, at: u64, key: &'static str, is_delete: bool) {
+fn publish_lock_change(
+    history: &mut History,
+    truth: &mut GroundTruth,
+    at: u64,
+    key: &'static str,
+    is_delete: bool,
+) {
     let revision = truth.revision() + 1;
     let put = put_change(KeyValue { lease: 9, ..kv(key, revision, revision, 1, "") });
     truth.revisions.push(PublishedRevision {

@@ -182,9 +182,15 @@ pub(super) const PAIRS: &[HistoryPair] = &[
         },
     )
     .also(&["C4"]),
-    pair("C3", "a fragment that nobody asked for", "a fragment that nobody asked for", add_fragments, |h, _| {
-        h.watches[0].request.fragment = false;
-    }),
+    pair(
+        "C3",
+        "a fragment that nobody asked for",
+        "a fragment that nobody asked for",
+        add_fragments,
+        |h, _| {
+            h.watches[0].request.fragment = false;
+        },
+    ),
     pair(
         "C3",
         "a missing previous value",

@@ -62,7 +62,9 @@ fn the_cleaner_sees_the_pinned_revisions_of_all_who_saw_an_older_view() {
         publisher.publish(2);
         let compacted = publisher.epoch();
         for _ in 0..2 {
-            if publisher.have_readers_reached(compacted) && slot.oldest_pinned().is_none_or(|pinned| pinned >= 2) {
+            if publisher.have_readers_reached(compacted)
+                && slot.oldest_pinned().is_none_or(|pinned| pinned >= 2)
+            {
                 record.end();
                 break;
             }

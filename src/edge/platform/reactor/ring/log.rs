@@ -89,7 +89,8 @@ impl LogWriter {
                 if queue.has_submissions() {
                     queue.enter(WaitMode::Submit);
                 }
-                self.writes.write_inline(|result| queue.fault().rewrite_io_result(IoOperation::LogWrite, result));
+                self.writes
+                    .write_inline(|result| queue.fault().rewrite_io_result(IoOperation::LogWrite, result));
                 self.writes.take_completed_writes(out);
                 // A write that was interrupted has to be submitted again.
                 self.submit(queue);

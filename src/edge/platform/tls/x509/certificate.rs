@@ -50,7 +50,8 @@ impl<'a> CertificateFields<'a> {
             let mut inner = fields.enter(tag)?;
             inner.int64(INTEGER).filter(|_| inner.is_empty())
         })?;
-        let (serial, algorithm, issuer) = (fields.integer(INTEGER)?, fields.read_with_header()?, fields.read_with_header()?);
+        let (serial, algorithm, issuer) =
+            (fields.integer(INTEGER)?, fields.read_with_header()?, fields.read_with_header()?);
         let mut validity = fields.enter(SEQUENCE)?;
         Some(CertificateFields {
             der,

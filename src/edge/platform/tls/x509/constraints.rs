@@ -58,7 +58,9 @@ impl NameConstraints {
             let is_permitted = permitted.mailboxes.is_empty() && permitted.email_domains.is_empty()
                 || permitted.mailboxes.contains(&mailbox)
                 || permitted.email_domains.covers(domain);
-            is_permitted && !excluded.mailboxes.contains(&mailbox) && !excluded.email_domains.may_cover(domain)
+            is_permitted
+                && !excluded.mailboxes.contains(&mailbox)
+                && !excluded.email_domains.may_cover(domain)
         };
         names.addresses.iter().all(allows_address)
             && names.dns.iter().all(|name| allows_domain(&permitted.dns, &excluded.dns, name))

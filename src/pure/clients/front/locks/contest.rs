@@ -1,7 +1,7 @@
 //! Code shared by the Lock and Election services: the log entries with which a client starts to compete, and
 //! transactions whose response is only a header.
 
-use super::contender::{LockContender, differs, equals, txn_if_created_at, target};
+use super::contender::{LockContender, differs, equals, target, txn_if_created_at};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::RequiredAccess;
 use crate::front::calls::CallState;

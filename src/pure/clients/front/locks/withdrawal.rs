@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::contender::{equals, txn_if_created_at, target};
+use super::contender::{equals, target, txn_if_created_at};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Admission;
 use etchd_consensus::peers::LockRules;

@@ -224,7 +224,10 @@ mod tests {
         put_uint_field(&mut compare, 2, 2);
         compare.extend(field(3, b"compared"));
         let put = field(2, &field(2, &field(1, b"put")));
-        assert_eq!(peek_request_key(Rpc::Txn, &[field(1, &compare), put.clone()].concat()), Some(&b"compared"[..]));
+        assert_eq!(
+            peek_request_key(Rpc::Txn, &[field(1, &compare), put.clone()].concat()),
+            Some(&b"compared"[..])
+        );
         assert_eq!(peek_request_key(Rpc::Txn, &put), Some(&b"put"[..]));
         assert_eq!(peek_request_key(Rpc::Put, &field(2, b"a value without a key")), None);
         assert_eq!(peek_request_key(Rpc::Authenticate, &field(1, b"root")), None);

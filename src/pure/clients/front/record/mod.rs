@@ -170,7 +170,13 @@ impl RequestRecorder {
     /// Records that a request's handler is about to run. Returns true if the request is sampled, in which case
     /// [`RequestRecorder::after_sampled_handler`] must follow.
     #[inline]
-    pub(crate) fn before_handler(&mut self, origin: &CallOrigin, message: &[u8], view: &View, now: Monotonic) -> bool {
+    pub(crate) fn before_handler(
+        &mut self,
+        origin: &CallOrigin,
+        message: &[u8],
+        view: &View,
+        now: Monotonic,
+    ) -> bool {
         if let Some(line) = self.access_log.of(origin) {
             line.record_start(meter::peek_request_key(origin.rpc, message), view.kv.revision(), now);
         }

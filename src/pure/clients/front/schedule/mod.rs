@@ -223,7 +223,9 @@ impl ClientScheduler {
             return None;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
-        let key = waiting.pop_from_eligible_owner(|client| self.shares.has_space(client, link) && self.units_left(client) > 0);
+        let key = waiting.pop_from_eligible_owner(|client| {
+            self.shares.has_space(client, link) && self.units_left(client) > 0
+        });
         self.waiting = waiting;
         self.waiting_count -= usize::from(key.is_some());
         key

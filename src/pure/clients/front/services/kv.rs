@@ -81,7 +81,11 @@ fn walk_range(admitted: AdmittedRequest<'_, '_>, range: &RangeRequest) -> Handle
 
 /// Looks up the keys of the session's pipelined gets as a batch, so that their cache misses overlap. Appends the
 /// versions to `found`, for the handlers to use.
-pub(crate) fn look_up_pipelined_gets(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, KeyVersion)>) {
+pub(crate) fn look_up_pipelined_gets(
+    session: &Session,
+    kv: &KvView,
+    found: &mut VecDeque<(StreamId, KeyVersion)>,
+) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
@@ -135,7 +139,11 @@ pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Wor
 
 /// Runs one time slice of sending a long response. Sending does not begin while other long responses of the connection
 /// are ahead of it.
-pub(crate) fn continue_long_response(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudget) -> SliceOutcome {
+pub(crate) fn continue_long_response(
+    to: &mut Responder<'_>,
+    call: &mut Call,
+    work: &mut WorkBudget,
+) -> SliceOutcome {
     let CallState::Responding(response) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !response.announced {
         SliceOutcome::More

@@ -22,8 +22,9 @@ const REPORT_UNITS: u32 = 2_000;
 pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
     let mut admitted = request.admit(RequiredAccess::Nothing)?;
-    let (window, _) =
-        *ReportWindow::ALL.get(window as usize).ok_or_else(|| invalid_argument("the window must be 0, 1 or 2"))?;
+    let (window, _) = *ReportWindow::ALL
+        .get(window as usize)
+        .ok_or_else(|| invalid_argument("the window must be 0, 1 or 2"))?;
     admitted.context.scheduler.work.charge(REPORT_UNITS);
     let (config, view) = (&admitted.context.config, admitted.view);
     let own = view.members.iter().find(|member| member.id == config.member_id);

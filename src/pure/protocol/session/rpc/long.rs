@@ -85,7 +85,9 @@ impl RpcSession {
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
                     self.long.waiting.retain(|key| {
-                        connection.app(*key).is_some_and(|call| call.long_message_state() == LongMessage::Queued)
+                        connection
+                            .app(*key)
+                            .is_some_and(|call| call.long_message_state() == LongMessage::Queued)
                     });
                 }
                 self.admit_long_messages();
@@ -117,7 +119,9 @@ impl RpcSession {
     /// nothing while the connection window is extended by `extend_window`.
     pub(super) fn admit_long_messages(&mut self) {
         while let Some(key) = self.long.waiting.front().copied() {
-            if let Some(call) = self.connection.app(key).filter(|call| call.long_message_state() == LongMessage::Queued) {
+            if let Some(call) =
+                self.connection.app(key).filter(|call| call.long_message_state() == LongMessage::Queued)
+            {
                 let window = self.connection.stream_window(key);
                 let missing = self.missing_bytes(call, window);
                 let others = self.long.admitted_bytes;

@@ -490,7 +490,11 @@ impl<T: Default> H2Connection<T> {
     #[cfg(test)]
     pub(crate) fn resource_levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         vec![
-            ("cheap_frames", self.cheap_frames.missing_tokens(now) as usize, FRAMES_WITHOUT_EFFECT_BURST as usize),
+            (
+                "cheap_frames",
+                self.cheap_frames.missing_tokens(now) as usize,
+                FRAMES_WITHOUT_EFFECT_BURST as usize,
+            ),
             ("settings", self.settings_frames.missing_tokens(now) as usize, SETTINGS_FRAMES_BURST as usize),
             ("resets", self.resets.missing_tokens(now) as usize, RESETS_BURST as usize),
             ("resets undelayed", self.resets.missing_tokens(now) as usize, RESETS_UNDELAYED_MAX as usize),

@@ -43,7 +43,10 @@ impl BodyFraming {
 
     /// Determines the body's framing from the headers; `None` if they specify none. A message is rejected if it
     /// has both kinds of framing, or an ambiguous one (RFC 9112, section 6.1).
-    pub(super) fn from_headers(fields: &HeaderFields, version: HttpVersion) -> Result<Option<BodyFraming>, Http1Error> {
+    pub(super) fn from_headers(
+        fields: &HeaderFields,
+        version: HttpVersion,
+    ) -> Result<Option<BodyFraming>, Http1Error> {
         let values =
             |name: &'static str| fields.iter().filter(move |(n, _)| n == name).map(|(_, value)| value);
         let codings: Vec<&Bytes> = values("transfer-encoding").collect();

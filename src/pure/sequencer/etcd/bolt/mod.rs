@@ -26,7 +26,9 @@ mod write;
 
 pub use defragmented::DefragEstimate;
 pub use layout::{FileLayout, LayoutPlan};
-pub use read::{BoltDatabase, BoltError, BoltPair, BucketPairs, PageError, TransactionId, declared_database_bytes};
+pub use read::{
+    BoltDatabase, BoltError, BoltPair, BucketPairs, PageError, TransactionId, declared_database_bytes,
+};
 pub use write::BoltWriter;
 
 /// The page size that we write. Files with other page sizes can be read, too.

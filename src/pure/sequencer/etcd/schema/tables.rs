@@ -120,9 +120,12 @@ impl EtcdTables {
                 let members = self.membership.members.iter();
                 members.map(|member| (encode_member_id(member.id), context::encode(member))).collect()
             }
-            "members_removed" => {
-                self.membership.removed.iter().map(|id| (encode_member_id(*id), b"removed".to_vec())).collect()
-            }
+            "members_removed" => self
+                .membership
+                .removed
+                .iter()
+                .map(|id| (encode_member_id(*id), b"removed".to_vec()))
+                .collect(),
             "cluster" => self.cluster_pairs(),
             _ => unreachable!("its pairs are written one by one"),
         };

@@ -148,7 +148,8 @@ impl WriteAdmission {
         let (space, reserved) = (memory.budget().expect("the caller has looked"), self.reserved(core));
         let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
-            let estimate_context = EstimateContext { ahead, space: space.available_for_writes(core, true, is_own) };
+            let estimate_context =
+                EstimateContext { ahead, space: space.available_for_writes(core, true, is_own) };
             let need = request.as_ref().map_or_else(MemoryEstimate::default, |of| {
                 core.applier.need(&of.operation, estimate_context)
             });

@@ -116,7 +116,11 @@ impl CleanerDriver {
 
     /// True if there is cleaning to do: a pass is running or awaited, or compacted versions are left that no reader
     /// pins.
-    pub(super) fn has_cleaning_work(&self, compact_revision: Revision, oldest_pinned: Option<Revision>) -> bool {
+    pub(super) fn has_cleaning_work(
+        &self,
+        compact_revision: Revision,
+        oldest_pinned: Option<Revision>,
+    ) -> bool {
         let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
         self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
     }

@@ -66,7 +66,12 @@ impl RemainingBudget {
     /// The bytes still available to requests that are admitted now. `adds_data` is false for requests such as
     /// deletes, which may use more of the memory that is kept free. `is_local` is false for requests that another
     /// member has forwarded.
-    pub(crate) fn available_for_writes(&self, core: &SharedNodeState, adds_data: bool, is_local: bool) -> u64 {
+    pub(crate) fn available_for_writes(
+        &self,
+        core: &SharedNodeState,
+        adds_data: bool,
+        is_local: bool,
+    ) -> u64 {
         let store = core.applier.store();
         let is_store_compacted = store.known_keys() == store.live_keys();
         self.budget.write_max(self.spent(core), WriteKind { adds_data, is_local, is_store_compacted })
@@ -301,8 +306,9 @@ impl MemoryPolicy {
         let (budget, store) = (MemoryBudget::new(memory, usage), core.applier.store());
         let mut space =
             RemainingBudget { budget, grown_bytes_before: store.grown_bytes(), received_bytes: 0 };
-        self.blocked
-            .take_if(|blocked| blocked.is_obsolete(core) || blocked.bytes <= space.available_for_entry(blocked.step));
+        self.blocked.take_if(|blocked| {
+            blocked.is_obsolete(core) || blocked.bytes <= space.available_for_entry(blocked.step)
+        });
         let StorageConditions { log, checkpoints, is_cleaning, written, .. } = conditions;
         self.marks = MeasurementTriggers {
             at: core.now,
@@ -463,7 +469,10 @@ impl MemoryPolicy {
     /// True if an entry may allocate `bytes`. Otherwise it is blocked until the next measurement.
     #[inline]
     fn fits(&mut self, core: &SharedNodeState, bytes: u64, step: EntryStage) -> bool {
-        let fits = self.space.as_ref().is_none_or(|space| space.spent(core) + bytes <= space.available_for_entry(step));
+        let fits = self
+            .space
+            .as_ref()
+            .is_none_or(|space| space.spent(core) + bytes <= space.available_for_entry(step));
         if !fits && !core.bugs().applies_anything {
             self.blocked = Some(BlockedEntry { bytes, step, since: core.now });
             self.is_outdated = true;

@@ -181,7 +181,12 @@ impl StorageManager {
 
     /// Decides whether a request may be written now, must wait, or is rejected. The quota and the disk reserve
     /// apply only to requests that add data (`cost > 0`).
-    fn may_write(&self, core: &SharedNodeState, proposal: &Proposal, earlier_requests_wait_for_memory: bool) -> MayWrite {
+    fn may_write(
+        &self,
+        core: &SharedNodeState,
+        proposal: &Proposal,
+        earlier_requests_wait_for_memory: bool,
+    ) -> MayWrite {
         // The memory that a request needs depends on the state being installed.
         if core.is_installing() {
             return if core.stop == StopState::No {
@@ -331,7 +336,9 @@ impl StorageManager {
             WritePolicy::Rejected => {
                 AdmissionVerdict::TooLarge { needed: admission::bytes_of(message), left: 0 }
             }
-            _ if earlier_requests_wait_for_memory || self.must_queue_until_next_leader(core) => AdmissionVerdict::Waits,
+            _ if earlier_requests_wait_for_memory || self.must_queue_until_next_leader(core) => {
+                AdmissionVerdict::Waits
+            }
             _ => self.admission.check_forwarded(core, &self.memory, message, self.reclaim_status()),
         };
         if let AdmissionVerdict::TooLarge { .. } = verdict {
@@ -498,7 +505,9 @@ impl StorageManager {
                 }
                 AdmissionRequest::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
                     MayWrite::AfterOthers => {
-                        return self.admission.requeue_at_front(since, AdmissionRequest::Own(ticket, proposal));
+                        return self
+                            .admission
+                            .requeue_at_front(since, AdmissionRequest::Own(ticket, proposal));
                     }
                     decision => self.execute_write_decision(core, ticket, proposal, decision),
                 },
@@ -512,7 +521,9 @@ impl StorageManager {
                     match self.check_forwarded(core, transfer, &message, false) {
                         AdmissionVerdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
                         AdmissionVerdict::Waits => {
-                            return self.admission.requeue_at_front(since, AdmissionRequest::Forwarded(message));
+                            return self
+                                .admission
+                                .requeue_at_front(since, AdmissionRequest::Forwarded(message));
                         }
                         AdmissionVerdict::TooLarge { .. } => {}
                     }
@@ -545,7 +556,8 @@ impl StorageManager {
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == CleaningPolicy::Thorough;
-        self.cleaner.demand_space_once_per_compaction(is_thorough.then(|| core.applier.store().compact_revision()));
+        self.cleaner
+            .demand_space_once_per_compaction(is_thorough.then(|| core.applier.store().compact_revision()));
         self.scrubber.turn(core, &self.checkpoints, &self.log);
     }
 

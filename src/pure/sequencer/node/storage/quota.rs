@@ -42,7 +42,8 @@ impl QuotaGate {
     /// True if cleaning may free space: some records are dead, or the cleaner has work left that may find some.
     pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
-        bytes.retained < bytes.total || cleaner.has_cleaning_work(core.applier.store().compact_revision(), None)
+        bytes.retained < bytes.total
+            || cleaner.has_cleaning_work(core.applier.store().compact_revision(), None)
     }
 
     /// Raises the alarm, and rejects the request once that is done.

@@ -63,7 +63,8 @@ fn has_conflict_by_sorting(ops: &[RequestOp]) -> bool {
         }
     }
     puts.sort_unstable();
-    puts.windows(2).any(|pair| pair[0] == pair[1]) || puts.iter().any(|(_, key)| deletes.deletes.contains_key(key))
+    puts.windows(2).any(|pair| pair[0] == pair[1])
+        || puts.iter().any(|(_, key)| deletes.deletes.contains_key(key))
 }
 
 /// Collects the keys that a branch puts and deletes; `None` if they conflict. It recurses as deeply as

@@ -75,8 +75,10 @@ impl Drop for World {
     fn drop(&mut self) {
         let entries =
             self.model.values().map(|(entry, _)| *entry).chain(self.index.take_removed_separators());
-        self.holds
-            .keep_alive_until_last_view(entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(), Vec::new());
+        self.holds.keep_alive_until_last_view(
+            entries.map(|entry| UnlinkedMemory::Entry { entry }).collect(),
+            Vec::new(),
+        );
     }
 }
 

@@ -398,7 +398,13 @@ impl<T: Default> H2Connection<T> {
             return self.handle_header_block(now, head.stream, end, fragment, sink);
         }
         let bytes = fragment.to_vec();
-        self.store_partial_block(HeaderBlock { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
+        self.store_partial_block(HeaderBlock {
+            stream: head.stream,
+            end,
+            bytes,
+            continuations: 0,
+            begun_at: now,
+        });
         Ok(ReadStep::Done)
     }
 
@@ -464,7 +470,8 @@ impl<T: Default> H2Connection<T> {
         // Fast path: the sink has cached a block with the same outline, which was valid and had no content-length.
         let outlined = if part == BlockKind::Head { self.decoder.outline(block, S::VARYING) } else { None };
         if let Some(outlined) = outlined
-            && sink.try_reuse_cached_headers(self.decoder.last_outline(), self.decoder.varying_value(outlined))
+            && sink
+                .try_reuse_cached_headers(self.decoder.last_outline(), self.decoder.varying_value(outlined))
         {
             self.decoder.skip_decoding(outlined, &HeaderValidator::new(sink, BlockKind::Ignored));
             return self.open_stream(id, end, Ok(None));

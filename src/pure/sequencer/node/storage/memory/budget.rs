@@ -180,7 +180,8 @@ impl MemoryBudget {
 
     /// The bytes available to newly admitted requests, given that `spent` were used since the measurement.
     pub(super) fn write_max(&self, spent: u64, kind: WriteKind) -> u64 {
-        let above = |reserve| self.headroom.saturating_sub(spent).saturating_sub(self.fraction_of_margin(reserve));
+        let above =
+            |reserve| self.headroom.saturating_sub(spent).saturating_sub(self.fraction_of_margin(reserve));
         let (put, delete, first_delete) = if kind.is_local {
             (LOCAL_PUT_RESERVE, LOCAL_DELETE_RESERVE, LOCAL_FIRST_DELETE_SHARE)
         } else {
