@@ -250,8 +250,8 @@ impl RequestKind for PagedRangeLoad {
         self.report.fail(error_text(rejection));
     }
 
-    /// Requests the next page of the list in slot `call_tag`. After the last page, records the latency and returns `None`.
-    /// A failed call also ends the list.
+    /// Requests the next page of the list in slot `call_tag`. After the last page, records the latency and returns
+    /// `None`. A failed call also ends the list.
     fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let list = self.lists.get(call_tag);
         if is_ok && !list.next_key.is_empty() {

@@ -111,8 +111,8 @@ impl HistoryPrinter<'_> {
         overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
-    /// Shows the changes between the spans `before` and `after`, from the history in the first base snapshot of
-    /// `chain`, the later chain. Prints a HOLE line for revisions that are not there.
+    /// Prints the changes between two restorable spans. `chain` contains `after`, and the changes are read from its
+    /// first base snapshot. Prints a HOLE line for missing revisions, or if the spans belong to different histories.
     fn show_gap(
         &mut self,
         chain: BackupChain<'_>,

@@ -97,8 +97,8 @@ impl RequestKind for LockLoad {
         }
     }
 
-    /// Returns the next call (grant, lock, put, unlock) of the operation in slot `call_tag`; `None` after the unlock or an
-    /// error. A successful operation's lease is kept for reuse.
+    /// Returns the next call (grant, lock, put, unlock) of the operation in slot `call_tag`; `None` after the unlock or
+    /// an error. A successful operation's lease is kept for reuse.
     fn follow_up_call(&mut self, call_tag: u64, is_ok: bool, message: &mut Vec<u8>) -> Option<PendingCall> {
         let call = self.calls.get(call_tag);
         let step = call.step;

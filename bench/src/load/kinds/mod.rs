@@ -69,7 +69,7 @@ pub trait RequestKind: Send {
     /// Begins an operation that was scheduled for `due`. Appends the message of its first call, and returns that call.
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> PendingCall;
 
-    /// Handles one response message. `call_tag` is the `call_tag` of the call's `PendingCall`.
+    /// Handles one response message. `call_tag` comes from the call's `PendingCall`.
     fn on_response(&mut self, _times: CallTimes, _call_tag: u64, _message: &[u8]) {}
 
     /// Decides whether a streaming call waits, sends another message or is canceled, after the messages just received.

@@ -339,8 +339,8 @@ impl SequencerDriver {
         self.links.as_mut().expect("a member with others has links to them")
     }
 
-    /// At shutdown, records on disk that the WAL is complete; see [`SequencerNode::mark_wal_end_durable`]. Returns true until
-    /// that is durable.
+    /// At shutdown, records on disk that the WAL is complete; see [`SequencerNode::mark_wal_end_durable`]. Returns true
+    /// until that is durable.
     pub(super) fn write_end_proof(&mut self, io: &mut impl Io, now: Monotonic, to_wake: &mut [bool]) -> bool {
         let is_writing = self.node.mark_wal_end_durable();
         self.run_node_effects(io, to_wake);

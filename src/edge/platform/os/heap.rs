@@ -89,10 +89,10 @@ fn is_index_node_block(layout: Layout) -> bool {
 /// The layout is not empty.
 #[inline(never)]
 unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
-    // SAFETY: the caller promises that.
     if is_index_node_block(layout) {
         map_index_node_block(layout)
     } else {
+        // SAFETY: the caller promises a layout that is not empty.
         unsafe { System.alloc(system_layout(layout)) }
     }
 }

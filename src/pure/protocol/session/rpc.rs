@@ -350,8 +350,8 @@ impl RpcSession {
         None
     }
 
-    /// Returns the next event. `Writable` comes first; other events wait while the client is throttled for too many
-    /// resets. Under backpressure, new calls are deferred to `held_calls`, which is drained first afterwards.
+    /// Returns the next event, `Writable` ones first. While the client is throttled for too many resets, returns only
+    /// those. Under backpressure, new calls wait in `held_calls`. When it ends, they come before other queued events.
     pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_space() {
             return Some(SessionEvent::Writable { stream });

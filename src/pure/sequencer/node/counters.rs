@@ -91,8 +91,8 @@ impl Default for NodeCounters {
 }
 
 impl NodeCounters {
-    /// Counts the operations of a transaction. etcd's metrics also count its puts and deletes, and Kubernetes
-    /// writes only with transactions.
+    /// Counts a transaction as etcd does: its puts and deletes, including nested ones, count as such, and it counts in
+    /// `txns` only if it ran more than one operation.
     pub(super) fn add_txn(&mut self, response: &TxnResponse) {
         let (mut txns, mut operations) = (vec![response], 0);
         while let Some(txn) = txns.pop() {

@@ -93,7 +93,8 @@ impl TxnState for Applier {
         Applier::check_put(self, &put.key, put.lease, put.ignore_value, put.ignore_lease)
     }
 
-    /// Also records a put that only rewrites a lock key with the same value and lease, for election observers to skip.
+    /// Applies the put. If it rewrites a key of version 1 with the same value and lease, as a Lock or Campaign call
+    /// does, records its revision so that election observers skip it.
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef> {
         // Such a put is a mark on a lock key; see `LockMarks`.
         let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
@@ -103,7 +104,8 @@ impl TxnState for Applier {
         self.write_put(&PutView::from(put))
     }
 
-    /// Also records a single-key range delete, which is how a failed Lock or Campaign call removes its key.
+    /// Starts the delete. If its range is exactly one key, records that too, because this is how a failed Lock or
+    /// Campaign call removes its key.
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
         // A range of exactly one key is a withdrawal; see `LockMarks`.
         if request.range_end.strip_suffix(b"\0") == Some(&request.key)

@@ -23,7 +23,8 @@ impl WatchHolding {
         WatchHolding { watches, memory, long_keys: BTreeMap::new(), long_key_bytes: 0 }
     }
 
-    /// Records the combined length of a watch's key and range end. Pass 0 when the watch is cancelled.
+    /// Remembers the combined length of a watch's key and range end if it exceeds half of `WATCH_BYTES`, for the next
+    /// `set` to charge. Pass 0 when the watch is cancelled.
     pub(crate) fn track_long_key(&mut self, id: i64, bytes: usize) {
         self.long_key_bytes -= self.long_keys.remove(&id).unwrap_or(0);
         if bytes > WATCH_BYTES / 2 {
