@@ -188,6 +188,9 @@ def downgrade(options, origin):
             node.session("the upgrade", options.server)
             node.session("a restart", options.server)
             node.session("the downgrade", options.released)
+        # The previous release's own rollback rejects this directory, so the manual says to use the current one.
+        succeed("rollback", node.roll_back(options.server, "3.7"))
+        node.session("etcd after the rollback", servers.ETCD)
 
 
 class Archive:
