@@ -103,6 +103,8 @@ fn the_data_of_each_release_opens_whole() {
         "0.5.0-auth",
         "0.6.0",
         "0.6.0-auth",
+        "0.7.0",
+        "0.7.0-auth",
     ];
     assert!(released.iter().all(|name| names.contains(*name)), "{names:?}");
     names.iter().for_each(|name| opens(name));
