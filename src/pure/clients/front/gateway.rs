@@ -74,7 +74,7 @@ pub(super) fn begin(
     }
 }
 
-/// Upgrades the connection to WebSocket.
+/// Upgrades the connection to WebSocket, and starts the JSON call on it. An unknown path then gets `NotFound`.
 fn begin_socket(session: &mut Session, stream: StreamId, opened: AcceptedUpgrade, message_bytes_max: usize) {
     let found = opened.rpc.map(|rpc| resolve_rpc_path(rpc.row().path.as_bytes()));
     let (route, kind) = match found {

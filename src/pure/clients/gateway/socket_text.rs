@@ -69,6 +69,7 @@ impl TextReader for SocketText {
     }
 
     /// Consumes the next complete JSON request and returns it as protobuf. `None` if more text is needed.
+    /// Blank text counts as an empty request, unless the RPC is a bidirectional stream.
     fn take(&mut self) -> Result<Option<Bytes>, SocketTextError> {
         if !self.scan_to_value_end() {
             let is_blank = self.depth == 0;

@@ -942,6 +942,7 @@ impl RpcSession {
         self.connection.charge_reset();
     }
 
+    /// Schedules the expiry of a request, whose `stream` is in the slot `key`. Does nothing without a deadline.
     #[inline]
     fn set_deadline(&mut self, key: SlabKey, stream: StreamId, deadline: Option<Monotonic>) {
         let Some(deadline) = deadline else { return };

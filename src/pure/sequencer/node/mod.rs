@@ -859,7 +859,8 @@ impl SequencerNode {
         is_urgent
     }
 
-    /// True if no request, leadership transfer or required checkpoint is pending.
+    /// True if the member can stop now: no request, apply or shadow verdict is in progress, and neither a leadership
+    /// transfer nor a checkpoint delays the stop. Checkpoints do not count while a snapshot is installed.
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
