@@ -305,8 +305,8 @@ def try_lower_limit(options):
             raise Broken(f"it has {count} of {run.keys - 1} keys")
 
 
-def try_snapshot_when_full(options):
-    """A follower whose keys nearly fill its memory installs a snapshot with few keys and large values."""
+def try_snapshot_when_full(options, keeps_keys):
+    """A follower whose keys nearly fill its memory installs a snapshot with large values, and with or without those keys."""
     with limited(options.server, 3, 4096 * MIB) as cluster, Group() as small:
         run, leader = Run(cluster, 0, 4096 * MIB), cluster.await_leader()
         follower = run.slow = next(member for member in cluster.members if member is not leader)
@@ -315,11 +315,13 @@ def try_snapshot_when_full(options):
         follower.host = types.SimpleNamespace(within=small.within)
         follower.again()
         try:
-            # These keys leave enough memory for the transfer, but not for a conversion next to them.
-            errors = run.new_keys(4000, 10, b"k" * 10_000)
+            # These keys leave enough memory for the transfer, but not for a conversion next to them. With the larger
+            # number, a whole segment of large values does not fit next to them either.
+            errors = run.new_keys(4450 if keeps_keys else 4000, 10, b"k" * 10_000)
             run.await_service()
             follower.process.send_signal(signal.SIGSTOP)
-            errors |= run.send("KV/DeleteRange", [interval(0, run.keys)])
+            if not keeps_keys:
+                errors |= run.send("KV/DeleteRange", [interval(0, run.keys)])
             # The leader keeps 256 MiB or 5,000 entries for a follower, whichever is more.
             errors |= run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1_000_000)] * 300)
             revision = int(call(leader, "kv/range", 20, key=text(b"a"))["header"]["revision"])
@@ -370,7 +372,9 @@ def main():
     except OSError as error:
         return servers.skip(f"no control group can be made here: {error}")
     seeds = range(options.seed, options.seed + options.runs)
-    trials = {"a lower limit": try_lower_limit, "a snapshot when full": try_snapshot_when_full}
+    trials = {"a lower limit": try_lower_limit}
+    for name, keeps_keys in {"a snapshot when full": False, "a full snapshot when full": True}.items():
+        trials[name] = functools.partial(try_snapshot_when_full, keeps_keys=keeps_keys)
     for name, leaders in {"etchd": options.server, "etcd": servers.ETCD}.items():
         trials[f"one snapshot from {name}"] = functools.partial(try_one_snapshot, leaders=leaders)
     trials |= {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}

@@ -140,7 +140,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
             // Records end anywhere in these parts, as they do in the larger ones of a real start.
             for part in content.chunks(1_000) {
                 appender.append(&[part]);
-                scan.advance(appender.buffer().bytes());
+                scan.advance(0, appender.buffer().bytes());
             }
             let image = Arc::clone(appender.buffer());
             drop(appender);

@@ -140,7 +140,7 @@ impl DataFiles {
             while appender.spare_capacity() > 0 {
                 let part = appender.spare_capacity().min(READ_BYTES);
                 appender.append_with(|space| (&file).read_exact(&mut space[..part]).map(|()| part))?;
-                scan.advance(appender.buffer().bytes());
+                scan.advance(0, appender.buffer().bytes());
             }
             Ok(Arc::clone(appender.buffer()))
         };
@@ -264,19 +264,25 @@ impl DataFiles {
     }
 }
 
-/// Reads the first `bytes` bytes of a file into `buffer`, and feeds them to `scan`. That is cheaper than reading
-/// its mapping, and a disk error does not raise `SIGBUS`.
+/// Reads the first `bytes` bytes of a file through `buffer`, and feeds them to `scan`. That is cheaper than reading
+/// its mapping, and a disk error does not raise `SIGBUS`. Scanned records leave the buffer, because a member whose
+/// keys nearly fill its memory has none left for a whole segment.
 fn scan_file(
     mut file: &File,
     bytes: usize,
     buffer: &mut Vec<u8>,
     scan: &mut SegmentRead<'_>,
 ) -> io::Result<()> {
-    buffer.resize(buffer.len().max(bytes), 0);
-    for at in (0..bytes).step_by(READ_BYTES) {
-        let end = bytes.min(at + READ_BYTES);
-        file.read_exact(&mut buffer[at..end])?;
-        scan.advance(&buffer[..end]);
+    buffer.clear();
+    let mut start = 0;
+    while start + buffer.len() < bytes {
+        let kept = buffer.len();
+        buffer.resize((kept + READ_BYTES).min(bytes - start), 0);
+        file.read_exact(&mut buffer[kept..])?;
+        // A truncated file can end before the offset of its first record.
+        let scanned = (scan.advance(start, buffer) - start).min(buffer.len());
+        buffer.drain(..scanned);
+        start += scanned;
     }
     Ok(())
 }

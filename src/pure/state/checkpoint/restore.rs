@@ -135,9 +135,10 @@ pub struct SegmentRead<'a> {
 }
 
 impl SegmentRead<'_> {
-    /// Continues the scan with `front`, the prefix of the file that has been read so far. See [`SegmentScan::advance`].
-    pub fn advance(&mut self, front: &[u8]) {
-        self.records.advance(front);
+    /// Continues the scan with `window`, the file's bytes from `start` on. Returns the offset of the first record
+    /// that is left. See [`SegmentScan::advance`].
+    pub fn advance(&mut self, start: usize, window: &[u8]) -> usize {
+        self.records.advance(start, window)
     }
 
     /// Checks and scans the rest. `image` is the whole file.

@@ -81,18 +81,24 @@ impl SegmentChecker {
         SegmentChecker { file, offset: HEADER_BYTES, last: None, end: HistoryPosition::default() }
     }
 
-    /// Calls `each` with the offset and the content of every new record in `front`, the part of the file that has
-    /// been read so far. Returns the reason if it stopped before the end of `front`. That does not prove
-    /// corruption, because the rest of the record may not have been read yet.
+    /// The file offset of the next record to check.
+    pub(crate) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    /// Calls `each` with the offset and the content of every new record in `window`, which holds the file's bytes
+    /// from `start` on. `start` must not exceed [`SegmentChecker::offset`]. Returns the reason if it stopped before
+    /// the end of `window`. That does not prove corruption, because the rest of the record may not have been read yet.
     pub(crate) fn advance(
         &mut self,
-        front: &[u8],
+        start: usize,
+        window: &[u8],
         mut each: impl FnMut(usize, &CheckedRecord<'_>),
     ) -> Option<SegmentCorruption> {
-        while self.offset < front.len() {
+        while self.offset < start + window.len() {
             let offset = self.offset;
             // An address has 32 bits for the offset.
-            let record = match records::check(&front[offset..]) {
+            let record = match records::check(&window[offset - start..]) {
                 Some(record) if u32::try_from(offset).is_ok() => record,
                 _ => return Some(SegmentCorruption::Record { offset }),
             };
@@ -115,7 +121,7 @@ impl SegmentChecker {
         each: impl FnMut(usize, &CheckedRecord<'_>),
     ) -> Result<CheckedImage, SegmentCorruption> {
         revfile::check_header(image.bytes(), self.file).map_err(SegmentCorruption::Header)?;
-        if let Some(corruption) = self.advance(image.bytes(), each) {
+        if let Some(corruption) = self.advance(0, image.bytes(), each) {
             return Err(corruption);
         }
         assert_eq!(self.offset, image.len(), "what was checked before is the front of the image");

@@ -194,7 +194,7 @@ mod tests {
         }
         let image = Arc::clone(&store.seal_for_checkpoint().segments[0].image);
         let mut offsets = Vec::new();
-        assert_eq!(SegmentChecker::new(1).advance(image.bytes(), |offset, _| offsets.push(offset)), None);
+        assert_eq!(SegmentChecker::new(1).advance(0, image.bytes(), |offset, _| offsets.push(offset)), None);
         (image, offsets)
     }
 
@@ -205,8 +205,8 @@ mod tests {
     fn kept(salvaged: &SalvagedSegment) -> Vec<Revision> {
         let Some((image, _)) = &salvaged.segment else { return Vec::new() };
         let mut kept = Vec::new();
-        let corruption =
-            SegmentChecker::new(1).advance(image.image.bytes(), |_, record| kept.push(record.position.main));
+        let corruption = SegmentChecker::new(1)
+            .advance(0, image.image.bytes(), |_, record| kept.push(record.position.main));
         assert_eq!(corruption, None);
         kept
     }

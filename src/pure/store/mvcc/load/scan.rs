@@ -157,10 +157,12 @@ impl<'a> SegmentScan<'a> {
         SegmentScan { checker: SegmentChecker::new(file), noter }
     }
 
-    /// Scans the part of the file that has been read so far. This is optional, and saves time if the new bytes are
-    /// still in the CPU cache. Only [`SegmentScan::finish`] reports corruption.
-    pub fn advance(&mut self, front: &[u8]) {
-        self.checker.advance(front, |offset, record| self.noter.collect_record(offset, record));
+    /// Scans the complete records in `window`, which holds the file's bytes from `start` on. Returns the offset of
+    /// the first record that is left, which later windows must not start after. This is optional, and saves time if
+    /// the new bytes are still in the CPU cache. Only [`SegmentScan::finish`] reports corruption.
+    pub fn advance(&mut self, start: usize, window: &[u8]) -> usize {
+        self.checker.advance(start, window, |offset, record| self.noter.collect_record(offset, record));
+        self.checker.offset()
     }
 
     /// Scans the rest. `image` is the whole file.

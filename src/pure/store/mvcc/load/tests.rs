@@ -67,7 +67,10 @@ fn load(
     let parts = cut.segments.iter().enumerate().map(|(nth, segment)| (nth, segment, 1 + prng.below(900)));
     let scanned = workers.map(parts, |(nth, segment, part)| {
         let (mut scan, bytes) = (loader.scan(nth, segment.file, segment.dead.clone()), segment.image.bytes());
-        (0..bytes.len()).step_by(part as usize).for_each(|read| scan.advance(&bytes[..read]));
+        let mut start = 0;
+        for read in (0..bytes.len()).step_by(part as usize) {
+            start = scan.advance(start, &bytes[start..read]).min(read);
+        }
         scan.finish(Arc::clone(&segment.image)).expect("it is whole")
     });
     scanned.into_iter().for_each(|segment| loader.add(segment).expect("it is the next"));
