@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests takeover, restart, restore and rollback on every layout of a data directory that etcd runs on.
 
-Usage: layouts.py --server PATH [--full] [--only PATTERN,...] [--seed N] [--list]
+Usage: layouts.py --server PATH [--full] [--only PATTERN,...] [--part K N] [--seed N] [--list]
 
 Each operation must work and keep every acknowledged write. If member/snap/db itself is a symlink or a mount point,
 the server may instead reject the layout without changing it. Takeovers and rollbacks are also killed before each step
@@ -380,13 +380,18 @@ def main():
     parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
     parser.add_argument("--full", action="store_true", help="run the whole matrix, and every kill")
     parser.add_argument("--only", help="names or patterns of cells, separated by commas")
+    parser.add_argument("--part", nargs=2, type=int, default=(1, 1), metavar=("K", "N"), help="run the Kth of N shares of the cells")
     parser.add_argument("--seed", type=int, default=1, help="selects the combinations and the sampled kills")
     parser.add_argument("--list", action="store_true", help="print the selected cells, and exit")
     options = parser.parse_args()
+    part, parts = options.part
+    if not 1 <= part <= parts:
+        parser.error("--part needs 1 <= K <= N")
+    if not options.list:
+        mounts.isolate()
+    layouts, began = select(options)[part - 1 :: parts], time.monotonic()
     if options.list:
-        return print(*select(options), sep="\n")
-    mounts.isolate()
-    layouts, began = select(options), time.monotonic()
+        return print(*layouts, sep="\n")
     mounts.enter_namespaces()
     failed = rejected = kills = 0
     with tempfile.TemporaryDirectory(prefix="etchd-layouts-") as directory:
