@@ -157,7 +157,7 @@ def split_brain(binary):
         cluster.until("the end of its service", lambda: not put(first, b"lost", b"x"))
         if servers.is_etcd(binary):
             # etcd panics, and its requests fail before its process has ended.
-            return f"stops with status {first.process.wait(PATIENCE)}"
+            return f"stops with status {cluster.until('its exit', first.process.poll)}"
         assert not is_ready(first) and not call(first, "kv/range", key=text(b"alone"), serializable=True), "it still serves"
         assert "split brain" in first.status()["errors"][0], "its status does not say why"
         cluster.ctl("snapshot", "save", snapshot, "--user", "root:secret", endpoints=[first])
