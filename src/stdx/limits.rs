@@ -639,6 +639,8 @@ pub mod tls {
 pub mod shard {
     /// Receive buffers that are lent to the kernel.
     pub const RECEIVE_BUFFERS: u16 = 256;
+    /// Their minimum number, however many shards there are and however low the memory limit is.
+    pub const RECEIVE_BUFFERS_MIN: usize = 16;
     /// Bytes of each receive buffer.
     pub const RECEIVE_BUFFER_BYTES: usize = 16 * 1024;
     /// Bytes of freed blocks that a core's thread caches for its next requests. A turn with all its credits in use

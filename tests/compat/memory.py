@@ -305,6 +305,15 @@ def try_lower_limit(options):
             raise Broken(f"it has {count} of {run.keys - 1} keys")
 
 
+def outrun(run, leader):
+    """Writes so much that a paused follower needs a snapshot, which has 40 large values. Returns the errors."""
+    # The leader keeps 256 MiB or 5,000 entries for a follower, whichever is more.
+    errors = run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1_000_000)] * 300)
+    revision = int(call(leader, "kv/range", 20, key=text(b"a"))["header"]["revision"])
+    errors |= run.send("KV/Compact", [field(1, revision - 40) + field(2, 1)])
+    return errors | run.send("KV/Put", [field(1, key(0))] * 6000, 64)
+
+
 def try_snapshot_when_full(options, keeps_keys):
     """A follower whose keys nearly fill its memory installs a snapshot with large values, and with or without those keys."""
     with limited(options.server, 3, 4096 * MIB) as cluster, Group() as small:
@@ -322,17 +331,42 @@ def try_snapshot_when_full(options, keeps_keys):
             follower.process.send_signal(signal.SIGSTOP)
             if not keeps_keys:
                 errors |= run.send("KV/DeleteRange", [interval(0, run.keys)])
-            # The leader keeps 256 MiB or 5,000 entries for a follower, whichever is more.
-            errors |= run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1_000_000)] * 300)
-            revision = int(call(leader, "kv/range", 20, key=text(b"a"))["header"]["revision"])
-            errors |= run.send("KV/Compact", [field(1, revision - 40) + field(2, 1)])
-            errors |= run.send("KV/Put", [field(1, key(0))] * 6000, 64)
+            errors |= outrun(run, leader)
             follower.process.send_signal(signal.SIGCONT)
             run.await_service()
         finally:
             follower.kill()
         if errors or "installed a snapshot" not in follower.log():
             raise Broken(f"the follower needed no snapshot: {errors}")
+
+
+def try_snapshot_beside_buffers(options):
+    """A snapshot fits into an empty member, but not next to the memory that the follower's connections take."""
+    with limited(options.server, 3, 4096 * MIB) as cluster, Group() as small, contextlib.ExitStack() as clients:
+        run, leader = Run(cluster, 0, 4096 * MIB), cluster.await_leader()
+        follower = run.slow = next(member for member in cluster.members if member is not leader)
+        follower.kill()
+        small.limit(64 * MIB)
+        follower.host = types.SimpleNamespace(within=small.within)
+        follower.again()
+        try:
+            run.await_service()
+            # Watchers outlive an install, and each has a copy of its long key.
+            channel = clients.enter_context(grpc.insecure_channel(follower.endpoint, CHANNEL))
+            requests = [field(1, field(1, b"/w/%09d" % n + b"w" * 10_000)) for n in range(1600)]
+            created = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests), timeout=120)
+            for _ in requests:
+                next(created)
+            follower.process.send_signal(signal.SIGSTOP)
+            errors = run.new_keys(4200, 10, b"k" * 10_000)
+            errors |= outrun(run, leader)
+            follower.process.send_signal(signal.SIGCONT)
+            run.await_service()
+            count = call(follower, "kv/range", 20, key=text(b"/"), range_end=text(b"0"), count_only=True)["count"]
+        finally:
+            follower.kill()
+        if errors or int(count) != run.keys or "restarting to load it" not in follower.log():
+            raise Broken(f"the follower has {count} of {run.keys} keys, or needed no restart: {errors}")
 
 
 def try_one_snapshot(options, leaders):
@@ -375,6 +409,7 @@ def main():
     trials = {"a lower limit": try_lower_limit}
     for name, keeps_keys in {"a snapshot when full": False, "a full snapshot when full": True}.items():
         trials[name] = functools.partial(try_snapshot_when_full, keeps_keys=keeps_keys)
+    trials["a snapshot beside buffers"] = try_snapshot_beside_buffers
     for name, leaders in {"etchd": options.server, "etcd": servers.ETCD}.items():
         trials[f"one snapshot from {name}"] = functools.partial(try_one_snapshot, leaders=leaders)
     trials |= {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}

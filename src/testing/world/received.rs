@@ -116,8 +116,12 @@ impl World {
         else {
             return false;
         };
-        EtcdSource::from_database(database)
-            .is_ok_and(|source| source.excess(database.len() as u64, memory).is_some())
+        EtcdSource::from_database(database).is_ok_and(|source| {
+            source
+                .memory_if_tight(database.len() as u64, memory)
+                .and_then(|data| memory.excess_with(data))
+                .is_some()
+        })
     }
 }
 

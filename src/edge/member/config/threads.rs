@@ -6,26 +6,15 @@ use super::options::FlagOptions;
 use super::requests::saturating_usize;
 use etchd_platform::reactor::pick::ReactorPreference;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
-use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, SHARDS_MAX};
+use etchd_stdx::limits::shard::{RECEIVE_BUFFERS, RECEIVE_BUFFERS_MIN, SHARDS_MAX};
 
 /// The maximum number of shards without `--shards`. Each revision wakes every shard with a watcher, and seven
 /// shards already have more CPU than a saturated sequencer can keep busy.
 const DEFAULT_SHARDS_MAX: usize = 8;
 /// Without `--shards`, a member has at most one shard per this many bytes of its memory limit.
 const MEMORY_BYTES_PER_SHARD: u64 = 32 << 20;
-/// The minimum number of receive buffers per shard.
-const RECEIVE_BUFFERS_MIN: usize = 16;
 /// A shard has a ring or an epoll, and an eventfd.
 const DESCRIPTORS_PER_SHARD: u64 = 2;
-/// One core's receive buffers take at most the memory limit divided by this.
-const RECEIVE_BUFFERS_PART: u64 = 128;
-
-/// The maximum number of receive buffers per core, a power of two, for a memory limit in bytes. The buffers get only a
-/// small part of the limit, because one event loop iteration can fill and copy them all before any memory check.
-pub fn receive_buffers_max(memory_limit: u64) -> u16 {
-    let fitting = memory_limit / RECEIVE_BUFFERS_PART / RECEIVE_BUFFER_BYTES as u64;
-    1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
-}
 
 /// The settings of the serving threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,13 +123,6 @@ mod tests {
         {
             let threads = from_arguments(&[format!("--shards={shards}")]).expect("it is allowed").threads;
             assert_eq!((threads.receive_buffers(), threads.extra_descriptors()), (buffers, descriptors));
-        }
-    }
-
-    #[test]
-    fn a_small_memory_limit_gets_fewer_receive_buffers() {
-        for (mib, buffers) in [(1, 16), (64, 32), (96, 32), (256, 128), (512, 256), (1 << 30, 256)] {
-            assert_eq!(receive_buffers_max(mib << 20), buffers, "{mib}");
         }
     }
 }

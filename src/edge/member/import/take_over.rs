@@ -246,7 +246,8 @@ pub(super) fn check_memory(
     before: MemoryUse,
 ) -> Result<(), ImportFailure> {
     let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
-    let Some(after) = source.shortage(database_bytes, before) else { return Ok(()) };
+    let shortage = source.memory_if_tight(database_bytes, before).and_then(|data| before.shortage_with(data));
+    let Some(after) = shortage else { return Ok(()) };
     let advice = format!(
         "Nothing was changed, so etcd can start here again. {}, or use etcd to shrink the data",
         crate::shortage::advice()

@@ -33,7 +33,6 @@ use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, ProcessExit, run, run_with};
 use self::threads::CoreThreads;
 use crate::config::flags::{FeatureGate, GATES};
-use crate::config::threads::receive_buffers_max;
 use crate::config::{ListenerConfig, ServerConfig};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
@@ -100,9 +99,9 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     set_up_memory(&config);
     // This must run before the thread is pinned to a CPU.
     let cpus = cpus_to_pin(&config);
-    if config.sequencer.self_repair {
-        restart::enable();
-    }
+    // Another start with `--force-new-cluster` could remove the members that were added since this one.
+    let for_install = !config.cluster.force_new_cluster;
+    restart::enable(restart::AllowedRestarts { for_repair: config.sequencer.self_repair, for_install });
     background::start().map_err(|error| StartError::Other {
         what: format!("cannot start a background thread: {error}"),
         advice: "raise the process limit".to_owned(),
@@ -235,7 +234,7 @@ fn serve_with_backend<I: HostIo>(
     // Set up the other cores' rings first: they are required, while the first core's extra registrations are
     // optional.
     let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
-    let receive_buffers = receive_buffers_max(memory::measure().limit);
+    let receive_buffers = memory::measure().receive_buffers_max();
     let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());

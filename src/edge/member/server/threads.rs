@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread;
 
-use crate::config::threads::{ThreadConfig, receive_buffers_max};
+use crate::config::threads::ThreadConfig;
 use crate::shard::{CoreParts, EventLoop};
 use crate::start::StartError;
 use etchd_platform::io::{SetupError, Waker};
@@ -58,7 +58,7 @@ impl CoreThreads {
         cpus: &[usize],
     ) -> Result<CoreThreads, StartError> {
         let cores = threads.shards;
-        let receive_buffers = threads.receive_buffers().min(receive_buffers_max(memory::measure().limit));
+        let receive_buffers = threads.receive_buffers().min(memory::measure().receive_buffers_max());
         let mut others = Vec::new();
         for core in 1..cores {
             let cpu = cpus.get(core).copied();

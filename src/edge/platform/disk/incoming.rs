@@ -17,22 +17,15 @@ use super::directory::{classify_file_error, ignore_failed_cleanup, sync_director
 use super::{CorruptionEvidence, DataDirectory};
 use super::{JobThrottle, ReceivedFiles, SyncPolicy};
 use crate::io::FileError;
-use crate::os::memory;
 use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
+use crate::os::{memory, restart};
 use etchd_sequencer::etcd::bolt::declared_database_bytes;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::{SNAPSHOT_SPACE_BYTES, WORKING_BYTES};
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
-use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
-use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use etchd_store::files::ReceiveJob;
-
-/// The peak memory use of a transfer. Reading pauses only after the loop turn that reaches
-/// [`SNAPSHOT_BYTES_AHEAD`], and that turn may fill all receive buffers and copy them.
-const TRANSFER_BYTES: u64 =
-    (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
 
 /// A database that exists only until it is converted.
 pub enum TransientDatabase {
@@ -124,13 +117,22 @@ pub struct ReceiveRunner {
     buffer: ReceiveBuffer,
     /// The memory limit that was too low for the last database, or 0.
     outgrown: u64,
+    /// The estimated memory of the last database's state, or 0 if it is too small to matter.
+    state_bytes: u64,
 }
 
 impl ReceiveRunner {
     /// Creates a runner that stores snapshots in [`DataDirectory::received`].
     pub fn new(data: &DataDirectory, installer: Arc<dyn SnapshotInstall>) -> ReceiveRunner {
         let (files, evidence) = (data.received().clone(), data.evidence());
-        ReceiveRunner { files, evidence, installer, buffer: ReceiveBuffer::Empty, outgrown: 0 }
+        ReceiveRunner {
+            files,
+            evidence,
+            installer,
+            buffer: ReceiveBuffer::Empty,
+            outgrown: 0,
+            state_bytes: 0,
+        }
     }
 
     /// Runs a job to completion.
@@ -145,10 +147,24 @@ impl ReceiveRunner {
             ReceiveJob::Discard => self.discard(),
             ReceiveJob::Accept(mark) => return self.installer.accept(&mark).map_err(FileError::Failed),
             ReceiveJob::Install { has_old_state } => {
-                return self.installer.install(has_old_state, throttle).map_err(FileError::Failed);
+                return self.install(has_old_state, throttle).map_err(FileError::Failed);
             }
         };
         done.inspect_err(|_| ignore_failed_cleanup(self.discard())).map_err(classify_file_error)
+    }
+
+    /// Installs the accepted snapshot. It is only known to fit into an empty member, so the process restarts if too
+    /// much memory is still in use without the old state.
+    fn install(&self, has_old_state: bool, throttle: &JobThrottle) -> io::Result<()> {
+        if !has_old_state {
+            system::return_freed_memory();
+            // There is no database if it is converted already.
+            let database_bytes = fs::metadata(self.files.database()).map_or(0, |file| file.len());
+            if !memory::measure().can_install_snapshot(database_bytes, self.state_bytes) {
+                restart::for_install();
+            }
+        }
+        self.installer.install(has_old_state, throttle)
     }
 
     /// Drops the snapshot received so far: its buffer, its converted state and its files.
@@ -164,7 +180,7 @@ impl ReceiveRunner {
     fn begin(&mut self, follows_failure: bool) -> io::Result<()> {
         self.discard()?;
         let memory = memory::measure();
-        if memory.hard_limit.saturating_sub(memory.used) < TRANSFER_BYTES {
+        if !memory.can_receive_snapshot() {
             return Err(out_of_memory("no memory is left for the transfer"));
         }
         if follows_failure && memory.limit <= self.outgrown {
@@ -262,7 +278,8 @@ impl ReceiveRunner {
         let source = source.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
         // Measure against an empty member, because a startup would not load the old state.
         let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
-        let excess = source.excess(database.len() as u64, before);
+        self.state_bytes = source.memory_if_tight(database.len() as u64, before).unwrap_or(0);
+        let excess = before.excess_with(self.state_bytes);
         self.outgrown = if excess.is_some() { memory.limit } else { 0 };
         excess.map_or(Ok(()), |after| Err(out_of_memory(&after.shortage_message("the state"))))
     }

@@ -21,21 +21,11 @@ const SAMPLE_BYTES: u64 = 4 << 20;
 const GROWTH_MAX: u64 = 8;
 
 impl EtcdSource<'_> {
-    /// The estimated memory usage after importing this data, if it is so high that the member would reject writes;
-    /// otherwise `None`. `bytes` is the size of the database, and `before` the usage without any data. The records
-    /// are read only if they may not fit.
-    pub fn shortage(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
-        let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
-        let data = with(bytes.saturating_mul(GROWTH_MAX))
-            .is_short()
-            .then(|| self.memory_bytes(before.budget.is_some(), 1 + bytes / SAMPLE_BYTES))?;
-        Some(with(data)).filter(|after| after.is_short() && data >= after.data_budget_min())
-    }
-
-    /// Like [`Self::shortage`], but `Some` only if the member could not even start with this data. That is the test
-    /// for a leader's snapshot, which is accepted even if it leaves the member short of memory.
-    pub fn excess(&self, bytes: u64, before: MemoryUse) -> Option<MemoryUse> {
-        self.shortage(bytes, before).filter(|after| after.used + after.margin() / 8 > after.limit)
+    /// Estimates the memory that this data takes once it is imported. `bytes` is the size of the database, and `before`
+    /// the usage without any data. Returns `None`, without reading the records, if the data certainly fits.
+    pub fn memory_if_tight(&self, bytes: u64, before: MemoryUse) -> Option<u64> {
+        before.shortage_with(bytes.saturating_mul(GROWTH_MAX))?;
+        Some(self.memory_bytes(before.budget.is_some(), 1 + bytes / SAMPLE_BYTES))
     }
 
     /// Estimates the memory of the keys and the unapplied entries, plus the records unless they `stay_in_files`.

@@ -1,12 +1,21 @@
-//! A memory measurement, and the decisions based on it before a member runs. `storage/memory/` has the rules for a
-//! running member.
+//! A memory measurement, and the decisions based on it at startup and for a received snapshot. `storage/memory/` has
+//! the other rules for a running member.
 
+use etchd_stdx::limits::import::WORKING_BYTES;
 use etchd_stdx::limits::log::SEGMENT_BYTES;
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
+use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
+use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, RECEIVE_BUFFERS_MIN};
 use etchd_store::mvcc::Store;
 
 /// The approximate memory that a short key takes, excluding its records.
 const KEY_BYTES: u64 = 130;
+
+/// One core's receive buffers take at most the memory limit divided by this.
+const RECEIVE_BUFFERS_PART: u64 = 128;
+
+/// The least memory that a snapshot transfer is assumed to need. It includes the kernel's memory for the process.
+const TRANSFER_BYTES_MIN: u64 = 4 << 20;
 
 /// The extra bytes per key that startup needs to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
@@ -63,7 +72,7 @@ impl MemoryUse {
     /// The bytes that responses may take. They may use most of the memory that is otherwise kept free, because they
     /// release it again.
     pub fn response_budget(self) -> u64 {
-        self.hard_limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
+        self.until_hard_limit().saturating_sub(self.margin() / 4)
     }
 
     /// True if startup may lack the memory for `bytes` of records or WAL with `keys` keys. The estimate is
@@ -94,6 +103,42 @@ impl MemoryUse {
         if self.budget.is_some() { left.max(self.margin()) / 2 } else { u64::MAX }
     }
 
+    /// The maximum number of receive buffers per core, a power of two. The buffers get only a small part of the limit,
+    /// because one event loop iteration can fill and copy them all before any memory check.
+    pub fn receive_buffers_max(self) -> u16 {
+        let fitting = self.limit / RECEIVE_BUFFERS_PART / RECEIVE_BUFFER_BYTES as u64;
+        1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
+    }
+
+    /// True if the buffers of an incoming snapshot fit. Reading pauses only after the event loop iteration that
+    /// reaches [`SNAPSHOT_BYTES_AHEAD`], and that iteration may fill all receive buffers and copy them.
+    pub fn can_receive_snapshot(self) -> bool {
+        let peak = 2 * usize::from(self.receive_buffers_max()) * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD;
+        self.until_hard_limit() >= TRANSFER_BYTES_MIN.max(peak as u64)
+    }
+
+    /// True if a member that has dropped its old state can convert a database of `database_bytes`, and then load a
+    /// state of `state_bytes`. Half the margin is left for the loading threads, the Raft log and the kernel.
+    pub fn can_install_snapshot(self, database_bytes: u64, state_bytes: u64) -> bool {
+        self.until_hard_limit() >= database_bytes.min(WORKING_BYTES).max(state_bytes + self.margin() / 2)
+    }
+
+    fn until_hard_limit(self) -> u64 {
+        self.hard_limit.saturating_sub(self.used)
+    }
+
+    /// The usage with `data` more bytes, if it is so high that the member would reject writes.
+    pub fn shortage_with(self, data: u64) -> Option<MemoryUse> {
+        let after = MemoryUse { used: self.used.saturating_add(data), ..self };
+        (after.is_short() && data >= after.data_budget_min()).then_some(after)
+    }
+
+    /// Like [`Self::shortage_with`], but `Some` only if the member could not even start with this data. That is the
+    /// test for a leader's snapshot, which is accepted even if it leaves the member short of memory.
+    pub fn excess_with(self, data: u64) -> Option<MemoryUse> {
+        self.shortage_with(data).filter(|after| after.used + after.margin() / 8 > after.limit)
+    }
+
     /// The most bytes of the old state's segments that unread responses may keep alive while a snapshot is loaded.
     pub fn orphan_budget_during_load(self) -> u64 {
         self.margin() / 4
@@ -108,5 +153,37 @@ impl MemoryUse {
     pub fn shortage_message(self, what: &str) -> String {
         let (needed, limit) = (self.needed().div_ceil(1 << 20), self.limit >> 20);
         format!("{what} needs about {needed} MiB of memory, but the memory limit is {limit} MiB")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mib(limit: u64, used: u64) -> MemoryUse {
+        MemoryUse::within(limit << 20, used << 20, None)
+    }
+
+    #[test]
+    fn a_small_memory_limit_gets_fewer_receive_buffers() {
+        for (limit, buffers) in [(1, 16), (64, 32), (96, 32), (256, 128), (512, 256), (1 << 30, 256)] {
+            assert_eq!(mib(limit, 0).receive_buffers_max(), buffers, "{limit}");
+        }
+    }
+
+    #[test]
+    fn a_transfer_needs_less_memory_with_fewer_receive_buffers() {
+        for (limit, needed) in [(64, 4), (256, 5), (512, 9), (4096, 9)] {
+            let fits = |free| mib(limit, limit - free).can_receive_snapshot();
+            assert_eq!((fits(needed), fits(needed - 1)), (true, false), "{limit}");
+        }
+    }
+
+    #[test]
+    fn an_install_needs_memory_for_the_conversion_and_then_for_the_state() {
+        let fits =
+            |used, database: u64, state: u64| mib(64, used).can_install_snapshot(database << 20, state << 20);
+        assert_eq!([fits(16, 100, 40), fits(17, 100, 40)], [true, false]);
+        assert_eq!([fits(24, 100, 1), fits(25, 100, 1), fits(25, 39, 1)], [true, false, true]);
     }
 }

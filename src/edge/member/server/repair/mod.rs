@@ -66,10 +66,10 @@ pub(super) fn open(
     });
     let (log, marker) = opened.map_err(|error| stop.unwrap_or(error))?;
     // A fault that only the running member sees could otherwise restart it forever.
-    if restart::has_restarted() && !waiter.has_begun {
+    if restart::has_restarted_for_repair() && !waiter.has_begun {
         check_disk_health(config, data)?;
     }
-    if restart::has_restarted() || waiter.has_begun {
+    if restart::has_restarted_for_repair() || waiter.has_begun {
         record_repair(config);
     }
     if let Some(marker) = &marker {
