@@ -25,6 +25,7 @@ use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::{SNAPSHOT_SPACE_BYTES, WORKING_BYTES};
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
+use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_store::files::ReceiveJob;
 
 /// A database that exists only until it is converted.
@@ -212,6 +213,11 @@ impl ReceiveRunner {
             ReceiveBuffer::File(file) => {
                 // This ends a hopeless transfer before it has filled the disk that the WAL needs.
                 self.files.require_space(bytes as u64 + SNAPSHOT_SPACE_BYTES)?;
+                let steps = |length| length / SNAPSHOT_BYTES_AHEAD as u64;
+                let begins_step = steps(file.len() + bytes as u64) > steps(file.len());
+                if begins_step && memory::measure().must_trim_for_transfer() {
+                    system::return_freed_memory();
+                }
                 file.append_parts(parts, throttle)
             }
         }

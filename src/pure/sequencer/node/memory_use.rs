@@ -14,8 +14,9 @@ const KEY_BYTES: u64 = 130;
 /// One core's receive buffers take at most the memory limit divided by this.
 const RECEIVE_BUFFERS_PART: u64 = 128;
 
-/// The least memory that a snapshot transfer is assumed to need. It includes the kernel's memory for the process.
-const TRANSFER_BYTES_MIN: u64 = 4 << 20;
+/// The least memory that a snapshot transfer is assumed to need. It includes the kernel's memory for the process, and
+/// the buffers that were freed since the last heap trim.
+const TRANSFER_BYTES_MIN: u64 = 6 << 20;
 
 /// The extra bytes per key that startup needs to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
@@ -110,11 +111,22 @@ impl MemoryUse {
         1 << fitting.clamp(RECEIVE_BUFFERS_MIN as u64, RECEIVE_BUFFERS.into()).ilog2()
     }
 
-    /// True if the buffers of an incoming snapshot fit. Reading pauses only after the event loop iteration that
-    /// reaches [`SNAPSHOT_BYTES_AHEAD`], and that iteration may fill all receive buffers and copy them.
-    pub fn can_receive_snapshot(self) -> bool {
+    /// The peak memory of an incoming snapshot. Reading pauses only after the event loop iteration that reaches
+    /// [`SNAPSHOT_BYTES_AHEAD`], and that iteration may fill all receive buffers and copy them.
+    fn transfer_bytes(self) -> u64 {
         let peak = 2 * usize::from(self.receive_buffers_max()) * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD;
-        self.until_hard_limit() >= TRANSFER_BYTES_MIN.max(peak as u64)
+        TRANSFER_BYTES_MIN.max(peak as u64)
+    }
+
+    /// True if the buffers of an incoming snapshot fit.
+    pub fn can_receive_snapshot(self) -> bool {
+        self.until_hard_limit() >= self.transfer_bytes()
+    }
+
+    /// True if a snapshot transfer has to trim the heap before it goes on. In a fragmented heap, its buffers keep
+    /// touching new pages, which can fill the memory before the member's next periodic trim.
+    pub fn must_trim_for_transfer(self) -> bool {
+        self.until_hard_limit() < 2 * self.transfer_bytes()
     }
 
     /// True if a member that has dropped its old state can convert a database of `database_bytes`, and then load a
@@ -173,9 +185,11 @@ mod tests {
 
     #[test]
     fn a_transfer_needs_less_memory_with_fewer_receive_buffers() {
-        for (limit, needed) in [(64, 4), (256, 5), (512, 9), (4096, 9)] {
+        for (limit, needed) in [(64, 6), (256, 6), (512, 9), (4096, 9)] {
             let fits = |free| mib(limit, limit - free).can_receive_snapshot();
             assert_eq!((fits(needed), fits(needed - 1)), (true, false), "{limit}");
+            let trims = |free| mib(limit, limit - free).must_trim_for_transfer();
+            assert_eq!((trims(2 * needed), trims(2 * needed - 1)), (false, true), "{limit}");
         }
     }
 
