@@ -23,7 +23,7 @@ const NAME: &str = "/proc/self/comm";
 pub struct AllowedRestarts {
     /// See [`for_repair`].
     pub for_repair: bool,
-    /// See [`for_install`].
+    /// To load a snapshot that does not fit beside the buffers of the running member.
     pub for_install: bool,
 }
 
