@@ -260,6 +260,8 @@ class Cluster:
             # same limitation.
             ask = lambda: self.ctl("member", "promote", number, *by, endpoints=[at or self.await_leader()], check=False)
             self.until(f"the promotion of {name}", ask)
+            # The response does not wait for the new member, which rejects requests until it has applied its promotion.
+            self.until(f"{name} to serve as a voter", lambda: self.ctl("member", "list", *by, endpoints=[member], check=False))
         else:
             # While members change, another member may report more members than the command line of the new one has.
             self.until(f"the start of {name}", member.status)
