@@ -210,6 +210,7 @@ fn route_request(request: &HttpRequest, serves: ListenerRole, view: &View) -> Ht
         is_learner: view.rejects_clients(),
         has_no_data: view.install == InstallPhase::NoData,
         is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
+        is_stale_voter: view.is_stale_voter(),
         is_superseded: view.is_superseded,
         is_repairing: view.is_repairing,
     };

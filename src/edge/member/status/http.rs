@@ -15,7 +15,7 @@ use etchd_clients::gateway;
 use etchd_consensus::cluster::version_json;
 use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
-use etchd_state::api::status::SPLIT_BRAIN;
+use etchd_state::api::status::{LEFT_BEHIND, SPLIT_BRAIN};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::percent;
 use etchd_stdx::time::timestamp;
@@ -66,6 +66,8 @@ pub struct MemberStatus {
     pub is_stale_learner: bool,
     /// True if the member has dropped its data to load a snapshot.
     pub has_no_data: bool,
+    /// True if this voter rejects serializable reads, because it has no disk space or memory to follow the leader.
+    pub is_stale_voter: bool,
     /// True if this member rejects clients because it hears another leader.
     pub is_superseded: bool,
     /// True until a repair from the peers is complete.
@@ -347,6 +349,7 @@ fn checks_response(
             LINEARIZABLE_READ => read.err(),
             // A restart would only restart the install, so liveness passes.
             SERIALIZABLE_READ if status.has_no_data && kind == READYZ => Some(NO_DATA),
+            SERIALIZABLE_READ if status.is_stale_voter && kind == READYZ => Some(LEFT_BEHIND),
             // A serializable read needs only memory, so any server that responds can do it.
             _ => None,
         };
@@ -554,6 +557,13 @@ mod tests {
             targets.map(|target| send_request("GET", target, &status, Ok(())).0),
             [200, 200, 503, 503, 503]
         );
+    }
+
+    #[test]
+    fn a_stale_voter_is_alive_but_not_ready_for_serializable_reads() {
+        let status = MemberStatus { is_stale_voter: true, ..good() };
+        let targets = ["/livez", "/readyz/serializable_read", "/readyz?exclude=linearizable_read"];
+        assert_eq!(targets.map(|target| send_request("GET", target, &status, Ok(())).0), [200, 503, 503]);
     }
 
     /// Returns the response's code, content type and body. `read` is the result of the linearizable read, if one

@@ -136,9 +136,8 @@ fn call_handler(request: &mut IncomingRequest<'_>) {
     let (rpc, view) = (request.origin().rpc, request.view());
     // After a rejected watch, Patroni reloads its cache with a serializable read, and changes members only if
     // that fails too. A learner's reads are stale by the client's choice, and so are an operator's.
-    let is_stale = view.is_left_behind
-        && !view.is_learner
-        && !matches!(rpc, Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize);
+    let is_stale =
+        view.is_stale_voter() && !matches!(rpc, Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize);
     let lacks_data = (is_stale || view.install == InstallPhase::NoData)
         && services::reads_keys(rpc, request.message, request.config().txn_ops_max);
     // The request may have waited since it was checked.

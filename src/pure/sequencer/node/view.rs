@@ -117,6 +117,11 @@ impl View {
         self.is_learner && !self.serves_as_learner
     }
 
+    /// True for a voter that the other members have left behind. It rejects serializable reads.
+    pub fn is_stale_voter(&self) -> bool {
+        self.is_left_behind && !self.is_learner
+    }
+
     /// The view of a stopped member's state after the entry `applied`.
     pub fn of_stopped_member(state: &mut Applier, applied: (Term, LogIndex)) -> View {
         let bytes = state.store().bytes();

@@ -220,6 +220,8 @@ pub const LOST_IN_SNAPSHOT: Status =
     Status::new(Code::Unavailable, "etchd: a snapshot from the leader has replaced this member's data");
 /// What Status and the health endpoints report while a sole voter rejects clients because it hears another leader.
 pub const SPLIT_BRAIN: &str = "split brain: the cluster has another leader";
+/// What Status and `/readyz` report while the other members continue without this one.
+pub const LEFT_BEHIND: &str = "this member has fallen behind the leader: see its log for the cause";
 /// A client has waited for a lock until its own key was gone, because its lease has ended.
 pub const SESSION_EXPIRED: Status = Status::new(Code::Unknown, "mutex: session is expired");
 /// A client calls Proclaim, but no longer leads the election.

@@ -164,6 +164,18 @@ fn a_voter_that_is_left_behind_serves_no_stale_reads() {
 }
 
 #[test]
+fn status_reports_a_member_that_is_left_behind() {
+    for is_left_behind in [false, true] {
+        let mut fixture = Fixture::new(RemotePeer::default());
+        fixture.world.view.is_left_behind = is_left_behind;
+        fixture.world.send(fixture.client, &[hello(&[]), call(1, Rpc::Status.row().path, &[])].concat());
+        fixture.world.settle();
+        assert!(fixture.has_ended());
+        assert_eq!(fixture.has_got("fallen behind the leader"), is_left_behind);
+    }
+}
+
+#[test]
 fn an_observer_does_not_outlive_the_recreation_of_its_user() {
     for (password, is_ended) in [(Some("first"), false), (None, true)] {
         let mut fixture = Fixture::new(RemotePeer::default());
