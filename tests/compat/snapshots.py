@@ -8,7 +8,9 @@ import argparse
 import itertools
 import os
 import pathlib
+import re
 import shutil
+import signal
 import subprocess
 import time
 
@@ -32,13 +34,18 @@ def leave_behind(cluster, leader, follower):
     """Kills the follower, and writes until the leader can serve it only with a snapshot."""
     cluster.let_lead(leader)
     follower.kill()
+    outrun(leader, follower)
+    cluster.ctl("compact", str(leader.status()["header"]["revision"] - 10), endpoints=[leader])
+
+
+def outrun(leader, follower):
+    """Writes until the leader can serve a silent follower only with a snapshot."""
     # The leader keeps its log for a silent member for two election timeouts.
     time.sleep(2.5)
     with leader.channel() as channel:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
         for number in range(700):
             put(field(1, b"%s %d" % (follower.name.encode(), number % 20)) + field(2, bytes(50_000)), PATIENCE)
-    cluster.ctl("compact", str(leader.status()["header"]["revision"] - 10), endpoints=[leader])
 
 
 def installs(member):
@@ -57,6 +64,30 @@ def exchange(server, released):
             assert installs(follower) > before, f"{follower.binary} needed no snapshot"
             assert cluster.await_leader() is leader, "another member may have sent it"
             print(f"{leader.binary} to {follower.binary}", flush=True)
+
+
+def compaction_time(server):
+    """An installed snapshot is cleaned again. That must not count the time since the compaction itself."""
+    with cluster_of(server, server, server) as cluster:
+        leader, follower, _ = cluster.members
+        cluster.let_lead(leader)
+        cluster.ctl("put", "old", "state")
+        cluster.ctl("compact", "2")
+
+        def compactions(count):
+            with follower.open("/metrics") as response:
+                text = response.read().decode()
+            found = dict(re.findall(r"^etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_(sum|count) (.*)", text, re.MULTILINE))
+            return float(found["count"]) >= count and found
+
+        before = cluster.until("the compaction", lambda: compactions(1))
+        follower.process.send_signal(signal.SIGSTOP)
+        outrun(leader, follower)
+        resumed = time.monotonic()
+        follower.process.send_signal(signal.SIGCONT)
+        after = cluster.until("the cleaning of the snapshot", lambda: compactions(2))
+        seconds = (float(after["sum"]) - float(before["sum"])) / 1000
+        assert installs(follower) and seconds <= time.monotonic() - resumed, seconds
 
 
 def refusal(command):
@@ -94,6 +125,7 @@ def main():
     server, released = parser.parse_args().server, upgrade.build()
     downgrade(server, released)
     exchange(server, released)
+    compaction_time(server)
     print("snapshots: installed in all 6 directions, and the last release refuses an unfinished install")
 
 

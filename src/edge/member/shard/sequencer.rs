@@ -245,6 +245,10 @@ impl SequencerDriver {
                 NodeEffect::Fetch(fetch) => io.fetch(fetch),
                 NodeEffect::Publish(view) => {
                     let compact_revision = view.kv.compact_revision();
+                    // An installed snapshot is cleaned again, even if its compact revision is the old one.
+                    if compact_revision != self.compacted.0 || view.generation != self.published.install.0 {
+                        self.compacted_at = io.now();
+                    }
                     self.published = WatchedViewState {
                         revision: view.kv.revision(),
                         compact_revision,
@@ -260,7 +264,6 @@ impl SequencerDriver {
                     to_wake[FIRST] = true;
                     if compact_revision != self.compacted.0 {
                         self.compacted = (compact_revision, self.publisher.epoch());
-                        self.compacted_at = io.now();
                         self.notify_housekeeping(MemberEvent::Compacted(compact_revision));
                     }
                 }

@@ -223,7 +223,7 @@ pub enum NodeReport {
     Defragmenting,
     /// The space that a compaction has freed is available again.
     Compacted {
-        /// Below this revision, only versions that are still needed by readers are left.
+        /// The compaction's revision. Below it, only versions that readers still need are left.
         revision: Revision,
         /// The hash of the history up to it, if one was taken.
         hash: Option<HistoryHash>,

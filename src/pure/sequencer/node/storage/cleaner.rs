@@ -12,6 +12,8 @@ use etchd_store::mvcc::Store;
 pub(crate) struct CleanerDriver {
     /// All versions that are invisible at this revision and later have been removed.
     cleaned_to: Revision,
+    /// The compact revision that the last finished pass served. A reader may have kept `cleaned_to` below it.
+    last_compaction: Revision,
     /// The pass in progress.
     pass: Option<ScheduledPass>,
     /// The clients that wait for physical compactions, with the revisions and the outcomes.
@@ -41,6 +43,7 @@ impl CleanerDriver {
     pub(super) fn new(cleaned_to: Revision) -> CleanerDriver {
         CleanerDriver {
             cleaned_to,
+            last_compaction: cleaned_to,
             // The member may have stopped before it had rewritten all sparse segments.
             pass: (cleaned_to > 0).then_some(ScheduledPass {
                 up_to: cleaned_to,
@@ -76,6 +79,11 @@ impl CleanerDriver {
     /// The revision up to which compacted versions have been removed.
     pub(super) fn cleaned_to(&self) -> Revision {
         self.cleaned_to
+    }
+
+    /// The compact revision that the last finished pass served.
+    pub(super) fn last_compaction(&self) -> Revision {
+        self.last_compaction
     }
 
     /// Requests a pass that removes all dead records. [`CleanerDriver::take_space_made`] reports its completion.
@@ -148,6 +156,7 @@ impl CleanerDriver {
     fn finish_pass(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);
+        self.last_compaction = pass.compacted;
         let mut done = Vec::new();
         let (ready, waiting) =
             self.compactions.drain(..).partition(|(revision, ..)| *revision <= pass.compacted);

@@ -779,7 +779,7 @@ impl StorageManager {
 
     /// Logs the finished compaction with the data size, and with its hash if `hashes` has it.
     fn report_cleaned(&self, core: &mut SharedNodeState, hashes: &[HistoryHash]) {
-        let revision = self.cleaner.cleaned_to();
+        let revision = self.cleaner.last_compaction();
         let hash = hashes.iter().find(|hash| hash.revision == revision).copied();
         let bytes = core.applier.store().bytes();
         let (bytes, bytes_in_use) = (bytes.total, bytes.retained);

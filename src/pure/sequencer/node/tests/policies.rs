@@ -377,6 +377,20 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
 }
 
 #[test]
+fn a_compaction_is_reported_with_its_own_revision_while_a_reader_pins_an_older_one() {
+    let mut fixture = fixture();
+    (0..20).for_each(|n| fixture.put(n, "a"));
+    fixture.propose(100, LogOperation::Compaction(CompactionRequest { revision: 15, physical: false }));
+    fixture.settle();
+    while fixture.node.wants_cleaning(Some(7)) {
+        fixture.node.clean(Some(7));
+    }
+    fixture.settle();
+    let report = fixture.reports.last();
+    assert!(matches!(report, Some(NodeReport::Compacted { revision: 15, .. })), "{report:?}");
+}
+
+#[test]
 fn a_slow_apply_is_reported() {
     let mut fixture = fixture_as(wal::WalConfig::standard(), |config| {
         config.settings.slow_apply = Duration::from_millis(100)
