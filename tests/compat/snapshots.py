@@ -8,7 +8,6 @@ import argparse
 import itertools
 import os
 import pathlib
-import re
 import shutil
 import signal
 import subprocess
@@ -17,10 +16,13 @@ import time
 import upgrade
 from harness import servers
 from harness.clusters import PATIENCE, Cluster, field
+from harness.scrape import Scrape
 
 # With these flags, a leader soon drops the entries that a follower lacks.
 ETCD_FLAGS = ["--snapshot-count=100", "--snapshot-catchup-entries=5"]
 ETCHD_FLAGS = ["--memory-bytes=64MiB"]
+
+COMPACTION_MILLISECONDS = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds"
 
 
 def cluster_of(*binaries):
@@ -75,10 +77,8 @@ def compaction_time(server):
         cluster.ctl("compact", "2")
 
         def compactions(count):
-            with follower.open("/metrics") as response:
-                text = response.read().decode()
-            found = dict(re.findall(r"^etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_(sum|count) (.*)", text, re.MULTILINE))
-            return float(found["count"]) >= count and found
+            metrics = Scrape(follower)
+            return metrics.total(f"{COMPACTION_MILLISECONDS}_count") >= count and metrics
 
         before = cluster.until("the compaction", lambda: compactions(1))
         follower.process.send_signal(signal.SIGSTOP)
@@ -86,7 +86,7 @@ def compaction_time(server):
         resumed = time.monotonic()
         follower.process.send_signal(signal.SIGCONT)
         after = cluster.until("the cleaning of the snapshot", lambda: compactions(2))
-        seconds = (float(after["sum"]) - float(before["sum"])) / 1000
+        seconds = (after.total(f"{COMPACTION_MILLISECONDS}_sum") - before.total(f"{COMPACTION_MILLISECONDS}_sum")) / 1000
         assert installs(follower) and seconds <= time.monotonic() - resumed, seconds
 
 
