@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 from . import devices
-from .harness import clusters, configs, groups, scrape, servers
+from .harness import clusters, configs, groups, scrape, servers, waiting
 
 LOAD = os.path.join(servers.ORACLES, "bin", "cloudload")
 # Both servers keep 5,000 Raft entries for slow followers by default.
@@ -83,7 +83,7 @@ class Deployment(contextlib.ExitStack):
 
         # A refused connection would make etcdctl back off for a second.
         time.sleep(0.2)
-        devices.wait_for(f"{member.name} to serve", serves)
+        waiting.until(f"{member.name} to serve", serves, seconds=120, pause=0.25)
 
     def throttle(self, model: devices.Model) -> None:
         """Lets the writes of the preparation finish, and then applies the model."""
@@ -130,7 +130,7 @@ class Deployment(contextlib.ExitStack):
     def add_learner(self, member: Any) -> str:
         """Starts a new member as a learner, and returns its ID."""
         add = ("member", "add", member.name, "--learner", f"--peer-urls={member.peer}")
-        response = self.cluster.until(f"{member.name} to be added", lambda: self.ctl(*add, check=False))
+        response = waiting.until(f"{member.name} to be added", lambda: self.ctl(*add, check=False))
         # The learner may ask any member for the membership. A linearizable list waits until that member has the change.
         for other in self.cluster.members:
             self.cluster.ctl("member", "list", endpoints=[other])

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from .harness import hosts
+from .harness import hosts, waiting
 
 # A socket that listens on NEAR is also reachable, through the delayed link, at the same port of FAR.
 NEAR, FAR = "10.9.0.1", "10.9.0.2"
@@ -50,14 +50,6 @@ class Shared(ctypes.Structure):
         self.delay_ns = int(model.latency_ms * 1e6)
         self.iops = model.iops
         self.bytes_per_second = model.mb_per_second * MB
-
-
-def wait_for(what: str, condition: Callable[[], object], interval: float = 0.25, seconds: float = 120) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"waited {seconds} s for {what}")
-        time.sleep(interval)
 
 
 def emulator_path() -> str:
@@ -115,7 +107,7 @@ def loop_device() -> Iterator[str]:
         try:
             yield f"loop{number}"
         finally:
-            wait_for(f"the removal of /dev/loop{number}", remove, interval=0.02, seconds=30)
+            waiting.until(f"the removal of /dev/loop{number}", remove, seconds=30, pause=0.02)
 
 
 class Disk(NamedTuple):
@@ -156,7 +148,7 @@ def await_quiet(*disks: Disk) -> None:
         time.sleep(1)
         return before == [each.device.bytes_written for each in disks]
 
-    wait_for("the disks to go quiet", is_quiet, interval=0)
+    waiting.until("the disks to go quiet", is_quiet, seconds=120, pause=0)
 
 
 def median_ms(action: Callable[[], object], count: int) -> float:

@@ -6,6 +6,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests" / "compat"))
-clusters, configs, groups, hosts, scrape, servers = (
-    importlib.import_module(f"harness.{name}") for name in ("clusters", "configs", "groups", "hosts", "scrape", "servers")
+clusters, configs, groups, hosts, scrape, servers, waiting = (
+    importlib.import_module(f"harness.{name}")
+    for name in ("clusters", "configs", "groups", "hosts", "scrape", "servers", "waiting")
 )

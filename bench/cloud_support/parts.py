@@ -4,14 +4,15 @@ import argparse
 import bisect
 import collections
 import contextlib
+import functools
 import math
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypedDict
 
 from .deployment import Deployment, Server
-from .devices import MB, Model, await_quiet, wait_for
-from .harness import servers
+from .devices import MB, Model, await_quiet
+from .harness import servers, waiting
 
 Options = argparse.Namespace
 # A context manager that prepares an operation, and provides the function that performs it.
@@ -106,7 +107,8 @@ def replacement_phase(deployment: Deployment, _options: Options) -> Operation:
     def replace() -> bool:
         member_id = deployment.add_learner(member)
         deployment.await_serving(member)
-        wait_for("the promotion", lambda: deployment.ctl("member", "promote", member_id, check=False))
+        promote = functools.partial(deployment.ctl, "member", "promote", member_id, check=False)
+        waiting.until("the promotion", promote, seconds=120, pause=0.25)
         return True
 
     sent_before = deployment.snapshots_sent()

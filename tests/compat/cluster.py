@@ -20,7 +20,8 @@ import tempfile
 import time
 
 from harness import servers
-from harness.clusters import EVERYTHING, PATIENCE, Cluster, Furnished, Member, Writers, import_grpc, repeated
+from harness.clusters import EVERYTHING, Cluster, Furnished, Member, Writers, import_grpc, repeated
+from harness.waiting import PATIENCE, until
 
 # Fields that are not compared between two clusters, as a row of differences.md.
 OTHER_CLUSTER = (
@@ -34,7 +35,7 @@ def kills(server):
         for _ in range(4):
             leader = cluster.await_leader()
             leader.kill()
-            cluster.until("writes without it", lambda: cluster.ctl("put", "x", "y", check=False, timeout="1s"))
+            until("writes without it", lambda: cluster.ctl("put", "x", "y", check=False, timeout="1s"))
             leader.again()
         cluster.check_equal()
 
@@ -46,11 +47,11 @@ def stops(server):
             leader = cluster.await_leader()
             others = [member for member in cluster.members if member is not leader]
             with puts_to(others[0]) as one, puts_to(others[1]) as other:
-                cluster.until("writes", lambda of=(one, other): all(of))
+                until("writes", lambda of=(one, other): all(of))
                 leader.process.terminate()
                 leader.process.wait()
                 leader.again()
-                cluster.until("its return", leader.status)
+                until("its return", leader.status)
             print(f"{len(one) + len(other)} puts, the slowest took {max(one + other) * 1e3:.0f} ms", flush=True)
         cluster.check_equal()
 
@@ -82,7 +83,7 @@ def isolation(server):
 
     with Cluster(server, server, server) as cluster:
         for page, leads in itertools.product(("health", "readyz"), (True, False)):
-            cluster.until("health", lambda page=page: all(is_healthy(member, page) for member in cluster.members))
+            until("health", lambda page=page: all(is_healthy(member, page) for member in cluster.members))
             leader = cluster.await_leader()
             alone = next(member for member in cluster.members if (member is leader) == leads)
             others = [member.process for member in cluster.members if member is not alone]
@@ -90,7 +91,7 @@ def isolation(server):
                 other.send_signal(signal.SIGSTOP)
                 os.waitpid(other.pid, os.WUNTRACED)
             assert not is_healthy(alone, page), (page, leads)
-            cluster.until("local health", lambda alone=alone: is_healthy(alone, "health?serializable=true"))
+            until("local health", lambda alone=alone: is_healthy(alone, "health?serializable=true"))
             for other in others:
                 other.send_signal(signal.SIGCONT)
 
@@ -111,7 +112,7 @@ def departure(server):
             leader.name = f"successor{number}"
             cluster.ctl("member", "add", leader.name, f"--peer-urls={leader.peer}", endpoints=rest)
             leader.start("existing", cluster.members)
-            cluster.until("its successor", leader.status)
+            until("its successor", leader.status)
             cluster.ctl("put", "x", "y", endpoints=[leader])
         cluster.check_equal()
 
@@ -149,7 +150,7 @@ def restoration(server):
             away.kill()
             cluster.ctl("put", "without it", "x", endpoints=cluster.members[1:])
             away.again()
-            cluster.until("its return", away.status)
+            until("its return", away.status)
             cluster.check_equal()
 
 
@@ -189,21 +190,21 @@ def names(server):
         fails(*own)
         assert logged(new, "failed to get cluster response", old.peer, "remote error: tls: bad certificate")
         assert logged(new, "discovery failed", "cannot fetch cluster info", flag, '"newcomer"')
-        cluster.until("the old member's reason", lambda: logged(old, refusal, "newcomer", flag, "['root']"))
+        until("the old member's reason", lambda: logged(old, refusal, "newcomer", flag, "['root']"))
 
         # Now it is the new member that does not allow the old one.
         fails(*own, f"{flag}=newcomer")
         assert logged(new, refusal, "root", flag, "['newcomer']")
         assert logged(new, "discovery failed", "this member rejected the peer's certificate")
-        cluster.until("the alert", lambda: logged(old, "rejected connection on peer endpoint", flag, '"root"'))
+        until("the alert", lambda: logged(old, "rejected connection on peer endpoint", flag, '"root"'))
 
         old.kill()
         old.command.append(f"{flag}=root,newcomer")
         old.again()
-        cluster.until("its return", old.status)
+        until("its return", old.status)
         new.command.append(f"{flag}=root,newcomer")
         new.again()
-        cluster.until("the start of the new member", new.status)
+        until("the start of the new member", new.status)
 
 
 def replacement(server):
@@ -223,7 +224,7 @@ def swap(server):
             member.kill()
             member.command[0] = server
             member.again()
-            cluster.until("its return", member.status)
+            until("its return", member.status)
             cluster.check_equal()
             member.check_config()
 
@@ -241,7 +242,7 @@ def retreat(server):
         member.kill()
         member.command = command
         member.again()
-        cluster.until("its return", member.status)
+        until("its return", member.status)
 
     def replace(member, binary):
         cluster.leave(member)
@@ -249,7 +250,7 @@ def retreat(server):
 
     with Cluster(*[servers.ETCD_OLD] * 3) as cluster:
         cluster.ctl("put", "key", "of etcd")
-        cluster.until("a version", lambda: version() == "3.5.0")
+        until("a version", lambda: version() == "3.5.0")
         for member in cluster.members:
             restart(member, [server, *member.command[1:]])
         cluster.ctl("put", "key", "of etchd")
@@ -260,7 +261,7 @@ def retreat(server):
         assert cluster.ctl("get", "key", endpoints=[old]).split("\n")[1] == "of etchd"
         for member in cluster.members:
             restart(member, [server, *member.command[1:], "--keep-cluster-version=false"])
-        cluster.until("a new version", lambda: version() == "3.7.0")
+        until("a new version", lambda: version() == "3.7.0")
 
 
 def mixture(server):
@@ -270,7 +271,7 @@ def mixture(server):
             cluster.let_lead(member)
             cluster.ctl("put", f"under-{member.name}", "x")
             member.process.send_signal(signal.SIGSTOP)
-            cluster.until("writes without it", lambda: cluster.ctl("put", "x", "y", check=False, timeout="1s"))
+            until("writes without it", lambda: cluster.ctl("put", "x", "y", check=False, timeout="1s"))
             member.process.send_signal(signal.SIGCONT)
         cluster.check_equal()
 
@@ -334,7 +335,7 @@ def corruption(server):
             # After this time the data is also in the victim's database file.
             time.sleep(0.5)
             finished = "finished compaction hash check" if flags == compactions else "finished peer corruption check"
-            cluster.until("a comparison", lambda: finished in leader.log())
+            until("a comparison", lambda: finished in leader.log())
             assert not cluster.ctl("alarm", "list"), "nobody is blamed who has the same"
             victim.kill()
             path = f"{cluster.folder}/{victim.name}/member/snap/db"
@@ -348,7 +349,7 @@ def corruption(server):
             number = victim.number()
             # The compaction is refused if the difference has already been found.
             cluster.ctl("compact", "3", check=False)
-            alarms = cluster.until("an alarm", lambda: cluster.ctl("alarm", "list", check=False))
+            alarms = until("an alarm", lambda: cluster.ctl("alarm", "list", check=False))
             assert alarms.split() == [f"memberID:{number}", "alarm:CORRUPT"], alarms
             victim.kill()
             victim.command.append("--feature-gates=InitialCorruptCheck=true")
@@ -358,7 +359,7 @@ def corruption(server):
             same.kill()
             same.command.append("--feature-gates=InitialCorruptCheck=true")
             same.again()
-            cluster.until("the return of one with the same data", same.status)
+            until("the return of one with the same data", same.status)
 
 
 def promotion(server):
@@ -393,9 +394,9 @@ def loss(server):
             refused(lost, "new", cluster.members, "has already been bootstrapped")
             refused(lost, "existing", cluster.members, "the other members have no leader without it")
             other.again()
-            cluster.until("the start of the other member", other.status)
+            until("the start of the other member", other.status)
             lost.start("existing", cluster.members)
-            cluster.until("the return of the member", lambda: cluster.ctl("get", "k", "-w", "json", endpoints=[lost], check=False))
+            until("the return of the member", lambda: cluster.ctl("get", "k", "-w", "json", endpoints=[lost], check=False))
             # The leader now knows what the member has acknowledged, so that a second loss is found out.
             lost.kill()
             shutil.rmtree(lost.data)
@@ -434,9 +435,9 @@ def learners(server):
                 assert "member not found" in str(error), error
             else:
                 raise AssertionError("a member that does not exist got a vote")
-        cluster.until("the vote of the second", promoted)
-        cluster.until("another learner", lambda: cluster.ctl(*words, check=False))
-        cluster.until("the refusal of one more", refused)
+        until("the vote of the second", promoted)
+        until("another learner", lambda: cluster.ctl(*words, check=False))
+        until("the refusal of one more", refused)
 
 
 def learner_limit(server):
@@ -453,7 +454,7 @@ def learner_limit(server):
                 member.process.wait(PATIENCE)
                 member.command = [word for word in member.command if word != two]
                 member.again()
-                cluster.until("its return", member.status)
+                until("its return", member.status)
                 listed = json.loads(cluster.ctl("member", "list", "-w", "json", endpoints=[member]))["members"]
                 assert [bool(each.get("isLearner")) for each in listed] == [False, False], listed
 
@@ -468,7 +469,7 @@ def votes(server):
             by, endpoints = ("--user", "root:p"), list(cluster.members)
             learner = Member(cluster, server, "learner", ("--auto-promote",))
             words = ("member", "add", "learner", "--learner", f"--peer-urls={learner.peer}", *by)
-            cluster.until("its place", lambda: cluster.ctl(*words, endpoints=endpoints, check=False))
+            until("its place", lambda: cluster.ctl(*words, endpoints=endpoints, check=False))
             cluster.members.append(learner)
             learner.start("existing", cluster.members)
 
@@ -476,7 +477,7 @@ def votes(server):
                 members = json.loads(cluster.ctl("member", "list", "-w", "json", *by, endpoints=endpoints))["members"]
                 return [member.get("name") for member in members if not member.get("isLearner")].count("learner")
 
-            cluster.until("its vote", votes)
+            until("its vote", votes)
 
 
 def minority(server):
@@ -523,12 +524,12 @@ def quota(server):
             # The number of spaces between the words depends on the build of etcdctl.
             alarm = [f"memberID:{narrow.number()}", "alarm:NOSPACE"]
             put = lambda: cluster.ctl("put", "key", text="x" * 50_000, endpoints=[writer], check=False)  # noqa: E731
-            cluster.until("a write that is refused", lambda: not put())
+            until("a write that is refused", lambda: not put())
             yield cluster.ctl("alarm", "list").split() == alarm
             cluster.ctl("alarm", "disarm")
             yield cluster.ctl("alarm", "list")
             put()
-            cluster.until("the alarm", lambda: cluster.ctl("alarm", "list").split() == alarm)
+            until("the alarm", lambda: cluster.ctl("alarm", "list").split() == alarm)
 
     found = [list(seen(binary)) for binary in (servers.ETCD, server)]
     assert found[0] == found[1] == [True, ""], found
@@ -542,7 +543,7 @@ def remainder(server):
         last, *gone = cluster.members
         # The survivor is only certain to have a write if it was part of the quorum.
         gone[0].kill()
-        cluster.until("the last write", lambda: cluster.ctl("put", "key49", "49", endpoints=[last], check=False))
+        until("the last write", lambda: cluster.ctl("put", "key49", "49", endpoints=[last], check=False))
         for member in cluster.members:
             member.kill()
         for member in gone:
@@ -550,7 +551,7 @@ def remainder(server):
         last.command.append("--force-new-cluster")
         for _ in range(2):
             last.again()
-            cluster.until("its return", last.status)
+            until("its return", last.status)
             cluster.ctl("put", "new", "value")
             assert len(cluster.ctl("get", "key", "--prefix", "--keys-only").split()) == 50
             assert len(cluster.ctl("member", "list").splitlines()) == 1
@@ -558,7 +559,7 @@ def remainder(server):
             # From now on the member needs no other one.
             last.command = [word for word in last.command if word != "--force-new-cluster"]
         last.again()
-        cluster.until("its return", last.status)
+        until("its return", last.status)
         cluster.join(server, "new")
         cluster.check_equal()
 
@@ -642,7 +643,7 @@ def absence(server, megabytes=300):
         with puts_to(leader) as puts:
             due, began = revision(leader), time.monotonic()
             away.again()
-            cluster.until("its return", lambda: revision(away) >= due > 0)
+            until("its return", lambda: revision(away) >= due > 0)
             took = time.monotonic() - began
         grown = memory(leader, "VmHWM") - memory_before
         print(
@@ -652,8 +653,8 @@ def absence(server, megabytes=300):
         assert "sending a snapshot" in leader.log(), "it got the log"
         assert grown < room, "the leader's memory grows with the snapshot"
         assert servers.in_time(max(puts) < max(0.5, 20 * max(quiet))), "puts wait for the snapshot"
-        cluster.until("an end of what is left on the leader's disk", lambda: disk(leader) < disk_before + room)
-        cluster.until("an end of what is left on the other one's disk", lambda: disk(away) < disk_before + room)
+        until("an end of what is left on the leader's disk", lambda: disk(leader) < disk_before + room)
+        until("an end of what is left on the other one's disk", lambda: disk(away) < disk_before + room)
         cluster.check_equal()
 
 
@@ -684,7 +685,7 @@ def probes(server, megabytes=120):
         start = time.monotonic()
         late.process.send_signal(signal.SIGCONT)
         with repeated(probe):
-            cluster.until("its return", lambda: revision(late) >= due > 0)
+            until("its return", lambda: revision(late) >= due > 0)
         print(f"{len(times)} probes, {len(failed)} failed, the longest took {max(times) * 1e3:.0f} ms", flush=True)
         assert "installed a snapshot from a peer" in late.log(), "it got the log"
         assert f"quota-backend-bytes={3 << 30}" in subprocess.check_output(settings, text=True)

@@ -18,7 +18,8 @@ import threading
 
 from harness import hosts, servers
 from harness.certificates import Authority
-from harness.clusters import PATIENCE, Cluster, Member
+from harness.clusters import Cluster, Member
+from harness.waiting import PATIENCE, until
 
 NAME_SERVER, DOMAIN = "127.0.0.53", "cluster.test"
 A, SRV = 1, 33
@@ -158,11 +159,11 @@ def growth(server, names):
         with ByRecords(names, server, server) as cluster:
             late = Member(cluster, binary, "m2")
             add = lambda: cluster.ctl("member", "add", late.name, f"--peer-urls={late.peer}", check=False)  # noqa: E731
-            cluster.until("its addition", add)
+            until("its addition", add)
             cluster.members.append(late)
             cluster.record()
             late.start("existing", cluster.members)
-            cluster.until("its start", late.status)
+            until("its start", late.status)
             cluster.check_equal()
 
 

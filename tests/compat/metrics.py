@@ -18,7 +18,8 @@ import time
 import urllib.request
 
 from harness import servers
-from harness.clusters import PATIENCE, Cluster
+from harness.clusters import Cluster
+from harness.waiting import PATIENCE, until
 
 SAMPLE = re.compile(r"([a-zA-Z_:]+)(?:\{(.*)\})? (\S+)")
 LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
@@ -94,7 +95,7 @@ def load(cluster, leader):
     ctl("compact", "50")
     time.sleep(ABSENT_SECONDS)
     slow.again()
-    cluster.until("its return", slow.status)
+    until("its return", slow.status)
     cluster.check_equal()
     cluster.leave(joined)
     time.sleep(PROBED_SECONDS)

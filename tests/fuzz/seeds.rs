@@ -62,8 +62,8 @@ fn backup() -> Vec<u8> {
 
 fn configurations() -> Vec<Vec<u8>> {
     let files = [
-        include_str!("../compat/settings/samples/by-hand.yml"),
-        include_str!("../compat/settings/samples/rke2.yml"),
+        include_str!("../compat/commands/settings-cases/samples/by-hand.yml"),
+        include_str!("../compat/commands/settings-cases/samples/rke2.yml"),
         "x: &x {client-cert-auth: y, cert-file: 'c', key-file: \"\\u006b\"}\nclient-transport-security:\n  <<: [*x, {}]\n",
         "%YAML 1.1\n--- !!map\nquota-backend-bytes: 8.589934592e+09\nname: >-\n  a\n  b\n? snapshot-count\n: 0x10\n...\n",
     ];

@@ -2,7 +2,7 @@
 //!
 //! Owns: the true time, the clusters, the storage, and the machines of the runs.
 //! Always true: runs, retention and restores use the product's own logic.
-//! Not here: envelopes, foreign keys, and paginated listings, which `tests/compat/backup_storage.py` tests.
+//! Not here: envelopes, foreign keys, and paginated listings, which `tests/compat/backup/storage.py` tests.
 //!
 //! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign
 //! cluster. Runs are stopped and killed, clocks step in both directions, users change, and clusters are

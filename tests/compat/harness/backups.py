@@ -15,6 +15,7 @@ import time
 import urllib.request
 
 from harness import clusters, servers
+from harness.waiting import PATIENCE, until
 
 grpc = clusters.import_grpc()
 
@@ -47,16 +48,6 @@ def write(path, contents):
         file.write(contents)
 
 
-def until(what, condition, seconds=clusters.PATIENCE):
-    """Waits until a condition gives something true, and returns that."""
-    end = time.monotonic() + seconds
-    while not (found := condition()):
-        if time.monotonic() > end:
-            raise RuntimeError(f"waited {seconds} s for {what}")
-        time.sleep(0.03)
-    return found
-
-
 def by_key(pairs):
     """Returns all fields of keys in the form in which states are compared."""
     return {it.key: (it.value, it.create_revision, it.mod_revision, it.version, it.lease) for it in pairs}
@@ -82,7 +73,7 @@ class Client:
             self.channels = [grpc.insecure_channel(address, options) for address in addresses]
         self.turn = 0
 
-    def call(self, method, request, seconds=clusters.PATIENCE):
+    def call(self, method, request, seconds=PATIENCE):
         """Asks one member. After a failure the next call goes to another one."""
         channel = self.channels[self.turn % len(self.channels)]
         answer = getattr(rpc, request.DESCRIPTOR.name.replace("Request", "Response"))
@@ -270,7 +261,7 @@ class Run:
     def __exit__(self, kind, *_):
         with self.log:
             (self.process.kill if kind else self.process.terminate)()
-            code = self.process.wait(clusters.PATIENCE)
+            code = self.process.wait(PATIENCE)
             if kind or code:
                 self.log.seek(0)
                 print(f"== etchd-backup run\n{self.log.read()[-6000:]}")

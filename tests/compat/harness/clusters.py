@@ -12,17 +12,14 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import urllib.request
 
 from harness import configs, retries, servers
 from harness.certificates import Authority
+from harness.waiting import PATIENCE, until
 
 # The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
 EVERYTHING = "basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth,clientAuth\nsubjectAltName=IP:127.0.0.1"
-
-# The time limit for each step in seconds. No step takes nearly as long.
-PATIENCE = 60
 
 
 def import_grpc():
@@ -130,7 +127,7 @@ class Member:
         return grpc.secure_channel(address, grpc.ssl_channel_credentials(ca, key, certificate), options)
 
     def number(self):
-        return self.cluster.until("its id", self.status)["header"]["member_id"]
+        return until("its id", self.status)["header"]["member_id"]
 
     def status(self):
         done = self.cluster.ctl("endpoint", "status", "-w", "json", endpoints=[self], check=False)
@@ -201,27 +198,27 @@ class Cluster:
             raise RuntimeError(f"{' '.join(words)}: {done.stderr[-600:]}")
         return ""
 
-    def until(self, what, condition):
-        end = time.monotonic() + PATIENCE
-        while True:
-            found = condition()
-            if found:
-                return found
-            if time.monotonic() > end:
-                raise RuntimeError(f"waited {PATIENCE} s for {what}")
-            time.sleep(0.05)
+    def check_rejects(self, error, *words, **how):
+        """Fails unless etcdctl fails with this text in its error. A timeout or a dead member is no rejection."""
+        try:
+            output = self.ctl(*words, **how)
+        except RuntimeError as failure:
+            if error not in str(failure).strip().rpartition("\n")[2].removeprefix(" ".join(words)):
+                raise
+        else:
+            raise AssertionError(f"{' '.join(words)}: succeeded instead of failing with {error!r}: {output}")
 
     def await_members(self):
         """Waits until every member serves clients. By then each has published its name and its client URLs."""
         for member in self.members:
-            self.until(f"the start of {member.name}", member.status)
+            until(f"the start of {member.name}", member.status)
 
     def await_leader(self):
         def leader():
             found = [(member, member.status()) for member in self.members]
             return next((m for m, s in found if s and s.get("leader") == s["header"]["member_id"]), None)
 
-        return self.until("a leader", leader)
+        return until("a leader", leader)
 
     def let_lead(self, member):
         def leads():
@@ -229,7 +226,7 @@ class Cluster:
             return leader is member or self.ctl("move-leader", f"{number:x}", endpoints=[leader], check=False)
 
         number = member.number()
-        self.until("a change of the leader", leads)
+        until("a change of the leader", leads)
 
     def check_equal(self):
         """Waits until all members have the same revision and the same hash."""
@@ -240,14 +237,14 @@ class Cluster:
             seen = {(entry["hash"], entry["header"]["revision"]) for entry in hashes}
             return len(hashes) == len(self.members) and len(seen) == 1
 
-        self.until("equal hashes", equal)
+        until("equal hashes", equal)
 
     def join(self, binary, name, flags=(), promotes=True, by=(), at=None):
         """Adds a member, first as a learner, as operators do it. `at` may name the member that is asked to promote it."""
         member = Member(self, binary, name, flags)
         words = ("member", "add", name, "--learner", f"--peer-urls={member.peer}", *by)
         # Members that have only just connected do not count as healthy yet.
-        added = self.until(f"{name} to be added", lambda: self.ctl(*words, check=False))
+        added = until(f"{name} to be added", lambda: self.ctl(*words, check=False))
         # A member that does not know of the change yet would tell the new one that it is not a member. The linearizable
         # list waits until it knows.
         for other in self.members:
@@ -259,12 +256,12 @@ class Cluster:
             # A member passes this request on to the leader, which does not see the client's certificate. etcd has the
             # same limitation.
             ask = lambda: self.ctl("member", "promote", number, *by, endpoints=[at or self.await_leader()], check=False)
-            self.until(f"the promotion of {name}", ask)
+            until(f"the promotion of {name}", ask)
             # The response does not wait for the new member, which rejects requests until it has applied its promotion.
-            self.until(f"{name} to serve as a voter", lambda: self.ctl("member", "list", *by, endpoints=[member], check=False))
+            until(f"{name} to serve as a voter", lambda: self.ctl("member", "list", *by, endpoints=[member], check=False))
         else:
             # While members change, another member may report more members than the command line of the new one has.
-            self.until(f"the start of {name}", member.status)
+            until(f"the start of {name}", member.status)
         return member
 
     def leave(self, member):
@@ -275,7 +272,7 @@ class Cluster:
 
     def expel(self, number):
         """Removes a member. This may be refused until the members have been connected for five seconds."""
-        self.until("its removal", lambda: self.ctl("member", "remove", f"{number:x}", check=False))
+        until("its removal", lambda: self.ctl("member", "remove", f"{number:x}", check=False))
 
 
 class Furnished(Cluster):
@@ -324,7 +321,7 @@ class Writers:
     def __enter__(self):
         self.thread.start()
         # The checks look for the first key, so it has to exist before anything is disturbed.
-        self.cluster.until("the first write", lambda: self.written)
+        until("the first write", lambda: self.written)
         return self
 
     def __exit__(self, kind, *_):

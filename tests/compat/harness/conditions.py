@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness import clusters, servers
 from harness.testbed import at_once, call, put, text
+from harness.waiting import until
 
 
 def every(seconds, step):
@@ -52,7 +53,7 @@ def slow_applies(twin):
     """A transaction that writes reads many keys as well, so that every member needs long to apply it."""
     for batch in range(50):
         puts = [{"request_put": {"key": text(b"many/%d/%d" % (batch, number))}} for number in range(100)]
-        twin.bed.until("the keys", lambda puts=puts: call(twin.leader, "kv/txn", 5, success=puts))
+        until("the keys", lambda puts=puts: call(twin.leader, "kv/txn", 5, success=puts))
     newest = {"key": text(b"many/"), "range_end": text(b"many0"), "sort_target": "MOD", "sort_order": "DESCEND", "limit": 1}
     steps = [{"request_put": {"key": text(b"slow")}}, *[{"request_range": newest}] * 20]
     return every(3, lambda: call(twin.leader, "kv/txn", 8, success=steps))

@@ -10,7 +10,8 @@ import ssl
 import subprocess
 
 from harness import servers
-from harness.backups import own_environment, read, until, write
+from harness.backups import own_environment, read, write
+from harness.waiting import until
 
 PROGRAMS = os.path.join(servers.ORACLES, "control-plane", "bin")
 

@@ -13,8 +13,9 @@ import socket
 import subprocess
 
 from harness import servers
-from harness.backups import own_environment, read, until, write
+from harness.backups import own_environment, read, write
 from harness.client import run
+from harness.waiting import until
 
 FILES = f"{servers.ORACLES}/kubelet"
 HOST, GUEST = "10.77.0.1", "10.77.0.2"

@@ -9,10 +9,11 @@ import textwrap
 import time
 
 from harness import images, servers
-from harness.backups import own_environment, read, until, write
+from harness.backups import own_environment, read, write
 from harness.certificates import Authority
 from harness.control_plane import ControlPlane
 from harness.nodes import CORE, ETCD_IMAGE, Nodes, page
+from harness.waiting import until
 
 MANUAL = read(f"{servers.ROOT}/docs/kubernetes.md").decode()
 CONTROLLERS = (

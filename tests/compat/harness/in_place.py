@@ -5,7 +5,8 @@ import pathlib
 import shutil
 import subprocess
 
-from harness.clusters import PATIENCE
+from harness.waiting import PATIENCE, until
+
 
 QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
 
@@ -20,7 +21,7 @@ def start(member, binary, *flags):
     member.command = [binary, *member.command[1:], *flags]
     before = member.log().count("ready to serve client requests")
     member.again()
-    member.cluster.until(
+    until(
         "a start or an exit", lambda: member.process.poll() is not None or member.log().count("ready to serve client requests") > before
     )
     return member.process.poll() is None

@@ -5,7 +5,8 @@ import http.client
 import json
 import time
 
-from harness.clusters import PATIENCE
+from harness.waiting import PATIENCE
+
 
 
 class RequestError(Exception):

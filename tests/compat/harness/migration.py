@@ -8,7 +8,8 @@ import time
 
 from harness import servers
 from harness.client import VERSIONS
-from harness.clusters import PATIENCE, Member
+from harness.clusters import Member
+from harness.waiting import PATIENCE, until
 
 # The flags of a shadow that compares every compaction after half a second.
 QUICK = ("--compact-hash-check-time=1s",)
@@ -89,7 +90,7 @@ class Operator:
                 raise RuntimeError(f"{line}\n{done.stdout}{done.stderr}")
             return done.returncode == 0 or time.sleep(0.5)
 
-        return self.cluster.until(line, succeeds)
+        return until(line, succeeds)
 
     def travel(self, settled=lambda: None):
         """Goes to etchd and back, and checks which program each member runs."""

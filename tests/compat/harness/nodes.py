@@ -16,8 +16,9 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import images, servers
-from harness.backups import until, write
+from harness.backups import write
 from harness.client import run
+from harness.waiting import until
 
 CORE = "/api/v1/namespaces/default"
 # Stands in for etcd's own image.

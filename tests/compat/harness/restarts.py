@@ -8,7 +8,7 @@ import subprocess
 import time
 
 from harness import servers
-from harness.clusters import PATIENCE
+from harness.waiting import PATIENCE
 
 
 class Supervisor:

@@ -4,23 +4,24 @@ A safety violation may depend on a race, so a second run would hide it. Whatever
 That includes a condition that never came true, such as equal hashes, and a test that hangs.
 """
 
+import os
 import re
 from collections.abc import Callable
 
 TIMEOUT = re.compile(r"context deadline exceeded|etcdserver: request timed out|i/o timeout")
 CLEANUP_RACE = re.compile(r"TempDir RemoveAll cleanup: .*: directory not empty")
 VIOLATION = re.compile(r"WRONG|FAILED|AssertionError|panicked|panic:")
+# The exit status of a script whose only failures were request timeouts.
+ONLY_TIMEOUTS = os.EX_TEMPFAIL
 
 
 class RequestTimeout(RuntimeError):
     """One request missed its deadline, and no member has crashed."""
 
 
-def is_timeout(output: str) -> bool:
-    """Returns whether the output of a Python test shows a RequestTimeout as its only failure."""
-    last = output.strip().rpartition("\n")[2]
-    is_only = output.count("Traceback (most recent call last)") == 1 and not VIOLATION.search(output)
-    return is_only and last.startswith(f"{__name__}.{RequestTimeout.__name__}: ")
+def is_timeout(error: BaseException) -> bool:
+    """Returns whether a case failed with a RequestTimeout, and not while it was handling another failure."""
+    return isinstance(error, RequestTimeout) and error.__context__ is None
 
 
 def is_go_timeout(output: str) -> bool:

@@ -11,8 +11,8 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.backups import until
 from harness.helm import ROLLOUT, UPGRADE
+from harness.waiting import until
 
 
 def put(address, key, tls):

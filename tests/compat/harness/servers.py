@@ -20,6 +20,12 @@ ETCDCTL = os.path.join(ORACLES, "bin", "etcdctl")
 ETCD_OLD = os.path.join(ORACLES, "etcd-3.5", "etcd")
 ETCDCTL_OLD = os.path.join(ORACLES, "etcd-3.5", "etcdctl")
 
+
+def released(release="previous"):
+    """Returns the server of an earlier release in docs/releases.md. `scripts/fetch-oracles etchd-RELEASE` builds it."""
+    return os.path.join(ORACLES, f"etchd-{release}", "etchd")
+
+
 # The ids are calculated from the advertised peer URL. With the same URL two servers have the same ids.
 ARGUMENTS = (
     "--name=default --data-dir={dir} --listen-client-urls={client} --advertise-client-urls=http://127.0.0.1:2379 "

@@ -10,6 +10,7 @@ import socket
 import sys
 
 from harness import servers
+from harness.waiting import until
 
 NODE = """
 const { Etcd3 } = require('etcd3');
@@ -97,7 +98,7 @@ class Subscribers(contextlib.ExitStack):
         address = self.proxy_address
         addresses = f"--endpoints={self.member.endpoint}", f"--listen-addr={address}", f"--advertise-client-url={address}"
         proxy = self.start("proxy-log", [servers.ETCD, "grpc-proxy", "start", *addresses])
-        self.member.cluster.until("the proxy", lambda: is_listening(address))
+        until("the proxy", lambda: is_listening(address))
         clients = [self.through_proxy("grpc-proxy", self.user, prefix) for prefix in self.prefixes]
         return Subscriber("grpc-proxy", proxy.process, clients[0].output)
 

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from harness import clusters, hosts, servers
 from harness.certificates import Authority
+from harness.waiting import PATIENCE, until
 
 # The default election timeout of etcd and of the server under test, in seconds.
 ELECTION_TIMEOUT = 1
@@ -90,7 +91,7 @@ class Testbed(clusters.Cluster):
             found = zip(self.members, at_once(lambda member: call(member, "maintenance/status"), self.members))
             return next((m for m, status in found if status and status.get("leader") == status["header"]["member_id"]), None)
 
-        return self.until("a leader", leader)
+        return until("a leader", leader)
 
     def await_writes(self, members, count=None):
         """Waits until each of the members has taken a write, or `count` of them, and returns how many seconds that took.
@@ -106,14 +107,14 @@ class Testbed(clusters.Cluster):
                 if len(taken) >= count:
                     is_enough.set()
 
-        while time.monotonic() < began + clusters.PATIENCE:
+        while time.monotonic() < began + PATIENCE:
             for member in members:
                 if member.name not in taken:
                     threading.Thread(target=write, args=(member,), daemon=True).start()
             if is_enough.wait(PROBE_PAUSE):
                 return sorted(taken.copy().values())[count - 1]
         refusing = " ".join(member.name for member in members if member.name not in taken)
-        raise NoProgress(f"progress: no write for {clusters.PATIENCE} s at {refusing}")
+        raise NoProgress(f"progress: no write for {PATIENCE} s at {refusing}")
 
     def queued(self):
         """Returns for how many seconds each thread of the members has waited for a processor so far."""

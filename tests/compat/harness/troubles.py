@@ -14,6 +14,7 @@ import time
 from harness import clusters, servers
 from harness.stalls import Stalls
 from harness.testbed import ELECTION_TIMEOUT, call, put
+from harness.waiting import until
 
 # Members that form a majority and reach each other have to take writes after so many seconds.
 PROGRESS = 10 * ELECTION_TIMEOUT
@@ -119,7 +120,7 @@ class Strike:
         self.say(f"{number.name} for {names(victims)}")
         for victim in victims:
             victim.process.send_signal(number)
-        self.bed.until(f"the end of {names(victims)}", lambda: all(v.process.poll() is not None for v in victims))
+        until(f"the end of {names(victims)}", lambda: all(v.process.poll() is not None for v in victims))
         self.down += victims
 
     def lull(self, victims):
@@ -161,7 +162,7 @@ class Strike:
         self.expect_writes(self.order, self.majority)
         if self.may_end:
             # A member may notice only now what has happened to its disk.
-            self.bed.until("writes at all members", lambda: self.restore() or all(put(m, b"probe", b"") for m in self.order))
+            until("writes at all members", lambda: self.restore() or all(put(m, b"probe", b"") for m in self.order))
         self.bed.await_writes(self.order)
         self.may_end = []
         self.restore()
@@ -454,7 +455,7 @@ def replace(strike):
     others = itertools.cycle(bed.others(member))
 
     def listed(by=None):
-        answer = bed.until("the list of members", lambda: call(by or next(others), "cluster/member/list", linearizable=True))
+        answer = until("the list of members", lambda: call(by or next(others), "cluster/member/list", linearizable=True))
         return next((row for row in answer["members"] if member.peer in row["peerURLs"]), None)
 
     def change(verb, is_done, **request):
@@ -464,7 +465,7 @@ def replace(strike):
             call(next(others), f"cluster/member/{verb}", 3, **request)
             return is_done(listed()) or time.sleep(0.5)
 
-        bed.until(f"`member {verb}` of {member.name}", attempt)
+        until(f"`member {verb}` of {member.name}", attempt)
         strike.say(f"member {verb} {member.name}")
 
     change("remove", lambda row: not row, ID=listed()["ID"])
@@ -475,7 +476,7 @@ def replace(strike):
     for other in bed.others(member):
         listed(other)
     member.start("existing", bed.members)
-    bed.until(f"the start of {member.name}", lambda: call(member, "kv/range", key="AA==", serializable=True))
+    until(f"the start of {member.name}", lambda: call(member, "kv/range", key="AA==", serializable=True))
     strike.dice.choice((strike.kill, strike.cut))([strike.dice.choice(strike.order)])
     time.sleep(strike.dice.uniform(0, 2))
     strike.restore()

@@ -1,4 +1,4 @@
-//! Power cuts during `etchd rollback`. A takeover reads the result here; `compat/rollback.py` uses real etcd.
+//! Power cuts during `etchd rollback`. A takeover reads the result here; `compat/migration/rollback.py` uses real etcd.
 
 use etchd_platform::disk::has_placeholder;
 use etchd_stdx::prng::Prng;

@@ -1,4 +1,4 @@
-//! Tests of the advice on synthetic clusters. `tests/compat/migrate.py` follows the advice on real ones.
+//! Tests of the advice on synthetic clusters. `tests/compat/migration/shadows.py` follows the advice on real ones.
 
 use super::advice::MigrationStage;
 use super::facts::{ClusterSurvey, ComparisonResult, MemberReport, SurveyedMember};

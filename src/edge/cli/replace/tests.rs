@@ -1,5 +1,5 @@
 //! Tests of the arguments, and of cluster states that real processes cannot be held in.
-//! `tests/compat/replace.py` runs whole replacements.
+//! `tests/compat/recovery/replace.py` runs whole replacements.
 
 use super::*;
 use crate::migrate::facts::{ComparisonResult, MemberReport};
