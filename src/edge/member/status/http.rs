@@ -594,9 +594,9 @@ mod tests {
     fn versions() {
         let (code, content_type, text) = send_request("GET", "/version", &good(), Ok(()));
         assert_eq!((code, content_type.as_str()), (200, "application/json"));
-        assert_eq!(text, r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
+        assert_eq!(text, r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
         let text = body("/version", &MemberStatus::default()).1;
-        assert_eq!(text, r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"unknown"}"#);
+        assert_eq!(text, r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"unknown"}"#);
     }
 
     #[test]

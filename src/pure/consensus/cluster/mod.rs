@@ -22,7 +22,7 @@ use crate::raft::{ConfState, MemberId};
 
 /// The etcd version whose behaviour, commands and data formats this server implements. Clients see it as the
 /// server version.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The version that a new cluster decides on, `major.minor.0`.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 

@@ -69,7 +69,7 @@ fn the_server_gets_flags_and_variables() {
 fn version_has_four_lines() {
     let text = version();
     let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.4");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     assert!(lines[1].starts_with("Git SHA: etchd-"));
     assert!(lines[2].starts_with("Go Version: "));
     assert!(["Go OS/Arch: linux/amd64", "Go OS/Arch: linux/arm64"].contains(&lines[3]));

@@ -882,7 +882,7 @@ mod tests {
             "# TYPE etcd_server_proposals_failed_total counter",
             "etcd_server_proposals_failed_total 0",
             "etcd_server_id{server_id=\"3db3ab4d40cc978\"} 1",
-            "etcd_server_version{server_version=\"3.7.4\"} 1",
+            "etcd_server_version{server_version=\"3.7.5\"} 1",
             "etcd_cluster_version{cluster_version=\"3.7\"} 1",
             "etchd_watchers_turned_behind_total 3",
             "etchd_loop_turn_duration_seconds_bucket{le=\"0.0005\"} 0",
