@@ -1,7 +1,4 @@
-"""Moves installations of charts 0.5.0 and 0.6.0 and of Bitnami's layout to the current Helm chart, on chart.py's cluster.
-
-Usage: chart_migration.py --server PATH --bench PATH --backup PATH
-"""
+"""Moves installations of charts 0.5.0 and 0.6.0 and of Bitnami's layout to the current Helm chart, on chart.py's cluster."""
 
 import json
 import os

@@ -1,8 +1,6 @@
 """Runs the Helm chart under a real kubelet, containerd and kube-proxy in an emulated guest, with CoreDNS.
 
-Usage: kubelet.py --server PATH --bench PATH --backup PATH
-
-Run scripts/build-kubelet-guest first, as tests/compat/run does.
+Run scripts/build-kubelet-guest first, as its job does.
 """
 
 import itertools

@@ -1,7 +1,5 @@
 """Installs the chart of the tarball with helm, and follows docs/kubernetes.md, whose commands it takes from there.
 
-Usage: chart.py --server PATH --bench PATH --backup PATH
-
 The API server, its controllers and the scheduler are real. harness/nodes.py stands in for the kubelets.
 """
 

@@ -1,7 +1,4 @@
-"""Upgrades the Helm chart while DNS is 30 seconds stale, with and without the readiness delay, on chart.py's cluster.
-
-Usage: chart_dns.py --server PATH --bench PATH --backup PATH
-"""
+"""Upgrades the Helm chart while DNS is 30 seconds stale, with and without the readiness delay, on chart.py's cluster."""
 
 from harness import servers
 from harness.helm import install_command, run_scenarios

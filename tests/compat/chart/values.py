@@ -1,7 +1,4 @@
-"""Tests the Helm chart's customization values, its root password and its use as a subchart, on chart.py's cluster.
-
-Usage: chart_values.py --server PATH --bench PATH --backup PATH
-"""
+"""Tests the Helm chart's customization values, its root password and its use as a subchart, on chart.py's cluster."""
 
 import glob
 import json

@@ -37,12 +37,6 @@ def is_supported():
     return is_debian and os.geteuid() == 0 and platform.machine() == "x86_64" and os.path.exists("/dev/net/tun")
 
 
-def build():
-    """Builds the guest where that is possible. Elsewhere, the test skips itself."""
-    if is_supported():
-        subprocess.run([f"{servers.ROOT}/scripts/build-kubelet-guest"], check=True)
-
-
 def shell(script, stdin=b""):
     """Runs a script as root in the guest, and returns its output."""
     with socket.create_connection((GUEST, 23), 5) as connection:

@@ -8,7 +8,7 @@ import subprocess
 import textwrap
 import time
 
-from harness import images, servers
+from harness import cases, images, servers
 from harness.backups import own_environment, read, write
 from harness.certificates import Authority
 from harness.control_plane import ControlPlane
@@ -138,12 +138,17 @@ def fetch(pod, port, path):
 
 
 def run_scenarios(description, scenarios, make_nodes=lambda plane, image: Nodes(plane, image, 5), address="127.0.0.1"):
-    """Builds a release, starts a control plane at `address`, and calls each scenario with the same User."""
-    flags = images.programs(description)
-    images.isolate()
+    """The main function of a chart test. Its scenarios are one case, because each continues from the previous one."""
+    options = images.parser(description).parse_args()
+    if not options.list:
+        images.isolate()
+    cases.run(options, {"scenarios": _play}, options.packages, scenarios, make_nodes, address)
+
+
+def _play(packages, scenarios, make_nodes, address):
     subprocess.run(["ip", "address", "replace", address, "dev", "lo"], check=True)
     with images.folder_with_logs() as folder:
-        image = images.Image(folder, flags)
+        image = images.Image(folder, packages)
         with (
             servers.Server(f"{image.tree}/bin/etchd") as store,
             ControlPlane(folder, f"http://{store.endpoint}", "/registry", protects_volumes=True, address=address) as plane,

@@ -1,6 +1,5 @@
-"""Makes a release, unpacks its image with skopeo, and runs containers of it with runc."""
+"""Unpacks the image of a release with skopeo, and runs containers of it with runc."""
 
-import argparse
 import contextlib
 import glob
 import json
@@ -12,7 +11,7 @@ import sys
 import tempfile
 import tomllib
 
-from harness import servers
+from harness import cases, servers
 from harness.backups import read, write
 from harness.client import run
 
@@ -21,62 +20,41 @@ NAME = f"localhost/etchd:{VERSION}"
 RELEASE = f"etchd-{VERSION}-{platform.machine()}"
 
 
-def download_release_sources():
-    """Fills the caches that scripts/release needs offline. Its licence list reads the crates of every platform."""
-    subprocess.run(["cargo", "fetch", "--locked", "--quiet"], cwd=servers.ROOT, check=True)
-    if shutil.which("go"):
-        subprocess.run(["go", "mod", "download"], cwd=f"{servers.ROOT}/scripts/etcd-tools", check=True)
-
-
 def isolate():
     """Runs the test again with a network, mounts and processes of its own, which all end with it."""
     if os.geteuid() or not all(shutil.which(program) for program in ("runc", "skopeo", "ip")):
         servers.skip("it needs root, and Debian's packages runc, skopeo and iproute2")
         sys.exit()
     if os.getpid() != 1:
-        download_release_sources()
         os.execvp("unshare", ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", *sys.orig_argv])
     # runc and ip keep their state there.
     run("mount", "--types=tmpfs", "tmpfs", "/run")
     run("ip", "link", "set", "lo", "up")
 
 
-def programs(description):
-    """Reads the command line, and returns it as flags for scripts/release."""
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    for name in ("server", "bench", "backup"):
-        parser.add_argument(f"--{name}", required=True, help="a program that is linked statically")
-    return [word for name, path in vars(parser.parse_args()).items() for word in (f"--{name}", path)]
+def parser(description):
+    """Returns the parser of a script that tests the packages of a release."""
+    made = cases.parser(description, server=False)
+    made.add_argument("--packages", type=os.path.abspath, default="target/packages", help="the output of scripts/release")
+    return made
 
 
 def bind(source, destination, read_only=False):
     return {"source": source, "destination": destination, "options": ["bind", "ro" if read_only else "rw"]}
 
 
-def release(folder, flags, **options):
-    """Runs scripts/release and returns the completed process. With a cold Go build cache, this takes minutes."""
-    command = [f"{servers.ROOT}/scripts/release", *flags, "--out", folder]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False, **options)
-    if done.returncode:
-        raise RuntimeError(f"scripts/release exited with {done.returncode}:\n{done.stderr}")
-    return done
-
-
 class Image:
-    """The image of a new release in `folder`. The tarball is unpacked beside it, in `tree`.
+    """An image in `packages`, unpacked into `folder`. The tarball is unpacked beside it, in `tree`.
 
-    `stem` is the path of both archives in `folder`, without the suffix. `name` selects the image in its archive.
+    `stem` is the path of both archives in `packages`, without the suffix. `name` selects the image in its archive.
     """
 
-    def __init__(self, folder, flags, stem=RELEASE, name=NAME):
+    def __init__(self, folder, packages, stem=RELEASE, name=NAME):
         self.folder = folder
-        self.archive = f"{folder}/{stem}.oci.tar"
-        self.tree = f"{folder}/{stem}"
+        self.archive, self.tarball = f"{packages}/{stem}.oci.tar", f"{packages}/{stem}.tar.gz"
+        self.tree = f"{folder}/{os.path.basename(stem)}"
         self.root = f"{folder}/root"
-        self.release = release(folder, flags)
-        if not os.path.exists(self.archive):
-            raise RuntimeError(f"scripts/release did not build {self.archive}:\n{self.release.stderr}")
-        run("tar", "-xzf", f"{self.tree}.tar.gz", "-C", os.path.dirname(self.tree))
+        run("tar", "-xzf", self.tarball, "-C", folder)
         run("skopeo", "copy", f"oci-archive:{self.archive}:{name}", f"dir:{folder}/blobs")
         self.config = json.loads(run("skopeo", "inspect", "--config", f"dir:{folder}/blobs"))["config"]
         os.mkdir(self.root)

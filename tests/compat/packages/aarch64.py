@@ -1,11 +1,10 @@
-"""Builds etchd for aarch64, and tests it under emulation. `scripts/test release aarch64` prepares what it needs.
+"""Tests the aarch64 build under emulation.
 
 The user mode of qemu has neither io_uring nor filters of system calls. The tests that depend on the kernel therefore run
 in a whole emulated machine, which has pages of 16 KiB and no network.
 """
 
-import argparse
-import json
+import functools
 import lzma
 import os
 import pathlib
@@ -14,12 +13,10 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
-import time
 from dataclasses import dataclass
 
-from harness import servers
+from harness import cases, servers
 from harness.testbed import call, text
 
 LIBRARIES = "/usr/aarch64-linux-gnu"
@@ -50,15 +47,6 @@ class Programs:
     tests: dict[str, str]
 
 
-def build(native):
-    command = "cargo test --locked --target aarch64-unknown-linux-gnu --no-run --lib --test crash"
-    printed = subprocess.check_output([*command.split(), "--message-format=json-render-diagnostics"], cwd=servers.ROOT)
-    built = [message for message in map(json.loads, printed.splitlines()) if message.get("executable")]
-    tests = {each["target"]["name"]: each["executable"] for each in built if each["profile"]["test"]}
-    foreign = next(each["executable"] for each in built if not each["profile"]["test"])
-    return Programs(native, foreign, tests)
-
-
 def write_script(path, content):
     path.write_text(content)
     path.chmod(0o755)
@@ -71,6 +59,7 @@ def emulated_server(programs, folder):
 
 def unit(programs, _folder):
     """Runs the unit tests that need no guest."""
+    assert "etchd_member" in programs.tests, "the unit tests are not built"
     failed = []
     for name in sorted(programs.tests.keys() - {"etchd_platform", "crash"}):
         print(name, flush=True)
@@ -85,7 +74,7 @@ def first_program(programs):
     root = shlex.quote(os.path.realpath(servers.ROOT))
     return f"""#!/bin/busybox sh
 /bin/busybox --install -s /bin
-export PATH=/bin ETCHD_TEST_IO=uring
+export PATH=/bin ETCHD_TEST_IO=uring ETCHD_TEST_SERVER={shlex.quote(programs.foreign)}
 mkdir -p /proc /sys /dev /etc /tmp
 mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
 for driver in {" ".join(DRIVERS)}; do insmod /lib/$driver.ko; done
@@ -177,28 +166,18 @@ def data(programs, folder):
             server.process.wait(PATIENCE)
 
 
-PARTS = {part.__name__: part for part in (data, compare, guest, unit)}
+def run_case(case, options):
+    tests = {path.name: str(path) for path in [*options.built.glob("unit/*"), options.built / "crash"]}
+    with tempfile.TemporaryDirectory(prefix="etchd-aarch64-") as folder:
+        case(Programs(options.server, str(options.built / "etchd"), tests), pathlib.Path(folder))
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--native", required=True, help="an etchd for this machine")
-    parser.add_argument("only", nargs="*", help=f"some of: {', '.join(PARTS)}")
+    parser = cases.parser(__doc__)
+    parser.add_argument("--built", type=lambda path: pathlib.Path(path).resolve(), help="the output of build/aarch64")
     options = parser.parse_args()
-    os.environ.pop("ETCHD_TEST_TIMED", None)
-    programs = build(options.native)
-    failures = 0
-    for name in options.only or PARTS:
-        began = time.monotonic()
-        try:
-            with tempfile.TemporaryDirectory(prefix="etchd-aarch64-") as folder:
-                PARTS[name](programs, pathlib.Path(folder))
-            print(f"{name}: passed in {time.monotonic() - began:.0f} s", flush=True)
-        except AssertionError as error:
-            print(f"{name}: FAILED: {error}", flush=True)
-            failures += 1
-    return failures
+    cases.run(options, {case.__name__: functools.partial(run_case, case) for case in (data, compare, guest, unit)}, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

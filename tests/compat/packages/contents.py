@@ -1,13 +1,8 @@
-"""Packs a server, etchd-backup and the benchmark tool with scripts/release, unpacks the packages into empty roots,
-and starts what they say there.
+"""Unpacks the tarball and the Debian package into empty roots, and starts what their units and manifests say.
 
-Usage: release.py --server PATH [--bench PATH] [--backup PATH]
-
-scripts/build-static builds a server that is fit for a release. One that needs the C library gets it copied into the
-roots. The servers are started only by root, or where others may make user namespaces.
+A server that needs the C library gets it copied into the roots.
 """
 
-import argparse
 import contextlib
 import ctypes
 import errno
@@ -21,14 +16,12 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
-import time
 import urllib.request
 
-from harness import servers
+from harness import cases, images, servers
+from harness.waiting import until
 
-RELEASE = os.path.join(servers.ROOT, "scripts", "release")
 IS_ROOT = os.geteuid() == 0
 # A user who may not call chroot may do so in a namespace where the same user is root.
 AS_ROOT = ["unshare"] if IS_ROOT else ["unshare", "--map-root-user"]
@@ -73,17 +66,14 @@ def started(command, log, **how):
 
 def wait_for(server, port):
     """Waits until the server listens. A client would wait long for one that has ended."""
-    until = time.monotonic() + 60
-    while True:
+
+    def listens():
         if server.poll() is not None:
             raise RuntimeError(f"the server has ended with {server.returncode}")
-        try:
-            socket.create_connection(("127.0.0.1", int(port)), timeout=1).close()
-            return
-        except OSError:
-            if time.monotonic() > until:
-                raise
-        time.sleep(0.05)
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", int(port))) == 0
+
+    until(f"a listener on port {port}", listens)
 
 
 def check_serves(name, command, port, pages=(), **how):
@@ -135,9 +125,7 @@ def check_backup(name, root, prefix, unit, verifier):
     with servers.Server(f"{root}{prefix}/bin/etchd") as server, tempfile.TemporaryFile("a+") as log:
         environment = {"ETCDCTL_ENDPOINTS": server.endpoint, "PATH": "/usr/local/bin:/usr/bin"}
         with started(command, log, env=environment, umask=int(settings["UMask"], 8)) as backup:
-            until = time.monotonic() + 60
-            while not glob.glob(f"{root}{state}/*/*/base-*.gz") and backup.poll() is None and time.monotonic() < until:
-                time.sleep(0.05)
+            until("a base", lambda: glob.glob(f"{root}{state}/*/*/base-*.gz") or backup.poll() is not None)
             backup.terminate()
             if backup.wait(60):
                 log.seek(0)
@@ -218,8 +206,9 @@ def check_manual(name, share):
 def check_offer(name, share):
     """Looks for the offer of the sources, with the versions that have to be offered."""
     head = read(share, "doc/etchd/copyright").partition("=" * 80)[0]
-    commit = run("git", "rev-parse", "HEAD", cwd=servers.ROOT).strip()
-    if commit not in head or not re.search(r"glibc[=-]2\.\d+", head):
+    # The packages may be older than the last commit.
+    commits = run("git", "rev-list", "HEAD", cwd=servers.ROOT).split()
+    if not any(commit in head for commit in commits) or not re.search(r"glibc[=-]2\.\d+", head):
         raise RuntimeError(f"{name}: the sources are not named:\n{head}")
 
 
@@ -300,16 +289,6 @@ def check_package(package, root):
         check_removal(root)
 
 
-def build(name, *flags):
-    """Builds a program with the profile of the tests, so that little more than the program itself has to be compiled."""
-    static = [f"--bin={name}", "--", "-Ctarget-feature=+crt-static"]
-    command = ["cargo", "rustc", "--quiet", "--locked", f"--package={name}", *flags, *static]
-    # Where no test was built before, this takes minutes.
-    if subprocess.run(command, cwd=servers.ROOT, check=False).returncode:
-        raise RuntimeError(f"{name} can't be built")
-    return os.path.join(servers.ROOT, "target", "debug", name)
-
-
 def check_bench(prefix, folder):
     """Has the packed tool measure the packed server, briefly: rows of each kind, and a scenario through the gateway."""
     tool, server = (os.path.join(prefix, "bin", name) for name in ("etchd-bench", "etchd"))
@@ -377,13 +356,9 @@ def check_compose(text, image, folder):
             for name, block, _, _ in services:
                 shutil.copytree(image, f"{image}-{name}", symlinks=True, copy_function=os.link)
                 members[name] = stack.enter_context(started(within(name, re.findall(r"- (.*)", block)), log))
-            until = time.monotonic() + 60
             for name, member in members.items():
                 wait_for(member, free[f"{name}:2379"])
-                while not is_healthy(name):
-                    if time.monotonic() > until:
-                        raise RuntimeError(f"the health check of {name} fails")
-                    time.sleep(0.1)
+                until(f"the health of {name}", lambda name=name: is_healthy(name), pause=0.1)
             ctl = [servers.ETCDCTL, f"--endpoints=127.0.0.1:{published['127.0.0.1:2379']}", "--command-timeout=60s"]
             found = json.loads(run(*ctl, "endpoint", "status", "--cluster", "--write-out=json"))
             if len({member["Status"]["header"]["member_id"] for member in found}) != 3:
@@ -489,36 +464,25 @@ def check_profile(unpacked, folder):
     )
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, help="the server that is packed")
-    parser.add_argument("--bench", help="the benchmark tool that is packed; by default it is built")
-    parser.add_argument("--backup", help="the etchd-backup that is packed; by default it is built")
-    options = parser.parse_args()
-    start = time.monotonic()
+def contents(options):
+    print(run("sha256sum", "--check", "SHA256SUMS", cwd=options.packages), end="")
+    if subprocess.run([*AS_ROOT, "true"], stderr=subprocess.DEVNULL, check=False).returncode:
+        return servers.skip("starting the packed servers needs root or user namespaces")
+
+    (package,) = glob.glob(f"{options.packages}/*.deb")
     with tempfile.TemporaryDirectory(prefix="etchd-release-") as folder:
-        # scripts/test builds the benchmark tool with this feature for its tests.
-        bench, backup = options.bench or build("etchd-bench", "--features=testing"), options.backup or build("etchd-backup")
-        run(RELEASE, "--server", options.server, "--bench", bench, "--backup", backup, "--out", folder)
-        print(run("sha256sum", "--check", "SHA256SUMS", cwd=folder), end="")
-        if subprocess.run([*AS_ROOT, "true"], stderr=subprocess.DEVNULL, check=False).returncode:
-            servers.skip("starting the packed servers needs root or user namespaces")
-            return
-        (tarball,), (package,) = glob.glob(f"{folder}/*.tar.gz"), glob.glob(f"{folder}/*.deb")
         roots = [os.path.join(folder, name) for name in ("tarball", "package", "image", "profile", "bench")]
         for root in roots:
             os.mkdir(root)
-        check_tarball(tarball, roots[0])
+        check_tarball(f"{options.packages}/{images.RELEASE}.tar.gz", roots[0])
         check_package(package, roots[1])
         unpacked = os.path.join(roots[0], "usr", "local")
         check_containers(unpacked, roots[2])
         check_profile(unpacked, roots[3])
         check_bench(unpacked, roots[4])
-    print(f"release: both packages serve, after {time.monotonic() - start:.0f} s")
+    return "both packages serve"
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as failure:
-        sys.exit(str(failure))
+    options = images.parser(__doc__).parse_args()
+    cases.run(options, [contents], options)

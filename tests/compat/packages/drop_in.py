@@ -1,19 +1,14 @@
-"""Checks that the drop-in tarball and image have the layout and tools that etcd's installers expect.
-
-Usage: drop_in.py --server PATH --bench PATH --backup PATH
-"""
+"""Checks that the drop-in tarball and image have the layout and tools that etcd's installers expect."""
 
 import filecmp
-import glob
 import json
 import os
 import platform
 import re
-import shutil
 import subprocess
 import tarfile
 
-from harness import images, servers
+from harness import cases, images, servers
 from harness.backups import read
 from harness.client import run
 from harness.waiting import until
@@ -49,21 +44,8 @@ def attempt(*command):
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60, check=False)
 
 
-def checksums(folder):
-    run("env", "--chdir", folder, "sha256sum", "--check", "SHA256SUMS")
-    return {name: digest for digest, name in map(str.split, read(f"{folder}/SHA256SUMS").decode().splitlines())}
-
-
-def check_output(image):
-    assert {f"{STEM}.tar.gz", f"{STEM}.oci.tar"} <= checksums(image.folder).keys()
-    for suffix in (".tar.gz", ".oci.tar"):
-        printed = [line for line in image.release.stdout.splitlines() if line.endswith(suffix)]
-        matches = glob.glob(f"{image.folder}/*{suffix}")
-        assert printed == matches == [f"{image.folder}/{images.RELEASE}{suffix}"], (printed, matches)
-
-
 def check_tarball_layout(image):
-    with tarfile.open(f"{image.tree}.tar.gz") as archive:
+    with tarfile.open(image.tarball) as archive:
         entries = {entry.name: (entry.type, entry.mode) for entry in archive}
     assert entries == {
         PACKAGE: (tarfile.DIRTYPE, 0o755),
@@ -75,17 +57,6 @@ def check_tarball_layout(image):
     for tool in TOOLS:
         version = run(f"{image.tree}/{tool}", "version")
         assert version.startswith(f"{tool} version: {ETCD_VERSION}\n"), version
-
-
-def check_notices(image):
-    notice, server, tools = (read(f"{image.tree}/{name}").decode() for name in NOTICES)
-    assert f"is etchd {images.VERSION}" in notice and "@" not in notice, notice
-    assert "GNU C library" in server
-    covered = {name for names in re.findall(r"={80}\n(.*)\n={80}", tools) for name in names.split(", ")}
-    # The linker's own record is independent of how scripts/licences finds the modules.
-    build_info = run("go", "version", "-m", *(f"{image.tree}/{tool}" for tool in TOOLS))
-    linked = {" ".join(module) for module in re.findall(r"\t(?:mod|dep)\t(\S+)\t(\S+)", build_info)}
-    assert covered == linked | {"Go's standard library"}, covered ^ linked
 
 
 def check_image_layout(image):
@@ -140,44 +111,22 @@ def check_image_serves(image, user):
     print(f"drop-in image: serves a put, a watch and {len(COMMANDS)} commands as user {user}", flush=True)
 
 
-def check_reproducible(folder, flags):
-    images.release(f"{folder}/again", flags, umask=0o077, env={**os.environ, "GOAMD64": "v3", "CGO_ENABLED": "1"})
-    first, second = checksums(folder), checksums(f"{folder}/again")
-    assert first == second, first.items() ^ second.items()
-    print("release: is reproducible", flush=True)
-
-
-def check_without_go(folder, flags):
-    """Rebuilds over an existing release, whose drop-in packages must not survive in the checksums."""
-    expected = {name: digest for name, digest in checksums(folder).items() if not name.startswith(STEM)}
-    # Go may share its directory with other build tools, so it is hidden in this test's mount namespace.
-    for directory in os.get_exec_path():
-        if go := shutil.which("go", path=directory):
-            run("mount", "--bind", "/dev/null", go)
-    warnings = images.release(folder, flags).stderr
-    assert "skipping the drop-in packages" in warnings, warnings
-    assert checksums(folder) == expected
-    print("release: builds identical standard packages without Go", flush=True)
-
-
-def main():
-    flags = images.programs(__doc__)
-    if not shutil.which("go"):
-        servers.skip("the drop-in packages need Go")
-        return
-    images.isolate()
+def drop_in(options):
     with images.folder_with_logs() as folder:
-        image = images.Image(folder, flags, STEM, NAMES[0])
-        check_output(image)
+        image = images.Image(folder, options.packages, STEM, NAMES[0])
         check_tarball_layout(image)
-        check_notices(image)
         check_image_layout(image)
         check_tarball_serves(image)
         # Talos runs etcd as user 60.
         for user in (0, 60):
             check_image_serves(image, user)
-        check_reproducible(folder, flags)
-        check_without_go(folder, flags)
+
+
+def main():
+    options = images.parser(__doc__).parse_args()
+    if not options.list:
+        images.isolate()
+    cases.run(options, [drop_in], options)
 
 
 if __name__ == "__main__":

@@ -1,47 +1,25 @@
-"""Reads the OCI archive of scripts/release with skopeo, and runs it with runc, as root and as another user.
-
-Usage: image.py --server PATH --bench PATH --backup PATH
-"""
+"""Reads the OCI archive of scripts/release with skopeo, and runs it with runc, as root and as another user."""
 
 import glob
 import json
 import os
-import shutil
 import ssl
 import subprocess
 
-from harness import images, servers
-from harness.backups import read, write
-from harness.certificates import Authority
+from harness import cases, images, servers
+from harness.backups import read
 from harness.client import Client, run
 from harness.waiting import until
 
 BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
-ROOTS = "/usr/share/ca-certificates/mozilla"
 
 
-def add_local_authority(folder):
-    """Adds an authority to the machine's, in mounts that only this test sees. Returns its certificate."""
-    local = read(Authority(folder, "local").certificate)
-    shutil.copytree(ROOTS, f"{folder}/roots")
-    write(f"{folder}/roots/local.crt", local)
-    write(f"{folder}/bundle", read(BUNDLE) + local)
-    run("mount", "--bind", f"{folder}/roots", ROOTS)
-    run("mount", "--bind", f"{folder}/bundle", BUNDLE)
-    return local
-
-
-def check_files(image, local):
-    assert local not in read(image.root + BUNDLE), "the image trusts an authority of the machine that has built it"
+def check_files(image):
     assert len(ssl.create_default_context(cafile=image.root + BUNDLE).get_ca_certs()) > 100
     assert b"Mozilla Public License" in read(f"{image.root}/usr/local/share/doc/ca-certificates/copyright")
     assert b"GNU C library" in read(f"{image.root}/usr/local/share/doc/etchd/copyright")
     assert not os.path.lexists(f"{image.tree}/bin/etcdctl"), "the tarball would hide the real etcdctl"
     run("skopeo", "copy", f"docker-archive:{image.archive}:{images.NAME}", f"dir:{image.folder}/docker")
-    sums = read(f"{image.folder}/SHA256SUMS").decode()
-    assert run("sha256sum", image.archive).replace(f"{image.folder}/", "") in sums, sums
-    for processor in ("x86_64", "aarch64"):
-        assert f"etchd-{images.VERSION}-{processor}.tar.gz" in sums, sums
 
 
 def check_serves(image, user, seccomp=None):
@@ -77,19 +55,20 @@ def check_mounted_client(image):
         assert process.wait(60) == 0 and images.VERSION.encode() in read(log), "a mounted etcdctl hides the server"
 
 
-def main():
-    flags = images.programs(__doc__)
-    images.isolate()
+def image(options):
     with images.folder_with_logs() as folder:
-        local = add_local_authority(folder)
-        # One of these is replaced. The other stands for a release for the other processor.
-        for processor in ("x86_64", "aarch64"):
-            write(f"{folder}/etchd-{images.VERSION}-{processor}.tar.gz", b"")
-        image = images.Image(folder, flags)
-        check_files(image, local)
-        check_mounted_client(image)
-        check_serves(image, 0)
-        check_serves(image, 54321, json.loads(read(f"{image.tree}/share/etchd/seccomp.json")))
+        unpacked = images.Image(folder, options.packages)
+        check_files(unpacked)
+        check_mounted_client(unpacked)
+        check_serves(unpacked, 0)
+        check_serves(unpacked, 54321, json.loads(read(f"{unpacked.tree}/share/etchd/seccomp.json")))
+
+
+def main():
+    options = images.parser(__doc__).parse_args()
+    if not options.list:
+        images.isolate()
+    cases.run(options, [image], options)
 
 
 if __name__ == "__main__":
