@@ -1,12 +1,14 @@
 """Swaps a member's binary on the same data directory, for the takeover and rollback tests."""
 
 import hashlib
+import os
 import pathlib
 import shutil
+import signal
 import subprocess
 
+from harness import servers
 from harness.waiting import PATIENCE, until
-
 
 QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
 
@@ -14,6 +16,14 @@ QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
 def stop(member):
     member.process.terminate()
     member.process.wait(PATIENCE)
+    for url in (member.client, member.peer):
+        servers.await_release(int(url.rpartition(":")[2]))
+
+
+def freeze(member):
+    """Returns once all threads have stopped. On a busy machine, some of them run on for a while after the signal."""
+    member.process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, member.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
 
 def start(member, binary, *flags):

@@ -3,10 +3,11 @@
 import base64
 import http.client
 import json
-import time
+import urllib.error
 
-from harness.waiting import PATIENCE
+from harness.waiting import PATIENCE, until
 
+NO_RESPONSE = "the member has accepted the connection, but has not responded"
 
 
 class RequestError(Exception):
@@ -15,6 +16,22 @@ class RequestError(Exception):
 
 def encode(text):
     return base64.b64encode(text.encode()).decode()
+
+
+def error_of(member, path, seconds=PATIENCE, **request):
+    """Returns the error message of a request, NO_RESPONSE, or None after a success. Raises if the member is down."""
+    try:
+        member.open(f"/v3/{path}", json.dumps(request).encode(), seconds).close()
+    except urllib.error.HTTPError as response:
+        with response:
+            return json.load(response)["message"]
+    except OSError as error:
+        # urllib wraps a timeout in the TLS handshake.
+        cause = error.reason if isinstance(error, urllib.error.URLError) else error
+        if not isinstance(cause, TimeoutError):
+            raise
+        return NO_RESPONSE
+    return None
 
 
 class JsonApi:
@@ -59,11 +76,8 @@ class JsonApi:
 
     def await_start(self, process):
         """Returns True when the server is ready, and False if it exits first."""
-        deadline = time.monotonic() + PATIENCE
-        while process.poll() is None:
-            if self.is_ready():
-                return True
-            if time.monotonic() > deadline:
-                raise RequestError(f"the server neither serves nor exits within {PATIENCE} s")
-            time.sleep(0.01)
-        return False
+
+        def outcome():
+            return "exited" if process.poll() is not None else self.is_ready() and "ready"
+
+        return until("the server to serve or to exit", outcome, pause=0.01) == "ready"

@@ -4,12 +4,12 @@ import os
 import re
 import shlex
 import subprocess
-import time
 
 from harness import servers
 from harness.client import VERSIONS
 from harness.clusters import Member
-from harness.waiting import PATIENCE, until
+from harness.in_place import stop
+from harness.waiting import PATIENCE, NeverHappened, until
 
 # The flags of a shadow that compares every compaction after half a second.
 QUICK = ("--compact-hash-check-time=1s",)
@@ -50,8 +50,7 @@ class Operator:
                 if place := re.fullmatch(r"  # (?:Here|On the machine of (.*)):", line):
                     machine = place[1]
                 elif line == "  # Stop the server.":
-                    self.machines[machine][0].process.terminate()
-                    self.machines[machine][0].process.wait(PATIENCE)
+                    stop(self.machines[machine][0])
                 elif line.strip() and not line.startswith("  #"):
                     self.carry_out(machine, line)
             steps += 1
@@ -61,14 +60,19 @@ class Operator:
         return steps
 
     def next_step(self, words):
-        end = time.monotonic() + PATIENCE
-        while True:
+        said = ""
+
+        def names_step():
+            nonlocal said
             code, said = migrate(self.server, self.cluster, "--after=0s", *self.flags, *words, env=self.env)
-            if code == 0:
-                return said
-            if time.monotonic() > end:
-                raise RuntimeError(f"etchd migrate has not named a step for {PATIENCE} s:\n{said}")
-            time.sleep(0.3)
+            return code == 0
+
+        try:
+            until("`etchd migrate` to name a step", names_step, pause=0.3)
+        except NeverHappened as error:
+            error.add_note(said)
+            raise
+        return said
 
     def carry_out(self, machine, line):
         member, flags = self.machines.get(machine, (None, ()))
@@ -78,7 +82,7 @@ class Operator:
             settings = [f"{name}={value}" for name, value in env.items() if name != "ETCDCTL_PASSWORD"]
             member.command = ["env", "--chdir", self.cluster.folder, *settings, "sh", "-c", f"exec {line}"]
             return member.again()
-        # etcdctl gives a login two seconds, and other parts of the comparison compile beside this one.
+        # etcdctl gives a login two seconds, which bcrypt can exceed on a busy machine.
         env["ETCDCTL_DIAL_TIMEOUT"] = "20s"
 
         def succeeds():
@@ -88,9 +92,9 @@ class Operator:
             # The steps name the errors after which a command has to be repeated.
             if done.returncode and not re.search("unhealthy cluster|in sync with leader", done.stderr):
                 raise RuntimeError(f"{line}\n{done.stdout}{done.stderr}")
-            return done.returncode == 0 or time.sleep(0.5)
+            return done.returncode == 0
 
-        return until(line, succeeds)
+        return until(line, succeeds, pause=0.5)
 
     def travel(self, settled=lambda: None):
         """Goes to etchd and back, and checks which program each member runs."""

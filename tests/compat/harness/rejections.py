@@ -1,9 +1,11 @@
-"""Checks that a command which rejects a data directory does so cleanly."""
+"""Checks that a command rejects a data directory cleanly, and that a request fails for lack of a quorum."""
 
 import json
 import os
 import stat
 import zlib
+
+from harness.waiting import PATIENCE
 
 BLOCK = 1 << 16
 
@@ -75,3 +77,16 @@ def check_rejection(code, output, before, after, names):
     changed = sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path))
     require(not changed, f"fails after changing {len(changed)} paths, such as {changed[:1]}: {error[:300]}")
     require(any(name in error for name in names), f"fails without naming {' or '.join(names)}: {error[:300]}")
+
+
+def check_times_out(channel, method, request, seconds):
+    """Requires that a gRPC request times out, although the member responds on that channel before and afterwards."""
+    status = channel.unary_unary("/etcdserverpb.Maintenance/Status")
+    status(b"", PATIENCE)
+    error = channel.unary_unary(method).future(request, seconds).exception()
+    require(error is not None, f"{method} succeeds without a quorum")
+
+    # The server may notice the deadline before the client does.
+    is_timeout = error.code().name == "DEADLINE_EXCEEDED" or "etcdserver: request timed out" in error.details()
+    require(is_timeout, f"{method} fails with {error.code().name}, not with a timeout: {error.details()}")
+    status(b"", PATIENCE)
