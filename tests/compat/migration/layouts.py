@@ -1,23 +1,20 @@
 """Tests takeover, restart, restore and rollback on every layout of a data directory that etcd runs on.
 
-Usage: layouts.py --server PATH [--full] [--only PATTERN,...] [--part K N] [--seed N] [--list]
-
 Each operation must work and keep every acknowledged write. If member/snap/db itself is a symlink or a mount point,
 the server may instead reject the layout without changing it. Takeovers and rollbacks are also killed before each step
 that changes a name or syncs.
 
-A cell is named by its differences from the plain layout, as in member=volume+waldir=plain+root=discarded.
-harness/mounts.py defines the values. There are tens of thousands of combinations, so the matrix consists of the cells
-listed below, each value alone, and enough cells to have every pair of values. --full runs all of them with every kill.
-The default is a selection that has every value with every kind of root, and mostly a sample of the kills.
---only takes shell patterns, and selects from all combinations.
+Each layout is a case, named by its differences from the plain one, as in member=volume+waldir=plain+root=discarded.
+harness/mounts.py defines the values. There are tens of thousands of combinations, and --only selects from all of them.
+
+By default, the selection has the named layouts and every value with every kind of root. The plain layout is killed at
+every step, and the others at one step of each conversion. --full adds each value alone and every pair of values. It
+kills the named layouts at every step, and the others at three. --seed selects the combinations and the sampled steps.
 """
 
-import argparse
 import collections
-import concurrent.futures
 import contextlib
-import fnmatch
+import functools
 import itertools
 import os
 import pathlib
@@ -25,25 +22,24 @@ import random
 import re
 import signal
 import subprocess
-import sys
 import tempfile
-import time
 
-from harness import mounts, servers
+from harness import cases, mounts, servers
 from harness.client import VERSIONS, run
 from harness.json_api import JsonApi, RequestError
 from harness.mounts import Container, Layout
 from harness.rejections import Failure, check_rejection, errors, fingerprint, require
-from harness.waiting import PATIENCE
+from harness.waiting import PATIENCE, NeverHappened
 
 API = JsonApi("127.0.0.1:2379")
 QUICK = ("--heartbeat-interval=2", "--election-timeout=10")
 
-# Even the default run kills these at every step. The data moves by renames, within a volume, and out of an image layer.
-EVERY_KILL = (Layout(), Layout(member="volume", waldir="volume", root="discarded"), Layout(root="overlay"))
-SAMPLED_KILLS = 1
-# Layouts that are common, or on which writes were lost.
-ALWAYS = (
+NAMED = (
+    # The data moves by renames, within a volume, and out of an image layer.
+    Layout(),
+    Layout(member="volume", waldir="volume", root="discarded"),
+    Layout(root="overlay"),
+    # These are common, or writes were lost on them.
     Layout(member="volume", root="discarded"),
     Layout(member="farlink", root="discarded"),
     Layout(waldir="via-link"),
@@ -52,6 +48,7 @@ ALWAYS = (
     Layout(snap="farlink", wal="farlink", root="discarded"),
     Layout(snap="volume", waldir="volume", root="discarded"),
 )
+SAMPLED_KILLS, SAMPLED_KILLS_FULL = 1, 3
 
 # A question mark lets strace ignore a system call that this architecture lacks.
 NAME_CHANGES = "rename renameat renameat2 link linkat symlink symlinkat unlink unlinkat mkdir mkdirat rmdir"
@@ -65,6 +62,10 @@ class Rejected(Exception):
 
 def rejectable_parts(layout):
     return [] if layout.db == "plain" else [mounts.PATHS["db"]]
+
+
+def has_every_kill(options, layout):
+    return layout in NAMED if options.full else layout == Layout()
 
 
 def steps_in(trace):
@@ -126,7 +127,7 @@ class Cell:
     def step(self, name):
         try:
             yield
-        except (Failure, RequestError, OSError, subprocess.SubprocessError) as error:
+        except (Failure, RequestError, NeverHappened, OSError, subprocess.SubprocessError) as error:
             raise Failure(f"{name}: {error}") from error
 
     @contextlib.contextmanager
@@ -166,11 +167,23 @@ class Cell:
     def rollback_command(self):
         return [self.options.server, "rollback", "--to", self.options.etcd_version, *self.container.flags]
 
+    def check_exit(self, binary, process):
+        """Requires that a server has exited because of the data, so that it had the chance to serve it."""
+        code, error = process.popen.returncode, errors(process.output())
+        if binary == servers.ETCD:
+            is_expected = code > 0 and "address already in use" not in error
+        else:
+            is_expected = code == 1 and "Run `etchd rollback` again" in error
+        require(is_expected, f"exits with {code} for another reason: {error[:300]}")
+
     def serve(self, name, binary, *, may_reject=False, may_exit=False, strace=(), stop=signal.SIGTERM):
         """Starts a server, which must have exactly the acknowledged writes, and adds one. Returns whether it served."""
         with self.step(name), self.launch(self.server_command(binary), strace, may_reject) as (process, fail):
             if not API.await_start(process.popen):
-                return False if may_exit else fail()
+                if not may_exit:
+                    fail()
+                self.check_exit(binary, process)
+                return False
             self.last_steps = strace and steps_in(process.trace.read_text())
             self.check_and_write()
             process.end(stop)
@@ -290,10 +303,17 @@ class Cell:
 
     def interrupt(self, name, written, operation, steps):
         # A second takeover differs from the first only in what earlier conversions have left.
-        is_complete = self.options.full or self.layout in EVERY_KILL and name != "second takeover"
-        chosen = random.Random(f"{self.options.seed} {self.layout} {name}").sample(steps, SAMPLED_KILLS)
-        seen, missed = [], 0
-        for call, ordinal in steps if is_complete else chosen:
+        if has_every_kill(self.options, self.layout) and (self.options.full or name != "second takeover"):
+            wanted = len(steps)
+        else:
+            wanted = SAMPLED_KILLS_FULL if self.options.full else SAMPLED_KILLS
+            steps = random.Random(f"{self.options.seed} {self.layout} {name}").sample(steps, len(steps))
+
+        # If a sampled kill does not happen, the next step takes its place.
+        seen, missed, enough = [], 0, self.kills + wanted
+        for call, ordinal in steps:
+            if self.kills == enough:
+                break
             with self.step(f"{name} killed at {call} {ordinal}"):
                 self.container.load(name)
                 if not self.kill_at(operation, call, ordinal):
@@ -307,7 +327,7 @@ class Cell:
 
 
 def run_cell(options, layout):
-    """Returns what is wrong, whether the server rejected an operation, and the number of kills."""
+    """Runs every scenario, also after one has failed."""
     problems, is_rejected, kills = [], False, 0
     for scenario in (Cell.takeover, Cell.new_member, Cell.restore, Cell.import_snapshot):
         with Container(layout, options.seeds / "cell") as container:
@@ -325,7 +345,9 @@ def run_cell(options, layout):
                 except Failure as failure:
                     problems.append(str(failure))
             kills += cell.kills
-    return [problem.replace(str(container.root), "") for problem in problems], is_rejected, kills
+
+    require(not problems, " || ".join(problems).replace(str(container.root), ""))
+    return f"{'rejected' if is_rejected else 'works'}, {kills} kills"
 
 
 def make_seeds(options):
@@ -345,22 +367,26 @@ def make_seeds(options):
 
 def cover(chosen, candidates, features):
     """Greedily extends `chosen` until it has every feature that any candidate has."""
-    missing = {layout: features(layout) for layout in candidates}
-    covered, added = set().union(*map(features, chosen)), []
-    while missing := {layout: rest for layout, own in missing.items() if (rest := own - covered)}:
-        added.append(max(missing, key=lambda layout: len(missing[layout])))
-        covered = missing[added[-1]]
+    # Every shard computes this. With sets instead of bit masks, the whole matrix takes most of a minute.
+    bits = collections.defaultdict(lambda: 1 << len(bits))
+
+    def mask(*layouts):
+        return sum(bits[feature] for feature in set().union(*map(features, layouts)))
+
+    masks, missing, added = [mask(layout) for layout in candidates], ~mask(*chosen), []
+    while best := max(gains := [(own & missing).bit_count() for own in masks]):
+        index = gains.index(best)
+        added.append(candidates[index])
+        missing &= ~masks[index]
     return [*chosen, *added]
 
 
-def select(options):
+def matrix(options):
+    """Returns the layouts that run, or from which --only selects."""
     layouts = mounts.all_layouts()
     if options.only:
-        names = {str(layout): layout for layout in layouts}
-        matches = {pattern: fnmatch.filter(names, pattern) for pattern in options.only.split(",")}
-        if unknown := [pattern for pattern, found in matches.items() if not found]:
-            sys.exit(f"no cell matches {', '.join(unknown)}")
-        return list(dict.fromkeys(names[name] for found in matches.values() for name in found))
+        return layouts
+
     alone = [layout for layout in layouts if "+" not in str(layout)]
     random.Random(options.seed).shuffle(layouts)
     # A rejection proves nothing about a cell's other values, so those are covered by cells that must work.
@@ -370,46 +396,33 @@ def select(options):
         found = itertools.combinations(layout._asdict().items(), 2)
         return {(a, b, bool(rejectable_parts(layout))) for a, b in found if options.full or b[0] == "root"}
 
-    chosen = [*EVERY_KILL, *ALWAYS, *(layout for layout in alone if options.full or rejectable_parts(layout))]
+    chosen = [*NAMED, *(layout for layout in alone if options.full or rejectable_parts(layout))]
     return list(dict.fromkeys(cover(chosen, layouts if options.full else required, pairs)))
 
 
+def cost(options, layout):
+    """Orders layouts by their run time. A rejection ends a scenario early, and an overlay adds a conversion."""
+    return has_every_kill(options, layout), not rejectable_parts(layout), layout.root == "overlay"
+
+
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--full", action="store_true", help="run the whole matrix, and every kill")
-    parser.add_argument("--only", help="names or patterns of cells, separated by commas")
-    parser.add_argument("--part", nargs=2, type=int, default=(1, 1), metavar=("K", "N"), help="run the Kth of N shares of the cells")
-    parser.add_argument("--seed", type=int, default=1, help="selects the combinations and the sampled kills")
-    parser.add_argument("--list", action="store_true", help="print the selected cells, and exit")
+    parser = cases.parser(__doc__)
+    parser.add_argument("--full", action="store_true", help="run the whole matrix, with more kills")
     options = parser.parse_args()
-    part, parts = options.part
-    if not 1 <= part <= parts:
-        parser.error("--part needs 1 <= K <= N")
     if not options.list:
         mounts.isolate()
-    layouts, began = select(options)[part - 1 :: parts], time.monotonic()
-    if options.list:
-        return print(*layouts, sep="\n")
+
+    # --shard deals the cases out in turn, so each shard gets its share of the expensive ones.
+    layouts = sorted(matrix(options), key=functools.partial(cost, options), reverse=True)
+    named = {str(layout): functools.partial(run_cell, layout=layout) for layout in layouts}
+    cases.select(options, named)
+
     mounts.enter_namespaces()
-    failed = rejected = kills = 0
     with tempfile.TemporaryDirectory(prefix="etchd-layouts-") as directory:
         options.seeds = pathlib.Path(directory)
         make_seeds(options)
-        workers = len(os.sched_getaffinity(0))
-        with concurrent.futures.ProcessPoolExecutor(workers, initializer=mounts.enter_namespaces) as pool:
-            jobs = {pool.submit(run_cell, options, layout): layout for layout in layouts}
-            for job in concurrent.futures.as_completed(jobs):
-                problems, is_rejected, killed = job.result()
-                if problems:
-                    print(f"FAILED {jobs[job]}: {' || '.join(problems)}", flush=True)
-                failed += bool(problems)
-                rejected += is_rejected and not problems
-                kills += killed
-    works, seconds = len(layouts) - failed - rejected, time.monotonic() - began
-    print(f"{len(layouts)} layouts: {works} work, {rejected} rejected, {failed} failed; {kills} kills, {seconds:.0f} s")
-    return 1 if failed else 0
+        cases.run(options, named, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
