@@ -1,33 +1,30 @@
-"""Brings etchd by all ways into a cluster of one release of etcd that has a past, and leads that cluster there and back.
+"""Brings etchd into a long-lived cluster of one etcd release in every way, and migrates that cluster there and back.
 
-Usage: releases.py --server PATH RELEASE...
-
-A release is a version such as 3.5.16, or `newest`. With several, the cluster gets its past in the first one, and is then upgraded.
-scripts/fetch-oracles etcd-VERSION builds a release.
+A release is a version such as 3.5.16, or `newest`. With several, the cluster ages in the first one, and is then
+upgraded. scripts/fetch-oracles etcd-VERSION builds a release.
 """
 
-import argparse
 import contextlib
 import itertools
 import json
 import os
 import signal
 import subprocess
+import sys
 import time
 
-from migration import upgrade
-from harness import servers
+from harness import cases, servers
 from harness.client import run
-from harness.clusters import Cluster, Furnished, field, import_grpc, repeated
+from harness.clusters import Cluster, Furnished, field, repeated
+from harness.in_place import freeze, stop
 from harness.migration import Operator, migrate
+from harness.rejections import check_times_out
 from harness.waiting import PATIENCE, until
 
 ELECTION_SECONDS = 0.5
 FLAGS = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS * 1000:.0f}", "--snapshot-count=100", "--bcrypt-cost=4")
 # etcd keeps 5,000 entries for members that are behind, and 3.5.1 has no flag for that.
 ENTRIES_FOR_SNAPSHOT = 5_300
-# The last release with the bug whose data `refuses_wrong_list` needs.
-RELEASE_0_4 = "4ca09516142b"
 # The first patch releases for which `etchd migrate` asks for no upgrade, in a cluster with users.
 FITTING = {5: 36, 6: 14, 7: 1}
 
@@ -66,28 +63,26 @@ class Aged(Furnished):
         return self
 
     def restart(self, member, command):
-        member.process.terminate()
-        member.process.wait(PATIENCE)
+        stop(member)
         member.command = command
         member.again()
         until(f"the return of {member.name}", lambda: self.ctl("get", "key1", endpoints=[member], check=False))
 
     def channel(self, member):
-        def read(path):
-            with open(path, "rb") as file:
-                return file.read()
-
-        grpc, (authority, certificate, key) = import_grpc(), map(read, self.certificate)
-        options = [("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 200)]
-        return grpc.secure_channel(member.client.removeprefix("https://"), grpc.ssl_channel_credentials(authority, key, certificate), options)
+        return member.channel([("grpc.initial_reconnect_backoff_ms", 100), ("grpc.max_reconnect_backoff_ms", 200)])
 
     def fill(self):
         """Writes so much that a new member gets a snapshot."""
         with self.channel(self.await_leader()) as channel:
             put = channel.unary_unary("/etcdserverpb.KV/Put")
+
+            def puts_batch():
+                pending = [put.future(field(1, b"filler"), PATIENCE) for _ in range(100)]
+                return all(response.exception() is None for response in pending)
+
+            # A batch that an election has failed may have left no entries.
             for _ in range(ENTRIES_FOR_SNAPSHOT // 100):
-                for answer in [put.future(field(1, b"filler"), PATIENCE) for _ in range(100)]:
-                    answer.exception()
+                until("100 puts", puts_batch)
 
     @contextlib.contextmanager
     def load(self):
@@ -124,16 +119,16 @@ class Aged(Furnished):
         return lambda *words: until(f"{' '.join(words)} at {member.name}", lambda: self.ctl(*words, endpoints=[member], check=False))
 
     def check_alone(self, lone):
-        others = [member.process for member in self.members if member is not lone]
-        for process in others:
-            process.send_signal(signal.SIGSTOP)
+        others = [member for member in self.members if member is not lone]
+        for member in others:
+            freeze(member)
         try:
             # A member that took itself for a majority would lead by the end of the delete, which even NOSPACE lets through.
-            answer = self.ctl("del", "none", endpoints=[lone], check=False, timeout=f"{3 * ELECTION_SECONDS}s")
+            with self.channel(lone) as channel:
+                check_times_out(channel, "/etcdserverpb.KV/DeleteRange", field(1, b"none"), 3 * ELECTION_SECONDS)
         finally:
-            for process in others:
-                process.send_signal(signal.SIGCONT)
-        assert not answer, f"{lone.name} has taken a write alone"
+            for member in others:
+                member.process.send_signal(signal.SIGCONT)
 
 
 def state(ask, revision):
@@ -151,8 +146,7 @@ def imports(server, cluster):
     """Makes a single etchd of a snapshot, and one of the directory of a member."""
     expected, member, file = cluster.check(server), cluster.members[1], f"{cluster.folder}/saved.db"
     cluster.ctl("snapshot", "save", file, endpoints=[member])
-    member.process.terminate()
-    member.process.wait(PATIENCE)
+    stop(member)
     for name, source in (("restored", [file]), ("imported", [member.data, "--force-new-cluster"])):
         run(server, "import", *source, f"--data-dir={cluster.folder}/{name}")
         with servers.Server(server, data=f"{cluster.folder}/{name}") as alone:
@@ -170,73 +164,88 @@ def joins(server, cluster, name, by_snapshot):
     cluster.leave(member)
 
 
-def refuses_wrong_list(server, cluster):
-    """Release 0.4 takes promoted voters for learners after a snapshot of etcd 3.5.1. With its data, the server does not serve."""
-    member = cluster.join(upgrade.build(RELEASE_0_4), "released", FLAGS, promotes=False)
-    number = member.number()
-    cluster.members.remove(member)
-    member.kill()
-    member.command[0] = server
-    served = member.log().count("ready to serve")
-    checked = subprocess.run([*member.command, "--check"], capture_output=True, text=True, timeout=PATIENCE, check=False)
-    assert checked.returncode == 1 and "too many learner members" in checked.stdout, checked.stdout
-    # With that flag, only the other members can tell that the list is wrong.
-    for flags, reason in (([], "too many learner members"), (["--max-learners=9"], "the lists disagree on the voting status")):
-        member.command += flags
-        member.again()
-        assert member.process.wait(PATIENCE) == 1 and reason in member.log(), member.log()
-    assert member.log().count("ready to serve") == served == 1, member.log()
-    cluster.expel(number)
+def refuses_wrong_list(server, _releases):
+    """Release 0.4 takes promoted voters for learners after a snapshot of etcd 3.5.1, which this case always uses.
+
+    With its data, the server does not serve.
+    """
+    with Aged(servers.ETCD_OLD) as cluster:
+        cluster.ctl("alarm", "disarm")
+        cluster.fill()
+        member = cluster.join(servers.released("0.4"), "released", FLAGS, promotes=False)
+        number = member.number()
+        cluster.members.remove(member)
+        member.kill()
+
+        member.command[0] = server
+        served = member.log().count("ready to serve")
+        check = [*member.command, "--check"]
+        checked = subprocess.run(check, capture_output=True, text=True, timeout=PATIENCE, check=False)
+        assert checked.returncode == 1 and "too many learner members" in checked.stdout, checked.stdout
+
+        # With --max-learners, only the other members can tell that the list is wrong.
+        for flags, reason in (
+            ([], "too many learner members"),
+            (["--max-learners=9"], "the lists disagree on the voting status"),
+        ):
+            member.command += flags
+            member.again()
+            assert member.process.wait(PATIENCE) == 1 and reason in member.log(), member.log()
+        assert member.log().count("ready to serve") == served == 1, member.log()
+        cluster.expel(number)
 
 
-def story(server, releases):
-    """Yields the name of each way that has passed."""
-    etcd = program(releases[-1])
+def three_members(server, releases):
+    """Imports the cluster's data, joins it by the log and by a snapshot, and takes it over and back under load."""
     with Aged(program(releases[0])) as cluster:
         for release in releases[1:]:
             for member in cluster.members:
                 cluster.restart(member, [program(release), *member.command[1:]])
         if len(releases) > 1:
-            until("the new version", lambda: all(member.status().get("storageVersion") for member in cluster.members))
+            until("the new version", lambda: all((m.status() or {}).get("storageVersion") for m in cluster.members))
+
         imports(server, cluster)
-        yield "import"
         joins(server, cluster, "by-log", by_snapshot=False)
-        yield "join by the log"
-        _, minor, patch = map(int, cluster.members[0].status()["version"].split("."))
-        obstacles = " ".join(json.loads(migrate(server, cluster, "--user=operator:secret", "-w", "json")[1])["obstacles"])
-        assert "left over from a removed member" in obstacles and ("--allow-older-etcd" in obstacles) == (patch < FITTING[minor]), obstacles
+
+        _, minor, patch = map(int, until("its status", cluster.members[0].status)["version"].split("."))
+        _, report = migrate(server, cluster, "--user=operator:secret", "-w", "json")
+        obstacles = " ".join(json.loads(report)["obstacles"])
+        assert "left over from a removed member" in obstacles, obstacles
+        assert ("--allow-older-etcd" in obstacles) == (patch < FITTING[minor]), obstacles
+
         cluster.ctl("alarm", "disarm")
         cluster.fill()
         joins(server, cluster, "by-snapshot", by_snapshot=True)
-        yield "join by a snapshot"
-        if releases == ["3.5.1"]:
-            refuses_wrong_list(server, cluster)
-            yield "refusal of a wrong list"
-        operator = Operator(server, etcd, cluster, ("--user=operator", "--allow-older-etcd"))
+
+        operator = Operator(server, program(releases[-1]), cluster, ("--user=operator", "--allow-older-etcd"))
         with cluster.load() as written:
-            said = operator.travel(lambda: cluster.check(server))
+            steps = operator.travel(lambda: cluster.check(server))
+
         # etcd looks at the storage version of a snapshot only when it starts again.
         for member in cluster.members:
             cluster.restart(member, member.command)
         cluster.check(server)
-        yield f"take-over in {said}, beside {len(written):,} writes"
-    with Cluster(etcd) as single:
-        single.ctl("put", "key", "of etcd")
-        Operator(server, etcd, single, ()).travel()
-        assert single.ctl("get", "key", "--print-value-only") == "of etcd\n"
-        yield "a single member there and back"
+        return f"{steps}, beside {len(written):,} writes"
+
+
+def single(server, releases):
+    etcd = program(releases[-1])
+    with Cluster(etcd) as cluster:
+        cluster.ctl("put", "key", "of etcd")
+        steps = Operator(server, etcd, cluster, ()).travel()
+        assert cluster.ctl("get", "key", "--print-value-only") == "of etcd\n"
+        return steps
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("releases", nargs="+", metavar="RELEASE", help="a version of etcd, or newest")
+    parser = cases.parser(__doc__)
+    count = "*" if "--list" in sys.argv else "+"
+    parser.add_argument("releases", nargs=count, metavar="RELEASE", help="a version of etcd, or newest")
     options = parser.parse_args()
-    passed = []
-    for way in story(os.path.abspath(options.server), options.releases):
-        print(f"passed: {way}", flush=True)
-        passed.append(way)
-    print(f"etcd {' upgraded to '.join(options.releases)}: {', '.join(passed)}")
+
+    default = {case.__name__: case for case in (three_members, single)}
+    on_request = {"refuses_wrong_list-0.4": refuses_wrong_list}
+    cases.run(options, default | on_request, options.server, options.releases, on_request=on_request)
 
 
 if __name__ == "__main__":

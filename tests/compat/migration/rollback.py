@@ -1,11 +1,8 @@
 """Tests `etchd rollback` by starting real etcd on what it leaves.
 
-Usage: rollback.py --server PATH [--only CASE,...] RELEASE
-
 RELEASE is an etcd version as in etcd_versions.py.
 """
 
-import argparse
 import contextlib
 import itertools
 import json
@@ -15,14 +12,16 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import time
 
-from migration import etcd_versions
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, field
 from harness.in_place import QUICK, contents, copy, run, start, stop
 from harness.migration import Operator
+from harness.rejections import check_times_out
 from harness.waiting import PATIENCE, until
+from migration import etcd_versions
 
 # Every step of a rollback ends with one of these, each made at least this often. strace counts each call separately. The question
 # marks are for architectures that lack a call.
@@ -100,7 +99,7 @@ def three_members(options):
             assert etcd_versions.runs(member, options.etcd)
         state = cluster.check(options.server)
         assert state["members"] == members and "later" in state["users"], state
-        print(f"{len(written)} acknowledged writes kept")
+        return f"{len(written)} acknowledged writes kept"
 
 
 def uncommitted(options):
@@ -111,16 +110,17 @@ def uncommitted(options):
         until("the cluster version", lambda: json.load(leader.open("/version"))["etcdcluster"].startswith(minor))
         for key, survives in (("lost", False), ("kept", True)):
             stop(leader)
-            assert start(leader, options.server)
+            # It has to lead until the put arrives, although it has lost its followers.
+            assert start(leader, options.server, "--election-timeout=10000")
             cluster.let_lead(leader)
             with leader.channel() as channel:
-                put = channel.unary_unary("/etcdserverpb.KV/Put")
-                put(field(1, b"committed"), PATIENCE)
+                channel.unary_unary("/etcdserverpb.KV/Put")(field(1, b"committed"), PATIENCE)
                 for other in others:
                     other.kill()
-                assert put.future(field(1, key.encode()), 2).exception()
+                check_times_out(channel, "/etcdserverpb.KV/Put", field(1, key.encode()), 2)
             leader.kill()
-            assert "unapplied entries 0" not in roll_back(options, leader)
+            output = roll_back(options, leader)
+            assert re.search("unapplied entries [1-9]", output), output
             *quorum, last = [leader, *others] if survives else [*others, leader]
             leader.command = [options.etcd, *leader.command[1:-1]]
             for member in quorum:
@@ -243,6 +243,7 @@ def interruptions(options):
                 for server in ([options.etcd], [options.server]):
                     copy(left, member.folder)
                     expected = original
+                    logged = len(member.log())
                     outcome.append(start(member, *server))
                     if outcome[-1]:
                         assert fingerprint(cluster) == original
@@ -254,6 +255,8 @@ def interruptions(options):
                         last = json.loads(member.log().splitlines()[-1])
                         assert last["level"] == "error" and "Run `etchd rollback` again" in last["error"], last
                         refused(member, [*command(options, member)[:4], f"--wal-dir={left}/m0"], "different --wal-dir")
+                    else:
+                        assert "failed to open database" in member.log()[logged:], member.log()[logged:]
                     roll_back(options, member)
                     assert not list(pathlib.Path(member.folder).rglob("m0/member/*/unfinished-rollback"))
                     assert start(member, options.etcd) and fingerprint(cluster) == expected
@@ -264,21 +267,16 @@ def interruptions(options):
     return None
 
 
-CASES = {case.__name__: case for case in (single, refusals, uncommitted, three_members, interruptions)}
-
-
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", default=",".join(CASES), help="default: %(default)s")
-    parser.add_argument("release", metavar="RELEASE", help="a version of etcd, or newest")
+    parser = cases.parser(__doc__)
+    count = "?" if "--list" in sys.argv else None
+    parser.add_argument("release", nargs=count, metavar="RELEASE", help="a version of etcd, or newest")
     options = parser.parse_args()
-    options.etcd = etcd_versions.program(options.release)
-    options.version = run([options.etcd, "--version"])[1].split()[2]
-    for name in options.only.split(","):
-        CASES[name](options)
-        print(f"passed: {name}", flush=True)
-    print(f"rollback to etcd {options.version}: {options.only}")
+    if not options.list:
+        options.etcd = etcd_versions.program(options.release)
+        options.version = run([options.etcd, "--version"])[1].split()[2]
+
+    cases.run(options, [single, refusals, uncommitted, three_members, interruptions], options)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,9 @@
 """Tests a shadow beside real etcd, and follows the commands that `etchd migrate` prints.
 
-Usage: migrate.py --server PATH [--only NAME[,NAME]...] [--etcd PATH]
-
 The members of etcd have their corruption checks on, so that a shadow which showed a wrong hash would raise an alarm.
+The case older_rules needs etcd 3.5.1 as --etcd.
 """
 
-import argparse
 import base64
 import contextlib
 import itertools
@@ -22,7 +20,7 @@ import urllib.error
 import urllib.request
 
 import kubeadm
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, Furnished, Writers, field, import_grpc, repeated
 from harness.migration import QUICK, Operator, migrate
 from harness.waiting import PATIENCE, until
@@ -59,7 +57,7 @@ def comparisons(shadow):
 
 def compact(cluster):
     revision = json.loads(cluster.ctl("put", "compacted", "x", "-w", "json"))["header"]["revision"]
-    cluster.ctl("compact", str(revision), check=False)
+    cluster.ctl("compact", str(revision))
 
 
 @contextlib.contextmanager
@@ -90,7 +88,9 @@ def post(member, path, message, token=""):
 def check_refusals(cluster, shadow):
     """Each kind of client gets the refusal after which it asks another member. What a learner serves is served."""
     key = {"key": base64.b64encode(b"early").decode()}
-    assert [post(shadow, path, key).get("code") for path in ("kv/range", "kv/put", "cluster/member/list")] == [14] * 3
+    for path in ("kv/range", "kv/put", "cluster/member/list"):
+        response = post(shadow, path, key)
+        assert response.get("code") == 14 and "not supported for learner" in response["message"], (path, response)
     assert post(shadow, "kv/range", {**key, "serializable": True})["count"] == "1"
     for _ in range(6):
         cluster.ctl("put", "beside", "x", endpoints=[shadow, *cluster.members])
@@ -196,7 +196,8 @@ def difference(server, etcd):
         until("that of a compaction", lambda: comparisons(shadow)["different"] > 1)
         # The data is equal again once the wrong value is gone.
         cluster.ctl("del", "planted")
-        until("equal data", lambda: compact(cluster) or time.sleep(0.7) or comparisons(shadow)["equal"])
+        # The shadow compares a compaction after half a second, and the next one must not come earlier.
+        until("equal data", lambda: comparisons(shadow)["equal"] or compact(cluster), pause=0.7)
         shadow.kill()
         shadow.again()
         until("its start", shadow.status)
@@ -260,7 +261,7 @@ def balancer(server, etcd):
             code, said = migrate(server, cluster, f"--endpoints=127.0.0.1:{listener.getsockname()[1]}")
             assert code == 0, said
         code, said = migrate(server, cluster, f"--endpoints=127.0.0.1:{servers.free_port()}")
-        assert code == 1 and "root" not in said, said
+        assert code == 1 and "no voter returned a member list" in said and "root" not in said, said
         return "all members are found"
 
 
@@ -293,15 +294,13 @@ def kubernetes(server, etcd):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (agreement, shortage, difference, older_rules, balancer, journey, kubernetes)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--etcd", default=servers.ETCD, help="the real etcd; the default is the newest")
-    usual = [name for name in scenes if name != "older_rules"]
-    parser.add_argument("--only", default=",".join(usual), help=f"some of {', '.join(usual)}, and older_rules for etcd 3.5.1")
+    parser = cases.parser(__doc__)
+    parser.add_argument("--etcd", type=os.path.abspath, default=servers.ETCD, help="the real etcd (default: newest)")
     options = parser.parse_args()
-    for name in options.only.split(","):
-        print(f"{name}: {scenes[name](os.path.abspath(options.server), os.path.abspath(options.etcd))}", flush=True)
+
+    on_request = [shortage, older_rules, journey, kubernetes]
+    every = [agreement, difference, balancer, *on_request]
+    cases.run(options, every, options.server, options.etcd, on_request=[case.__name__ for case in on_request])
 
 
 if __name__ == "__main__":

@@ -1,20 +1,16 @@
-"""Sends snapshots in every direction between this server, the last release and etcd.
+"""Sends snapshots in every direction between this server, the previous release and etcd."""
 
-Usage: snapshots.py --server PATH
-"""
-
-import argparse
+import functools
 import itertools
-import os
 import pathlib
 import shutil
 import signal
 import subprocess
 import time
 
-from migration import upgrade
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, field
+from harness.rejections import errors
 from harness.scrape import Scrape
 from harness.waiting import PATIENCE, until
 
@@ -54,8 +50,8 @@ def installs(member):
     return member.log().count("restored mvcc store" if servers.is_etcd(member.binary) else "installed a snapshot")
 
 
-def exchange(server, released):
-    with cluster_of(server, released, servers.ETCD) as cluster:
+def exchange(server):
+    with cluster_of(server, servers.released(), servers.ETCD) as cluster:
         # etcd keeps its log for 30 seconds after it has sent a snapshot, unless it restarts as the next follower.
         pairs = itertools.combinations(reversed(cluster.members), 2)
         for leader, follower in itertools.chain.from_iterable(map(itertools.permutations, pairs)):
@@ -93,11 +89,14 @@ def compaction_time(server):
 def refusal(command):
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
     assert done.returncode > 0, done.stderr
-    return done.stderr
+    return errors(done.stderr)
 
 
-def downgrade(server, released):
-    """The last release must not start from an install whose WAL is already replaced, even if its advice is followed."""
+def interrupted_install(server, older=None):
+    """A start finishes an install that was killed after it had replaced the WAL.
+
+    An `older` release, which would reset that WAL, must not start from it, even if its advice is followed.
+    """
     with cluster_of(server, server, server) as cluster:
         leader, follower, _ = cluster.members
         cluster.ctl("put", "old", "state")
@@ -109,9 +108,11 @@ def downgrade(server, released):
         subprocess.run([*kill, *follower.command, "--memory-bytes=1"], capture_output=True, timeout=PATIENCE, check=False)
         assert (received / "ready").read_text().startswith("keep-wal\n")
 
-        assert "cannot parse the marker file" in refusal([released, *follower.command[1:]])
-        copy = shutil.copytree(follower.data, f"{cluster.folder}/copy", ignore=shutil.ignore_patterns(received.name))
-        assert "WAL" in refusal([released, *follower.command[1:], f"--data-dir={copy}"])
+        if older:
+            assert "cannot parse the marker file" in refusal([older, *follower.command[1:]])
+            without_marker = shutil.ignore_patterns(received.name)
+            copy = shutil.copytree(follower.data, f"{cluster.folder}/copy", ignore=without_marker)
+            assert "WAL" in refusal([older, *follower.command[1:], f"--data-dir={copy}"])
 
         checked = subprocess.run([*follower.command, "--check"], capture_output=True, text=True, check=True)
         assert "startup finishes that" in " ".join(checked.stdout.split()), checked.stdout
@@ -120,13 +121,10 @@ def downgrade(server, released):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath)
-    server, released = parser.parse_args().server, upgrade.build()
-    downgrade(server, released)
-    exchange(server, released)
-    compaction_time(server)
-    print("snapshots: installed in all 6 directions, and the last release refuses an unfinished install")
+    options = cases.parser(__doc__).parse_args()
+    default = {case.__name__: case for case in (exchange, interrupted_install, compaction_time)}
+    on_request = {"interrupted_install-0.6.0": functools.partial(interrupted_install, older=servers.released("0.6.0"))}
+    cases.run(options, default | on_request, options.server, on_request=on_request)
 
 
 if __name__ == "__main__":

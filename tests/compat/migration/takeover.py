@@ -1,16 +1,12 @@
-"""Tests takeovers and installer habits that etchd has to refuse or explain.
+"""Tests takeovers and installer habits that etchd has to reject or explain."""
 
-Usage: takeover.py --server PATH
-"""
-
-import argparse
 import json
 import os
 import pathlib
 import shutil
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, Member
 from harness.in_place import QUICK, contents, run, start, stop
 from harness.waiting import PATIENCE, until
@@ -18,14 +14,19 @@ from harness.waiting import PATIENCE, until
 V2 = "--enable-v2=true"
 
 
-def refusal(member, server, *flags):
-    """Returns the last log line of a start that has to fail, change nothing, and log nothing at level fatal."""
+def rejection(member, server, reason, *flags):
+    """Returns the last log line of a start that has to fail, change nothing, and log nothing at level fatal.
+
+    Both that line and --check have to name the reason.
+    """
     before, words = contents(member.data), [server, *member.command[1:], *flags]
-    assert run([*words, "--check"])[0] == 1
+    code, output = run([*words, "--check"])
+    assert code == 1 and any(line.startswith("problem") and reason in line for line in output.splitlines()), output
+
     code, output = run([*words, "--log-level=fatal"])
     assert code == 1 and contents(member.data) == before, output
     last = output.splitlines()[-1]
-    assert json.loads(last)["level"] == "error", output
+    assert json.loads(last)["level"] == "error" and reason in last, output
     return last
 
 
@@ -44,7 +45,7 @@ def v2_keys(server):
                 cluster.ctl("put", "v3", "kept")
             stop(member)
             member.command.remove(V2)
-            assert "v2 keys" in refusal(member, server)
+            rejection(member, server, "v2 keys")
             words = [server, "import", member.data, f"--data-dir={cluster.folder}/imported"]
             code, output = run(words)
             assert code == 1 and "v2 keys" in output and not os.path.exists(f"{cluster.folder}/imported"), output
@@ -76,7 +77,7 @@ def downgrading(server):
         until("a downgrade", lambda: cluster.ctl("downgrade", "enable", "3.6", check=False))
         cluster.ctl("put", "key", "value")
         stop(member)
-        assert "downgrade" in refusal(member, server)
+        rejection(member, server, "is being downgraded")
 
 
 def rke2(server):
@@ -88,7 +89,7 @@ def rke2(server):
         stop(member)
         name = pathlib.Path(member.data, "name")
         name.write_text("node-1a2b3c4d")
-        assert "--datastore-endpoint" in refusal(member, server)
+        assert "--datastore-endpoint" in rejection(member, server, "belongs to RKE2")
         name.unlink()
         assert start(member, server) and "RKE2" not in member.log()
         stop(member)
@@ -108,25 +109,18 @@ def mistakes(server):
         assert not os.listdir(member.data)
         os.makedirs(f"{member.data}/member/snap")
         shutil.copy(snapshot, f"{member.data}/member/snap/db")
-        line = refusal(member, server)
-        assert "is a snapshot" in line and "etchd import" in line and "--wal-dir" not in line, line
+        line = rejection(member, server, "is a snapshot")
+        assert "etchd import" in line and "--wal-dir" not in line, line
     with Cluster(server, flags=QUICK, secure=True) as cluster:
         stop(cluster.members[0])
-        line = refusal(cluster.members[0], server, "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384")
+        suites = "--cipher-suites=TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"
+        line = rejection(cluster.members[0], server, "missing an HTTP/2-required", suites)
         assert "--cipher-suites" in line and "PEM" not in line, line
 
 
-CASES = {case.__name__: case for case in (v2_keys, replicated_v2_keys, rke2, downgrading, mistakes)}
-
-
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", default=",".join(CASES), help="default: %(default)s")
-    options = parser.parse_args()
-    for name in options.only.split(","):
-        CASES[name](options.server)
-    print(f"passed: {options.only}")
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [v2_keys, replicated_v2_keys, rke2, downgrading, mistakes], options.server)
 
 
 if __name__ == "__main__":
