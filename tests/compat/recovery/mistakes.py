@@ -10,7 +10,6 @@ must be able to elect a leader.
 Each case runs once, and any violation fails. With --twin, etcd runs each case too. Its results are only reported.
 """
 
-import argparse
 import functools
 import itertools
 import json
@@ -18,13 +17,13 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import time
 import urllib.error
-from concurrent.futures import ThreadPoolExecutor
 
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, Member
+from harness.in_place import freeze
+from harness.json_api import error_of
 from harness.testbed import call, put, text
 from harness.waiting import PATIENCE, until
 
@@ -41,6 +40,8 @@ REASONS_TO_STOP = (
     "member count is unequal",
     "the other members have no leader without it",
 )
+# The error after which etcd's client tries another member.
+NOT_HERE = "there is no connection available"
 
 
 def insist(member, path, **request):
@@ -60,9 +61,10 @@ def back_up(member):
 
 def observe(member, healthy):
     """Uses a returned member until it follows or stops, and says which. `healthy` belongs to the majority."""
-    began = time.monotonic()
-    for number in itertools.count():
-        key = b"probe%d" % number
+    began, numbers = time.monotonic(), itertools.count()
+
+    def outcome():
+        key = b"probe%d" % next(numbers)
         if is_written := put(member, key, b"x"):
             assert "kvs" in insist(healthy, "kv/range", key=text(key)), "it acknowledged a write that the cluster lacks"
         if found := call(member, "kv/range", key=text(b"late")):
@@ -71,10 +73,9 @@ def observe(member, healthy):
             is_deliberate = status == 1 and any(reason in member.log() for reason in REASONS_TO_STOP)
             assert is_deliberate or servers.is_etcd(member.binary), f"it exited with {status} for an unexpected reason"
             return f"stops with status {status}"
-        if is_written and found and time.monotonic() > began + OBSERVED:
-            return "follows"
-        assert time.monotonic() < began + PATIENCE, "it neither follows nor stops"
-        time.sleep(0.1)
+        return is_written and found and time.monotonic() > began + OBSERVED and "follows"
+
+    return until("it to follow or to stop", outcome, pause=0.1)
 
 
 def comeback(binary, who, role, disk, flags, others=None):
@@ -113,12 +114,14 @@ def comeback(binary, who, role, disk, flags, others=None):
         return f"{outcome}, {elections} elections"
 
 
-def is_ready(member):
+def readiness(member):
+    """Returns the status and the body of /readyz."""
     try:
-        member.open("/readyz").close()
-    except urllib.error.HTTPError:
-        return False
-    return True
+        response = member.open("/readyz")
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return response.status, response.read().decode()
 
 
 def hears_leader(member):
@@ -130,13 +133,13 @@ def hears_leader(member):
 
 def elect_alone(member):
     """Starts a member while the others are paused, and lets them continue once it serves."""
-    others = [other.process for other in member.cluster.members if other is not member]
-    for process in others:
-        process.send_signal(signal.SIGSTOP)
+    others = [other for other in member.cluster.members if other is not member]
+    for other in others:
+        freeze(other)
     member.again()
     insist(member, "kv/put", key=text(b"alone"))
-    for process in others:
-        process.send_signal(signal.SIGCONT)
+    for other in others:
+        other.process.send_signal(signal.SIGCONT)
 
 
 def split_brain(binary):
@@ -154,17 +157,20 @@ def split_brain(binary):
         os.rename(first.data, f"{first.data}.grown")
         os.rename(f"{first.data}.copy", first.data)
         elect_alone(first)
-        until("the end of its service", lambda: not put(first, b"lost", b"x"))
         if servers.is_etcd(binary):
-            # etcd panics, and its requests fail before its process has ended.
+            # etcd panics.
             return f"stops with status {until('its exit', first.process.poll)}"
-        assert not is_ready(first) and not call(first, "kv/range", key=text(b"alone"), serializable=True), "it still serves"
+        until("the end of its service", lambda: error_of(first, "kv/put", key=text(b"lost")) == NOT_HERE)
+        assert error_of(first, "kv/range", key=text(b"alone"), serializable=True) == NOT_HERE, "it still serves"
+        status, body = readiness(first)
+        assert status == 503 and "split brain" in body, f"/readyz returns {status}: {body}"
         assert "split brain" in first.status()["errors"][0], "its status does not say why"
         cluster.ctl("snapshot", "save", snapshot, "--user", "root:secret", endpoints=[first])
 
         def keeps_serving(origin):
             until("the leader's messages", lambda: hears_leader(first))
-            assert put(first, b"kept", b"x", PATIENCE) and is_ready(first), f"it does not serve after {origin}"
+            assert put(first, b"kept", b"x", PATIENCE), f"it does not serve after {origin}"
+            assert readiness(first)[0] == 200, f"it is not ready after {origin}"
             first.kill()
 
         first.kill()
@@ -356,35 +362,27 @@ def all_cases():
         yield f"{calls.__name__}-single", functools.partial(administer, calls=calls, count=1, restarted="all")
 
 
-CASES = dict(all_cases())
+DEFAULT = ("first-leader-old-original", "first-among-etcd", "split-brain", "removal")
 
 
-def attempt(name, binary):
-    try:
-        return True, CASES[name](binary)
-    except (AssertionError, RuntimeError) as error:
-        return False, str(error)
+def compare(case, options):
+    if options.twin:
+        try:
+            outcome = case(servers.ETCD)
+        except (AssertionError, RuntimeError, OSError, subprocess.SubprocessError) as error:
+            outcome = error
+        print(f"  etcd: {outcome}", flush=True)
+    return case(options.server)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", nargs="+", choices=CASES, default=list(CASES), metavar="CASE", help=" ".join(CASES))
+    parser = cases.parser(__doc__)
     parser.add_argument("--twin", action="store_true", help="also report what etcd does")
     options = parser.parse_args()
-    failed = []
-    with ThreadPoolExecutor(1) as pool:
-        for name in options.only:
-            twin = options.twin and pool.submit(attempt, name, servers.ETCD)
-            ok, outcome = attempt(name, options.server)
-            print(f"{name:30} server  {'' if ok else 'WRONG '}{outcome}", flush=True)
-            if twin:
-                print(f"{name:30} etcd    {twin.result()[1]}", flush=True)
-            if not ok:
-                failed.append(name)
-    print(f"{len(options.only)} cases, {len(failed)} failed", *failed)
-    return 1 if failed else 0
+
+    named = {name: functools.partial(compare, case) for name, case in all_cases()}
+    cases.run(options, named, options, on_request=named.keys() - DEFAULT)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

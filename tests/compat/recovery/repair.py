@@ -1,11 +1,9 @@
 """Corrupts the files of real members, and checks that they repair themselves, or stop where they must.
 
-With --corruptions N it only makes that many random corruptions in a cluster of three under load.
+The case `corruptions` is a long run of `load`: random corruptions in a cluster of three under load.
 """
 
-import argparse
 import collections
-import contextlib
 import functools
 import itertools
 import json
@@ -14,17 +12,14 @@ import pathlib
 import random
 import re
 import signal
+import socket
 import subprocess
-import sys
-import threading
-import time
-import traceback
 import urllib.error
-from concurrent.futures import ThreadPoolExecutor
 
-from migration import upgrade
-from harness import servers
-from harness.clusters import Cluster
+from harness import cases, servers
+from harness.clusters import Cluster, field
+from harness.in_place import freeze, stop
+from harness.json_api import NO_RESPONSE, error_of
 from harness.testbed import call, put, text
 from harness.waiting import PATIENCE, until
 from harness.witness import Witness
@@ -77,7 +72,7 @@ def fingerprint(member):
 def get(member, path):
     """Returns the status and the body, or None."""
     try:
-        with member.open(path, timeout=2) as response:
+        with member.open(path) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
@@ -90,16 +85,31 @@ def metric(member, name):
     return found and float(found[1])
 
 
+def insist(member, path, **request):
+    """Repeats a request that an election or a start may fail, and returns the response."""
+    return until(f"{path} at {member.name}", lambda: call(member, path, PATIENCE, **request))
+
+
+def write(member, key, value):
+    insist(member, "kv/put", key=text(key), value=text(value))
+
+
+def write_series(member):
+    """Adds nine batches to the WAL, after which `key` is 8."""
+    for number in range(9):
+        write(member, b"key", b"%d" % number)
+
+
 def fill(cluster, members=None):
     """Leaves some keys in the checkpoints, and others only in the WALs."""
     members = members or cluster.members
     for number in range(12):
-        until("a put", functools.partial(put, members[0], b"key%d" % number, random.randbytes(3000)))
+        write(members[0], b"key%d" % number, random.randbytes(3000))
         for member in members if number == 7 else ():
-            until("a read", functools.partial(call, member, "kv/range", key=text(b"a")))
+            insist(member, "kv/range", key=text(b"a"))
             assert call(member, "maintenance/defragment", PATIENCE) is not None
     for member in members:
-        until("a read", functools.partial(call, member, "kv/range", key=text(b"a")))
+        insist(member, "kv/range", key=text(b"a"))
 
 
 def trust_disk(member):
@@ -143,6 +153,26 @@ def roles(cluster):
     return leader, *(member for member in cluster.members if member is not leader)
 
 
+def is_listening(member):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", int(member.client.rpartition(":")[2]))) == 0
+
+
+def check_no_leader(member, behind):
+    """Checks that a member under repair and a member that lacks writes elect no leader, although both are running."""
+
+    def is_repairing():
+        return metric(member, "etchd_repair_in_progress") == 1
+
+    until("the start of the repair", is_repairing)
+    until(f"the client port of {behind.name}", lambda: is_listening(behind))
+
+    # A member that has had no leader since its start lets its clients wait.
+    error = error_of(behind, "kv/put", 3, key=text(b"elected"))
+    assert error == NO_RESPONSE, error or "a write was acknowledged"
+    assert behind.process.poll() is None and is_repairing()
+
+
 def every_file(server):
     """Each kind of file has a flipped bit at its start, middle and end, is truncated, and is deleted."""
     damages = {f"a bit at {share}": lambda path, share=share: flip(path, offset_in(path, share)) for share in (0, 0.5, 1)}
@@ -153,7 +183,7 @@ def every_file(server):
             print(f"  {kind}: {how}", flush=True)
             # A WAL that starts at its first entry needs no checkpoint.
             for _ in range(5 if how == "deleted" else 0):
-                until("a put", lambda: put(cluster.members[0], b"large", bytes(1_000_000), PATIENCE))
+                write(cluster.members[0], b"large", bytes(1_000_000))
             fill(cluster)
             member = roles(cluster)[number % 3]
             repair(cluster, member, lambda member=member, kind=kind, damage=damage: damage(files(member, kind)[-1]))
@@ -172,8 +202,9 @@ def evidence(server):
             before = fingerprint(member)
             assert "is corrupt" in refusal(*member.command, "--self-repair=false") and fingerprint(member) == before
             assert "need a repair" in refusal(server, "inspect", member.data)
-            checked = subprocess.run([*member.command, "--check"], capture_output=True, check=False)
-            assert (checked.returncode == 0) == (number < 3)
+            checked = subprocess.run([*member.command, "--check"], capture_output=True, text=True, check=False)
+            is_last = "third time in 24 hours" in checked.stdout
+            assert (checked.returncode, is_last) == ((1, True) if number == 3 else (0, False)), checked.stdout
             member.again()
             if number == 3:
                 break
@@ -196,7 +227,7 @@ def scrubber(server):
         for kind, how in [("revision file", "flip"), ("WAL", "flip"), ("revision file", "truncate"), ("WAL", "delete")]:
             path, before = files(member, kind)[-1], replaced()
             {"flip": flip, "truncate": os.truncate, "delete": lambda path, _: path.unlink()}[how](path, offset_in(path, 0.5))
-            assert put(member, b"after", b"%s %s" % (kind.encode(), how.encode()))
+            assert put(member, b"after", b"%s %s" % (kind.encode(), how.encode()), PATIENCE)
             cluster.ctl("defrag")
             until(f"a new {kind}", lambda before=before: replaced() > before and get(member, "/health")[0] == 200)
             until("its removal", lambda path=path: not path.exists())
@@ -210,10 +241,10 @@ def scrubber(server):
         cluster.ctl("defrag")
         until("a new WAL", lambda: replaced() > 4)
         until("a complete pass", lambda: metric(member, "etchd_scrub_last_completed_timestamp_seconds"))
-        hashed = call(member, "maintenance/hashkv")["hash"]
+        hashed = insist(member, "maintenance/hashkv")["hash"]
         member.kill()
         member.again()
-        assert until("a hash", lambda: call(member, "maintenance/hashkv"))["hash"] == hashed
+        assert insist(member, "maintenance/hashkv")["hash"] == hashed
 
         member.kill()
         flip(files(member, "revision file")[0], 5000)
@@ -227,14 +258,23 @@ def mapped(server):
     with Cluster(server, server, server, flags=[*FAST, "--memory-bytes=1"]) as cluster:
         member = cluster.members[0]
         name = pathlib.Path(f"/proc/{member.process.pid}/comm")
-        for number, find in enumerate([("get", "key", "--prefix"), ("defrag",)]):
+        requests = {"KV/Range": field(1, b"key") + field(2, b"kez"), "Maintenance/Defragment": b""}
+        for number, (method, request) in enumerate(requests.items()):
             fill(cluster)
             cluster.let_lead(member)
             path = files(member, "revision file")[-1]
             until("a mapping", lambda path=path: path.name in name.with_name("maps").read_text())
             flip(path, offset_in(path, 0.5))
-            assert not cluster.ctl(*find, endpoints=[member], check=False, timeout="1s") or find == ("defrag",)
+
+            # etcdctl would retry until the repair is over. The restart for the repair closes the connection.
+            with member.channel() as channel:
+                error = channel.unary_unary(f"/etcdserverpb.{method}").future(request, PATIENCE).exception()
+            code = error.code().name if error else "OK"
             await_repair(cluster, member, number)
+            if method == "KV/Range":
+                assert code == "UNAVAILABLE" and "is corrupt and was not served" in member.log(), error
+            else:
+                assert code in ("OK", "UNAVAILABLE"), error
             cluster.check_equal()
         assert name.read_text() == "etchd\n" and "this member's data is corrupt" in member.log()
 
@@ -260,13 +300,16 @@ def waiting(server):
         cluster.check_equal()
 
 
-def floor(server):
-    """A member under repair elects no leader that lacks its writes, and nothing else may use its directory."""
+def floor(server, older=None):
+    """A member under repair elects no leader that lacks its writes, and nothing else may use its directory.
+
+    That includes an `older` release without self-repair.
+    """
     with Cluster(server, server, server, flags=FAST) as cluster:
         fill(cluster)
         leader, member, behind = roles(cluster)
         behind.kill()
-        assert put(leader, b"acknowledged", b"by two")
+        write(leader, b"acknowledged", b"by two")
         leader.kill()
         member.kill()
         flip(files(member, "revision file")[0], 5000)
@@ -274,12 +317,13 @@ def floor(server):
             member.again()
             behind.again()
             until("the marker", (home(member) / "repair").exists)
-            assert not put(behind, b"elected", b"", 3)
+            check_no_leader(member, behind)
             member.kill()
             behind.kill()
         for words in (["recover", member.data], ["rollback", "--to=3.7.0", "--data-dir", member.data], [*member.command[1:], "--force-new-cluster"]):
             assert "is being repaired" in refusal(server, *words), words
-        assert "newer etchd" in refusal(upgrade.build(), *member.command[1:])
+        if older:
+            assert "newer etchd" in refusal(older, *member.command[1:])
         exported = f"{cluster.folder}/exported.db"
         subprocess.run([server, "inspect", home(member) / "corrupt.1", "--export", exported], capture_output=True, check=False)
         assert b"by two" in pathlib.Path(exported).read_bytes()
@@ -287,6 +331,7 @@ def floor(server):
             one.again()
         await_repair(cluster, member)
         assert cluster.ctl("get", "acknowledged", "--print-value-only", endpoints=[behind]) == "by two\n"
+        assert not cluster.ctl("get", "elected", endpoints=[behind])
 
 
 def two_of_three(server):
@@ -328,7 +373,7 @@ def first_member(server):
             cluster.join(server, name, FAST)
         # Only the state file may name the peers, so the WAL has to be past the entries that add them.
         for _ in range(6):
-            assert put(member, b"large", bytes(1_000_000), PATIENCE)
+            write(member, b"large", bytes(1_000_000))
         fill(cluster)
         repair(cluster, member, lambda: files(member, "state file")[-1].unlink())
         # The volume may only not be mounted.
@@ -339,8 +384,8 @@ def first_member(server):
 
 
 def other_peers(server):
-    """etcd and the last release serve as sources, as leaders that have to be moved."""
-    with Cluster(server, upgrade.build(), servers.ETCD, flags=FAST) as cluster:
+    """etcd and the previous release serve as sources, as leaders that have to be moved."""
+    with Cluster(server, servers.released(), servers.ETCD, flags=FAST) as cluster:
         member = cluster.members[0]
         for leader, share in itertools.product(cluster.members[1:], (0.5, 1)):
             fill(cluster)
@@ -354,7 +399,7 @@ def lost_tail(server):
     with Cluster(server, server, server, flags=FAST) as cluster:
         # A checkpoint would record where the WAL ends.
         _, member, _ = roles(cluster)
-        assert all(put(member, b"key", b"%d" % number) for number in range(9))
+        write_series(member)
 
         def tear():
             # As if the member had crashed within a second of these writes.
@@ -384,41 +429,43 @@ def zero(path, offset, length):
         file.write(bytes(min(length, path.stat().st_size - offset)))
 
 
-def stop(member):
-    member.process.terminate()
-    member.process.wait(PATIENCE)
+def await_end_mark(member):
+    """Waits until the WAL's end mark, which trails it by a second, covers the first batch that the cases erase."""
+    path, mark = files(member, "WAL")[-1], home(member) / "etchd/log/end"
+    header = path.read_bytes()[batches(path)[-4] :]
+    number = int.from_bytes(header[40:48], "little")
+    until("the end mark", lambda: mark.exists() and int.from_bytes(mark.read_bytes()[8:16], "little") >= number)
 
 
 def kill_later(member):
-    """Only the last second before a crash is beyond the WAL's end mark."""
-    time.sleep(3)
+    await_end_mark(member)
     member.kill()
 
 
 def erased_tail(server):
     """A WAL whose end is truncated, zeroed or deleted elects no leader without the writes that it has lost."""
-    cases = [
+    losses = [
         (lambda member: member.kill(), lambda path: os.truncate(path, batches(path)[-4])),
         (stop, lambda path: zero(path, batches(path)[-4], 1 << 20)),
         (kill_later, pathlib.Path.unlink),
     ]
-    for end, erase in cases:
+    for end, erase in losses:
         with Cluster(server, server, server, flags=FAST) as cluster:
             leader, member, behind = roles(cluster)
             # A restart moves a short WAL to a new segment, and leaves a longer one in its own.
-            assert put(leader, b"large", bytes(1_000_000), PATIENCE)
+            write(leader, b"large", bytes(1_000_000))
             cluster.check_equal()
             member.kill()
             member.again()
             cluster.check_equal()
             behind.kill()
-            assert all(put(leader, b"key", b"%d" % number, PATIENCE) for number in range(9))
+            write_series(leader)
             leader.kill()
             end(member)
             erase(files(member, "WAL")[-1])
             member.again()
             behind.again()
-            assert not put(behind, b"elected", b"", 3)
+            check_no_leader(member, behind)
             leader.again()
             await_repair(cluster, member)
             assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
@@ -428,10 +475,13 @@ def copies(server):
     """A zeroed end of the WAL is noticed in a copy, too. A copy whose files were read at different times still starts."""
     with Cluster(server, flags=FAST) as cluster:
         [member], live, stopped = cluster.members, f"{cluster.folder}/live", f"{cluster.folder}/stopped"
-        until("a put", lambda: put(member, b"key", b"copied"))
+        write(member, b"key", b"copied")
+        # cp fails if a file is renamed while it reads the directory.
+        freeze(member)
         subprocess.run(["cp", "-a", member.data, live], check=True)
-        assert all(put(member, b"key", b"%d" % number) for number in range(9))
-        time.sleep(3)
+        member.process.send_signal(signal.SIGCONT)
+        write_series(member)
+        await_end_mark(member)
         subprocess.run(["cp", "-a", home(member) / "etchd/log/end", f"{live}/member/etchd/log/"], check=True)
         stop(member)
         zero(path := files(member, "WAL")[-1], batches(path)[-4], 1 << 20)
@@ -450,7 +500,7 @@ def copies(server):
         assert "its files are empty" in await_exit(member)
         subprocess.run(["sh", "-c", 'rm -r "$0" && mv "$1" "$0"', member.data, live], check=True)
         member.again()
-        until("a read", lambda: call(member, "kv/range", key=text(b"key")))
+        insist(member, "kv/range", key=text(b"key"))
         assert cluster.ctl("get", "key", "--print-value-only") == "copied\n" and "lacks the last writes" in member.log()
 
 
@@ -474,11 +524,18 @@ def mismatch(server):
         for member in cluster.members:
             member.again()
         await_repair(cluster, odd)
-        until("writes", lambda: put(odd, b"after", b""))
+        write(odd, b"after", b"")
         cluster.check_equal()
         assert cluster.ctl("get", "key", "--print-value-only", endpoints=[odd]) == "the right value\n"
         assert not any(REPAIRED in member.log() for member in cluster.members[1:])
         assert subprocess.run([server, "inspect", home(odd) / "corrupt.1"], capture_output=True, check=False).returncode == 0
+
+
+def has_replaced_files(member):
+    """One corrupt file may have come from the peers instead. A member that is restarting has neither metric."""
+    found = metric(member, "etchd_corrupt_files_total")
+    replaced = metric(member, 'etchd_repairs_total{source="memory"}')
+    return None not in (found, replaced) and found - replaced in (0, 1)
 
 
 def corrupt_at_random(cluster, dice):
@@ -491,7 +548,7 @@ def corrupt_at_random(cluster, dice):
     is_stopped = not is_running and dice.random() < 0.3
     if is_running:
         # The files change, and the WAL's end moves.
-        member.process.send_signal(signal.SIGSTOP)
+        freeze(member)
     else:
         (stop if is_stopped else type(member).kill)(member)
     path = dice.choice(files(member, kind))
@@ -513,10 +570,10 @@ def corrupt_at_random(cluster, dice):
         passes = member.log().count("finished verifying all files")
         cluster.ctl("defrag", endpoints=[member], check=False)
         until("a pass", lambda: member.log().count("finished verifying all files") > passes or member.log().count(REPAIRED) > before)
-        until("new files", lambda: metric(member, "etchd_corrupt_files_total") in (
-            metric(member, 'etchd_repairs_total{source="memory"}') + more for more in (0, 1)))  # fmt: skip
+        until("new files", lambda: has_replaced_files(member))
         # Only a restart proves that the files are whole.
         member.kill()
+    logged = len(member.log())
     member.again()
 
     def is_ready():
@@ -524,14 +581,15 @@ def corrupt_at_random(cluster, dice):
         return (get(member, "/readyz") or [0])[0] == 200
 
     until(f"{member.name} after {how} at {offset} of {path}", is_ready)
-    with contextlib.suppress(RuntimeError):
-        until("its log line", lambda: member.log().count("repairing this member") <= member.log().count(REPAIRED))
+    if "repairing this member" in member.log()[logged:]:
+        until("the end of its repair", lambda: REPAIRED in member.log()[logged:])
     if member.log().count(REPAIRED) > before:
         return f"{kind} from peers"
     return "from memory or by a checkpoint" if is_running else "not needed by a restart"
 
 
 def under_load(server, corruptions, seed):
+    """Makes random corruptions under load, with a linearizable history."""
     dice, outcomes = random.Random(seed), collections.Counter()
     while outcomes.total() < corruptions:
         # A new cluster keeps the logs and the history short.
@@ -545,44 +603,24 @@ def under_load(server, corruptions, seed):
         print(f"{outcomes.total()} corruptions: {dict(outcomes)}; the last history had {json.dumps(checked)}", flush=True)
 
 
-def load(server):
-    """Some random corruptions under load, with a linearizable history."""
-    under_load(server, 12, 1)
-
-
-SCENES = (every_file, load, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members, lost_tail, erased_tail, copies, mismatch)
-
-
 def main():
-    names = {scene.__name__: scene for scene in SCENES}
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, type=os.path.abspath)
-    parser.add_argument("--only", action="append", choices=names)
-    parser.add_argument("--corruptions", type=int)
-    parser.add_argument("--seed", type=int, default=1)
+    parser = cases.parser(__doc__)
+    parser.add_argument("--corruptions", type=int, default=150, metavar="N", help="the size of the case `corruptions`")
     options = parser.parse_args()
-    if options.corruptions:
-        under_load(options.server, options.corruptions, options.seed)
-        return 0
-    upgrade.build()
-    printing = threading.Lock()
+    random.seed(options.seed)
 
-    def passes(scene):
-        began = time.monotonic()
-        try:
-            scene(options.server)
-        except (AssertionError, OSError, RuntimeError, subprocess.SubprocessError):
-            with printing:
-                print(f"FAILED {scene.__name__}\n{traceback.format_exc()}", flush=True)
-            return False
-        print(f"ok {scene.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
-        return True
-
-    with ThreadPoolExecutor(2) as pool:
-        results = list(pool.map(passes, [names[name] for name in options.only or names]))
-    print(f"{results.count(True)} passed, {results.count(False)} failed")
-    return int(not all(results))
+    plain = (
+        every_file, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members,
+        lost_tail, erased_tail, copies, mismatch,
+    )  # fmt: skip
+    default = {"load": functools.partial(under_load, corruptions=12, seed=options.seed)}
+    default |= {case.__name__: case for case in plain}
+    on_request = {
+        "floor-0.6.0": functools.partial(floor, older=servers.released("0.6.0")),
+        "corruptions": functools.partial(under_load, corruptions=options.corruptions, seed=options.seed),
+    }
+    cases.run(options, default | on_request, options.server, on_request=on_request)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,10 +1,5 @@
-"""Replaces members of etchd and etcd clusters with `etchd member replace`, following its printed instructions.
+"""Replaces members of etchd and etcd clusters with `etchd member replace`, following its printed instructions."""
 
-Usage: replace.py --server PATH [--only SCENE,...]
-"""
-
-import argparse
-import concurrent.futures
 import json
 import os
 import pathlib
@@ -12,7 +7,7 @@ import re
 import shlex
 import subprocess
 
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, Member
 from harness.waiting import PATIENCE, until
 
@@ -175,18 +170,8 @@ def interruptions(binary):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (etcd_leader, dead_member, two_members, interruptions, rejections)}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, type=os.path.abspath)
-    parser.add_argument("--only", default=",".join(scenes), help="default: %(default)s")
-    options = parser.parse_args()
-    names = options.only.split(",")
-    if unknown := [name for name in names if name not in scenes]:
-        parser.error(f"no scene is called {', '.join(unknown)}")
-    # The scenes mostly wait for timeouts, so they run concurrently.
-    with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
-        list(pool.map(lambda name: scenes[name](options.server), names))
-    print(f"replace: {len(names)} scenes passed")
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [etcd_leader, dead_member, two_members, interruptions, rejections], options.server)
 
 
 if __name__ == "__main__":

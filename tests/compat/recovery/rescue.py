@@ -1,13 +1,10 @@
 """Saves damaged data, and goes on after a lost quorum.
 
-Usage: rescue.py --server PATH [--only damage|users|lagging|quorum|moved|logs|restored|progress]
-
 Each file of a data directory is damaged in several ways. What can be read has to become a snapshot that etcd's own tools
 take, what is lost has to be named, and nothing may change in the directory. Then a cluster of three members loses two of
 them, and `etchd recover` makes a new one with every write that was acknowledged.
 """
 
-import argparse
 import base64
 import contextlib
 import fcntl
@@ -19,11 +16,10 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 
-from harness import clusters, servers
+from harness import cases, clusters, servers
 from harness.client import VERSIONS, Client, digest
 from harness.client import run as succeed
 from harness.waiting import PATIENCE, until
@@ -199,7 +195,7 @@ def damage(server):
         with servers.Server(server, data=whole):
             code, text = run(server, "inspect", whole, "--export", file)
             assert code == 1 and "a running server is using" in text and not os.path.exists(file), text
-    print(f"{len(DAMAGES)} kinds of damage: everything else was saved")
+    return f"{len(DAMAGES)} kinds of damage: everything else was saved"
 
 
 def enable_auth(ctl):
@@ -214,10 +210,12 @@ def password_flag(folder):
 
 
 def check_only_new_root(endpoint):
-    for login, works in (("root:changed", True), ("root:secret", False), ("gone:secret", False), (None, False)):
+    wrong_password = "authentication failed, invalid user ID or password"
+    errors = {"root:changed": None, "root:secret": wrong_password, "gone:secret": wrong_password}
+    for login, error in (errors | {None: "user name is empty"}).items():
         flags = [f"--user={login}"] if login else []
         code, text = run(servers.ETCDCTL, f"--endpoints={endpoint}", "--dial-timeout=60s", "--command-timeout=60s", *flags, "get", "key")
-        assert (code == 0 and "key\n" in text) == works, f"{login}: {text}"
+        assert (code == 0) == (error is None) and (error or "key\n") in text, f"{login}: {text}"
 
 
 def users(server):
@@ -241,7 +239,7 @@ def users(server):
         succeed(VERSIONS["newest"][2], "snapshot", "restore", file, "--data-dir", f"{folder}/etcd", *MEMBER)
         with servers.Server(servers.ETCD, data=f"{folder}/etcd") as running:
             check_only_new_root(running.endpoint)
-    print("an export that may lack changes to users needs a decision")
+    return "an export that may lack changes to users needs a decision"
 
 
 def lagging(server):
@@ -283,7 +281,7 @@ def lagging(server):
         three.join(servers.ETCD, "new2")
         three.ctl("put", "key", "newer")
         three.check_equal()
-    print("a lagging survivor reuses no revision and no password, and new members get its state")
+    return "a lagging survivor reuses no revision and no password, and new members get its state"
 
 
 def answer(text, *command):
@@ -301,9 +299,10 @@ def quorum(server):
     """Two of three machines are lost, but the disk of one can still be copied. In each round another one is the newest."""
     with clusters.Cluster(server, server, server) as three:
         with clusters.Writers(three) as writers:
-            time.sleep(2)
+            until("writes with all members", lambda: len(writers.written) > 10)
             three.members[2].kill()
-            until("writes without it", lambda: len(writers.written) > 20)
+            with_all = len(writers.written)
+            until("writes without it", lambda: len(writers.written) > with_all + 10)
             writers.stopped.set()
             writers.thread.join()
             written = list(writers.written)
@@ -343,7 +342,7 @@ def quorum(server):
         three.check_equal()
         code, text = run(server, "recover", chosen)
         assert code == 1 and "a running server is using" in text, text
-    print(f"{len(written)} acknowledged writes are there after a lost quorum")
+    return f"{len(written)} acknowledged writes are there after a lost quorum"
 
 
 def moved(server):
@@ -372,7 +371,7 @@ def moved(server):
         assert until("its return", lambda: two.ctl("get", "key", "--consistency=s", endpoints=[gone], check=False)) == "key\nvalue\n"
         listed = {tuple(line.split(", ")[2:4]) for line in two.ctl("member", "list", endpoints=[here]).splitlines()}
         assert listed == {(member.name, member.peer) for member in two.members}, listed
-    print("a copy went on in the place of another member, and its own machine joined again")
+    return "a copy went on in the place of another member, and its own machine joined again"
 
 
 def progress(server):
@@ -400,12 +399,20 @@ def progress(server):
                     fcntl.fcntl(leases[-1], fcntl.F_SETLEASE, fcntl.F_WRLCK)
                 ours, theirs = pty.openpty() if is_terminal else os.pipe()
                 stack.callback(os.close, ours)
+                began = time.monotonic()
                 process = servers.popen([server, *command(data)], stdout=subprocess.PIPE, stderr=theirs)
                 os.close(theirs)
-                runs.append((stack.enter_context(process), ours, is_terminal and is_slow))
-        until = time.monotonic() + PATIENCE
-        while any(fcntl.fcntl(lease, fcntl.F_GETLEASE) == fcntl.F_WRLCK for lease in leases) and time.monotonic() < until:
-            time.sleep(0.02)
+                has_bar = is_terminal and is_slow
+                if not is_slow:
+                    # A busy machine can make this run slow, too, and then both results are right.
+                    process.wait(PATIENCE)
+                    has_bar = False if time.monotonic() - began < 2 else None
+                runs.append((stack.enter_context(process), ours, has_bar))
+
+        def are_held_up():
+            return all(fcntl.fcntl(lease, fcntl.F_GETLEASE) != fcntl.F_WRLCK for lease in leases)
+
+        until("all slow runs to open their records", are_held_up)
         time.sleep(2.1)
         for lease in leases:
             os.close(lease)
@@ -416,10 +423,10 @@ def progress(server):
                 while part := os.read(ours, 65536):
                     errors += part
             assert process.returncode == 0 and b"reading the" not in output, (process.args, output, errors)
-            assert (b"reading the checkpoint" in errors) == has_bar, (process.args, errors)
+            assert has_bar in (b"reading the checkpoint" in errors, None), (process.args, errors)
             bars = re.findall(rb"reading the checkpoint \[[^\r]*", errors)
             assert not has_bar or (bars and max(map(len, bars)) < 80 and errors.endswith(b"\n")), (process.args, errors)
-    print("inspect, its export and --check show a bar when they take long, and only on a terminal")
+    return "inspect, its export and --check show a bar when they take long, and only on a terminal"
 
 
 def logs(server):
@@ -452,7 +459,7 @@ def logs(server):
         three.members = [survivor]
         survivor.again()
         assert until("its return", lambda: three.ctl("get", "key", check=False)) == "key\nvalue\n"
-    print("a copy with its own log became a cluster, and the original is unchanged")
+    return "a copy with its own log became a cluster, and the original is unchanged"
 
 
 def restored(server):
@@ -483,22 +490,13 @@ def restored(server):
             write_and_stop("after", 3)
             code, text = run(server, "recover", three.members[0].data, old, "--yes")
             assert code == 1 and "different histories" in text, text
-    print("data from before a restore is refused beside the current one")
+    return "data from before a restore is refused beside the current one"
 
 
 def main():
-    scenes = (damage, users, lagging, quorum, moved, logs, restored, progress)
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--only", choices=[scene.__name__ for scene in scenes])
-    options = parser.parse_args()
-    for scene in scenes:
-        if options.only in (None, scene.__name__):
-            scene(os.path.abspath(options.server))
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [damage, users, lagging, quorum, moved, logs, restored, progress], options.server)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except (RuntimeError, AssertionError) as error:
-        sys.exit(str(error) or repr(error))
+    main()

@@ -1,26 +1,23 @@
 """Tests that etcd's runbooks give the right result with etchd, or fail before they change anything.
 
-Usage: runbooks.py --server PATH [--released PATH] [--only CASE,...]
-
-Without --released, the previous release is built from the history of this repository.
+A case is named after its function and its arguments, so a pattern such as 'archives-*' selects all variants. Those that
+end in -0.6.0 need that release, and run only on request.
 """
 
-import argparse
-import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 
-from migration import upgrade
-from harness import servers
+from harness import cases, servers
 from harness.client import VERSIONS
 from harness.client import run as check_run
 from harness.clusters import Cluster, Member
@@ -28,7 +25,7 @@ from harness.configs import Config
 from harness.in_place import QUICK, copy, run, stop
 from harness.json_api import JsonApi, RequestError, encode
 from harness.rejections import Failure, check_rejection, errors, fingerprint, has_fatal, records, require
-from harness.waiting import PATIENCE, until
+from harness.waiting import NeverHappened, until
 from migration.takeover import put_v2
 
 # Members of a larger cluster must hear each other in time on a busy machine, and may be added right after a start.
@@ -73,8 +70,6 @@ class Node:
 
     def stop(self):
         stop(self.member)
-        for url in (self.member.client, self.member.peer):
-            servers.await_release(int(url.rpartition(":")[2]))
 
     def write(self):
         key = f"{self.member.name}-{next(self.counter)}"
@@ -93,6 +88,11 @@ class Node:
 
     def fingerprint(self):
         return fingerprint(*self.directories)
+
+    def check_stops_etcd(self, what, etcd):
+        require(not self.try_start(etcd), f"etcd starts on {what}")
+        error = errors(self.output())
+        require("failed to open database" in error, f"etcd exits on {what} for another reason: {error[:300]}")
 
     def check_rejected(self, what, before, name):
         with step(what):
@@ -120,15 +120,25 @@ class Node:
 def step(name):
     try:
         yield
-    except (Failure, RequestError) as error:
+    except (Failure, RequestError, NeverHappened) as error:
         raise Failure(f"{name}: {error}") from error
 
 
+class Unstarted(Cluster):
+    """Members that have their command lines, but do not run."""
+
+    def __enter__(self):
+        for member in self.members:
+            member.start("new", self.members)
+            member.kill()
+        return self
+
+
 @contextlib.contextmanager
-def cluster_of(*binaries):
-    """Yields the running members. A Failure explains itself, so only other exceptions print the logs."""
+def cluster_of(*binaries, kind=Cluster):
+    """Yields the members. A Failure explains itself, so only other exceptions print the logs."""
     flags, failure = QUICK if len(binaries) == 1 else CLUSTERED, None
-    with Cluster(*binaries, flags=flags, config=Config()) as cluster:
+    with kind(*binaries, flags=flags, config=Config()) as cluster:
         try:
             yield [Node(member) for member in cluster.members]
         except Failure as caught:
@@ -140,8 +150,7 @@ def cluster_of(*binaries):
 @contextlib.contextmanager
 def empty_node(has_wal_dir=False):
     """Yields a single member that has no data and is not running."""
-    with cluster_of(servers.ETCD) as (node,):
-        node.member.kill()
+    with cluster_of(servers.ETCD, kind=Unstarted) as (node,):
         node.erase()
         if has_wal_dir:
             node.use_wal_dir()
@@ -161,6 +170,7 @@ def placeholder(options, origin):
         for what in ("the first start", "a restart"):
             node.start(what, options.server)
             node.write()
+            require((node.data / "member/snap/db").is_dir(), f"member/snap/db is no directory after {what}")
             code, _ = run(["cp", node.data / "member/snap/db", backup])
             require(code and not backup.exists(), f"cp member/snap/db succeeds after {what}")
             node.stop()
@@ -171,24 +181,24 @@ def placeholder(options, origin):
             node.data.mkdir(0o700)
             succeed(command[0], run(command))
             for version, (etcd, *_) in VERSIONS.items():
-                require(not node.try_start(etcd), f"etcd ({version}) starts on a copy made by {command[0]}")
+                node.check_stops_etcd(f"a copy made by {command[0]} (etcd {version})", etcd)
                 require(not has_fatal(node.output()), f"etcd ({version}) logs at level fatal: {errors(node.output())}")
             node.written = dict(written)
             node.session(f"a copy made by {command[0]}", options.server)
             node.erase()
 
 
-def downgrade(options, origin):
-    """`helm rollback` has no shell for a manual step, so the previous release must start on an upgraded member."""
+def downgrade(options, origin, release):
+    """`helm rollback` has no shell for a manual step, so an earlier release must start on an upgraded member."""
     with empty_node() as node:
         if origin == "taken over":
             node.session("etcd", servers.ETCD)
-        node.session("the previous release", options.released)
+        node.session("the earlier release", servers.released(release))
         for _ in range(2):
             node.session("the upgrade", options.server)
             node.session("a restart", options.server)
-            node.session("the downgrade", options.released)
-        # The previous release's own rollback rejects this directory, so the manual says to use the current one.
+            node.session("the downgrade", servers.released(release))
+        # 0.6.0's own rollback rejects this directory, so the manual says to use the current one.
         succeed("rollback", node.roll_back(options.server, "3.7"))
         node.session("etcd after the rollback", servers.ETCD)
 
@@ -270,7 +280,7 @@ def kills(options, wal):
     """Whatever detects an unpacked archive must never mistake a crash for one."""
     with empty_node(has_wal_dir=wal == "--wal-dir") as node:
         node.session("the first start", options.server)
-        rng = random.Random(1)
+        rng = random.Random(options.seed)
         for _ in range(5):
             node.launch(options.server)
             time.sleep(rng.uniform(0, 0.1))
@@ -342,8 +352,22 @@ def leftover_force(options, voters):
                 other.launch(options.server)
             require(node.api.await_start(node.member.process), f"it exits without its peers: {errors(node.output())}")
             for other in others:
-                other.api.await_start(other.member.process)
+                require(other.api.await_start(other.member.process), f"a peer exits: {errors(other.output())}")
             check_ignored(node, others, "a restart while both peers are down")
+
+
+def upgrade_with_force(options):
+    """The flag is left over from the previous release, which has recorded its use."""
+    previous = servers.released()
+    with cluster_of(previous, previous) as (node, lost):
+        node.write()
+        lost.member.kill()
+        force(node, previous, "the first use")
+        others = regrow(node, previous, 2)
+
+        node.stop()
+        node.start("an upgrade with the leftover flag", options.server, FORCE)
+        check_ignored(node, others, "an upgrade with the leftover flag")
 
 
 def repeated_force(options, reason):
@@ -616,10 +640,11 @@ def purge_secrets(node):
 
 def await_purged(node, names):
     """A server may delete files in the background."""
-    deadline = time.monotonic() + PATIENCE / 6
-    while left := {name: files for name in names if (files := holders(node, SECRETS[name]))}:
-        require(time.monotonic() < deadline, f"files still hold purged secrets, unlike with etcd: {left}")
-        time.sleep(0.1)
+    try:
+        until("the purge of secrets", lambda: not any(holders(node, SECRETS[name]) for name in names), pause=0.1)
+    except NeverHappened as error:
+        left = {name: holders(node, SECRETS[name]) for name in names}
+        raise Failure(f"files still hold purged secrets, unlike with etcd: {left}") from error
 
 
 def secrets(options, wal, takeovers):
@@ -668,17 +693,16 @@ def secrets(options, wal, takeovers):
         await_purged(node, gone)
 
 
-def expiry(options, origin):
-    """Without a defragmentation, `imported` goes after a week, unless it has v2 keys that nobody gave up."""
-    has_v2_keys = origin == "0.6.0 with v2 keys"
+def expiry(options, release, has_v2_keys=False):
+    """Without a defragmentation, `imported` goes after a week, whichever release has made the takeover."""
     with empty_node() as node:
         node.start("etcd", servers.ETCD_OLD, "--enable-v2")
         if has_v2_keys:
             put_v2(node.member)
         node.write()
         node.stop()
-        if origin != "this release":
-            node.session("the takeover", options.released, *[DROP_V2] * has_v2_keys)
+        if release != "current":
+            node.session("the takeover", servers.released(release), *[DROP_V2] * has_v2_keys)
         node.start("the first start", options.server)
         node.ctl("compact", "--physical", str(node.api.put("purged", "now")))
         await_idle(node)
@@ -689,11 +713,16 @@ def expiry(options, origin):
         note.write_text(f"{revision} {int(time.time())}\n")
         node.start("a start after a week", options.server)
         if has_v2_keys:
-            node.await_log(lambda: "it has v2 keys" in node.output())
+            require(node.await_log(lambda: "it has v2 keys" in node.output()), f"it exits: {errors(node.output())}")
             require((imported / "member/snap/db").exists(), "v2 keys were deleted")
             node.stop()
             node.start("a start that drops v2 keys", options.server, DROP_V2)
-        node.await_log(lambda: not imported.exists())
+        require(node.await_log(lambda: not imported.exists()), f"it exits: {errors(node.output())}")
+
+
+def expiry_of_v2_keys(options, release):
+    """0.6.0 left no record that the operator had given up the v2 keys, so `imported` stays until a flag says so."""
+    expiry(options, release, has_v2_keys=True)
 
 
 def missing_half(options, mistake):
@@ -724,7 +753,7 @@ def older_wal(options):
 
 def swapped_with_force(options, origin):
     """The server before the swap kept no record of its --force-new-cluster."""
-    with cluster_of(*[servers.ETCD if origin == "etcd" else options.released] * 3) as (node, *others):
+    with cluster_of(*[servers.ETCD if origin == "etcd" else servers.released(origin)] * 3) as (node, *others):
         node.write()
         node.stop()
         require(not node.try_start(options.server, FORCE), "the start is not rejected")
@@ -735,13 +764,13 @@ def swapped_with_force(options, origin):
         node.check("a start after the others have stopped")
 
 
-def upgrade_with_linked_snap(options):
+def upgrade_with_linked_snap(options, release):
     """0.6.0 could not put its placeholder on another file system, which must not look like a deletion."""
     with empty_node() as node, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
         node.data.mkdir(0o700)
         (node.data / "member").mkdir(0o700)
         (node.data / "member/snap").symlink_to(elsewhere)
-        node.session("the previous release", options.released)
+        node.session("the earlier release", servers.released(release))
         node.session("the upgrade", options.server)
         node.session("a restart", options.server)
 
@@ -753,7 +782,7 @@ def placeholder_file(options):
         for is_file in (True, False, True):
             node.session("a start", options.server, f"--placeholder-file={is_file}")
             require((node.data / "member/snap/db").is_file() == is_file, f"--placeholder-file={is_file} has no effect")
-            require(not node.try_start(servers.ETCD), "etcd starts on the placeholder")
+            node.check_stops_etcd("the placeholder", servers.ETCD)
 
 
 def older_rollback(options):
@@ -772,10 +801,11 @@ def older_rollback(options):
 
 
 ORIGINS, WAL_DIRS = ("new", "taken over"), ("no --wal-dir", "--wal-dir")
-# Each case runs with every combination of its arguments.
+RELEASES = ("previous", "0.6.0")
+# Each combination of a function's arguments is a case. A release comes last, so that it ends the name.
 CASES = {
     placeholder: [ORIGINS],
-    downgrade: [ORIGINS],
+    downgrade: [ORIGINS, RELEASES],
     archives: [
         ("data directory", "member"),
         ("no --wal-dir", "--wal-dir included", "--wal-dir left out"),
@@ -784,6 +814,7 @@ CASES = {
     ],
     kills: [WAL_DIRS],
     leftover_force: [(2, 3)],
+    upgrade_with_force: [],
     repeated_force: [("the only other voter is down", "after a start without it")],
     older_etcd: [("authentication", "NOSPACE"), ("takeover", "join")],
     harmless_etcd: [("no hazard", "peer stopped", "peer frozen", "single member", "current etcd")],
@@ -791,42 +822,29 @@ CASES = {
     rollback_quota: [(1, 300, 1100, 2100, 4200, 70_000)],
     raised_quota: [],
     secrets: [WAL_DIRS, (1, 2)],
-    expiry: [("this release", "0.6.0", "0.6.0 with v2 keys")],
+    expiry: [("current", *RELEASES)],
+    expiry_of_v2_keys: [("0.6.0",)],
     missing_half: [("snap deleted", "data deleted", "own data deleted", "two WALs")],
     older_wal: [],
     swapped_with_force: [("etcd", "0.6.0")],
-    upgrade_with_linked_snap: [],
+    upgrade_with_linked_snap: [RELEASES],
     placeholder_file: [],
     older_rollback: [],
 }
 
 
-def passes(options, case, arguments):
-    try:
-        case(options, *arguments)
-    except (Failure, RequestError, RuntimeError, OSError, subprocess.SubprocessError) as error:
-        print(f"FAILED {case.__name__}({', '.join(map(str, arguments))}): {error}", flush=True)
-        return False
-    return True
+def all_cases(options):
+    for function, choices in CASES.items():
+        for arguments in itertools.product(*choices):
+            words = (re.sub(r"[ -]+", "_", str(argument)).strip("_") for argument in arguments)
+            yield "-".join([function.__name__, *words]), functools.partial(function, options, *arguments)
 
 
 def main():
-    cases = {case.__name__: case for case in CASES}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--released", type=os.path.abspath, help="the previous release")
-    parser.add_argument("--only", default=",".join(cases), help="default: %(default)s")
-    options = parser.parse_args()
-    names = options.only.split(",")
-    if unknown := [name for name in names if name not in cases]:
-        parser.error(f"no case is called {', '.join(unknown)}")
-    options.released = options.released or upgrade.build()
-    runs = [(cases[name], arguments) for name in names for arguments in itertools.product(*CASES[cases[name]])]
-    with concurrent.futures.ThreadPoolExecutor(2) as pool:
-        results = list(pool.map(lambda each: passes(options, *each), runs))
-    print(f"runbooks: {sum(results)} passed, {results.count(False)} failed")
-    return 0 if all(results) else 1
+    options = cases.parser(__doc__).parse_args()
+    named = dict(all_cases(options))
+    cases.run(options, named, on_request=[name for name in named if name.endswith("-0.6.0")])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
