@@ -20,6 +20,8 @@ from harness.waiting import PATIENCE, until
 
 # The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
 EVERYTHING = "basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth,clientAuth\nsubjectAltName=IP:127.0.0.1"
+# Seconds between attempts at a membership change. They are rejected for up to five seconds, and each starts etcdctl.
+CHANGE_PAUSE = 0.3
 
 
 def import_grpc():
@@ -161,12 +163,19 @@ class Cluster:
         return f"--initial-cluster={urls}", f"--initial-cluster-state={state}"
 
     def __enter__(self):
-        for member in self.members:
-            member.start("new", self.members)
-        self.await_members()
-        self.await_leader()
-        for member in self.members:
-            member.check_config()
+        try:
+            for member in self.members:
+                member.start("new", self.members)
+            self.await_members()
+            self.await_leader()
+            for member in self.members:
+                member.check_config()
+        except BaseException:
+            # They would keep running beside the later cases.
+            for member in self.members:
+                if member.process:
+                    member.kill()
+            raise
         return self
 
     def __exit__(self, kind, *_):
@@ -244,7 +253,7 @@ class Cluster:
         member = Member(self, binary, name, flags)
         words = ("member", "add", name, "--learner", f"--peer-urls={member.peer}", *by)
         # Members that have only just connected do not count as healthy yet.
-        added = until(f"{name} to be added", lambda: self.ctl(*words, check=False))
+        added = until(f"{name} to be added", lambda: self.ctl(*words, check=False), pause=CHANGE_PAUSE)
         # A member that does not know of the change yet would tell the new one that it is not a member. The linearizable
         # list waits until it knows.
         for other in self.members:
@@ -256,7 +265,7 @@ class Cluster:
             # A member passes this request on to the leader, which does not see the client's certificate. etcd has the
             # same limitation.
             ask = lambda: self.ctl("member", "promote", number, *by, endpoints=[at or self.await_leader()], check=False)
-            until(f"the promotion of {name}", ask)
+            until(f"the promotion of {name}", ask, pause=CHANGE_PAUSE)
             # The response does not wait for the new member, which rejects requests until it has applied its promotion.
             until(f"{name} to serve as a voter", lambda: self.ctl("member", "list", *by, endpoints=[member], check=False))
         else:
@@ -272,7 +281,7 @@ class Cluster:
 
     def expel(self, number):
         """Removes a member. This may be refused until the members have been connected for five seconds."""
-        until("its removal", lambda: self.ctl("member", "remove", f"{number:x}", check=False))
+        until("its removal", lambda: self.ctl("member", "remove", f"{number:x}", check=False), pause=CHANGE_PAUSE)
 
 
 class Furnished(Cluster):
@@ -301,7 +310,7 @@ class Furnished(Cluster):
             assert "attached keys([leased])" in ask("lease", "timetolive", self.lease, "--keys")
             assert ask("user", "list").split() == ["root", "zoe"]
             assert ask("get", "key1", "--user", "zoe:secret")
-            assert not self.ctl("get", "leased", "--user", "zoe:secret", endpoints=[member], check=False)
+            self.check_rejects("permission denied", "get", "leased", "--user", "zoe:secret", endpoints=[member])
 
 
 class Writers:
@@ -311,17 +320,22 @@ class Writers:
         self.cluster, self.written, self.stopped = cluster, [], threading.Event()
         self.thread = threading.Thread(target=self.write)
 
+    def put(self, number):
+        members = list(self.cluster.members)
+        if self.cluster.ctl("put", f"key{number}", str(number), check=False, timeout="2s", endpoints=members):
+            self.written.append(number)
+
     def write(self):
-        number = 0
-        while not self.stopped.is_set():
+        number = 1
+        # Without a pause, starting etcdctl would take a whole core.
+        while not self.stopped.wait(0.05):
             number += 1
-            if self.cluster.ctl("put", f"key{number}", str(number), check=False, timeout="2s", endpoints=list(self.cluster.members)):
-                self.written.append(number)
+            self.put(number)
 
     def __enter__(self):
-        self.thread.start()
         # The checks look for the first key, so it has to exist before anything is disturbed.
-        until("the first write", lambda: self.written)
+        until("the first write", lambda: self.put(1) or self.written)
+        self.thread.start()
         return self
 
     def __exit__(self, kind, *_):

@@ -15,9 +15,9 @@ import struct
 import subprocess
 import sys
 import tempfile
-import time
 
 from harness import servers
+from harness.waiting import until
 
 # From linux/sched.h and linux/prctl.h.
 NEW_MOUNTS, NEW_NETWORK, NEW_PIDS, SET_PARENT_DEATH_SIGNAL = 0x20000, 0x40000000, 0x20000000, 1
@@ -114,11 +114,12 @@ class Host(Place):
 
     def unmount(self):
         """Unmounts the disk after the end of its processes. io_uring releases their files a moment later."""
-        end = time.monotonic() + 30
-        while subprocess.run(["umount", "--quiet", self.disk], stderr=subprocess.DEVNULL, check=False).returncode:
-            if time.monotonic() > end:
-                raise RuntimeError(f"{self.disk} is still in use")
-            time.sleep(0.02)
+
+        def unmounts():
+            done = subprocess.run(["umount", "--quiet", self.disk], stderr=subprocess.DEVNULL, check=False)
+            return done.returncode == 0
+
+        until(f"the release of {self.disk}", unmounts, 30, pause=0.02)
 
     def _control(self, request, argument=0):
         folder = os.open(self.disk, os.O_RDONLY)

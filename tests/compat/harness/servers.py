@@ -13,6 +13,8 @@ import time
 import urllib.error
 import urllib.request
 
+from harness.waiting import NeverHappened, until
+
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "..", "..", ".."))
 ORACLES = os.environ.get("ETCHD_ORACLES") or os.path.join(ROOT, "build", "oracles")
 ETCD = os.path.join(ORACLES, "bin", "etcd")
@@ -86,13 +88,16 @@ def await_release(port, limit=5):
     The kernel closes the sockets of an io_uring a moment after their process has ended. etchd waits for that by itself,
     but etcd and the tests do not.
     """
-    until = time.monotonic() + limit
-    while time.monotonic() < until:
+
+    def is_free():
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(("127.0.0.1", port))
-            return
-        time.sleep(0.005)
+            return True
+        return False
+
+    with contextlib.suppress(NeverHappened):
+        until(f"the release of port {port}", is_free, limit, pause=0.005)
 
 
 def die_with_parent():
@@ -127,22 +132,28 @@ class Server:
             self.process = subprocess.Popen(
                 command.split() + list(extra), stdout=log, stderr=log, preexec_fn=die_with_parent
             )
-        self.wait_ready()
+        try:
+            self.wait_ready()
+        except BaseException:
+            # It would keep running beside the later cases.
+            self.stop()
+            raise
 
     def wait_ready(self, limit=60):
-        until, error = time.monotonic() + limit, ""
-        while True:
+        error = ""
+
+        def is_ready():
+            nonlocal error
             if self.process.poll() is not None:
                 raise RuntimeError(f"{self.binary} ended with {self.process.returncode}:\n{self.log()}")
             # This page costs the server little. Repeated calls of etcdctl would take the processor from a server that
             # is starting.
-            if self.is_decided():
-                error = self.refusal()
-                if not error:
-                    return
-            if time.monotonic() > until:
-                raise RuntimeError(f"{self.binary} is not ready after {limit} s: {error}\n{self.log()}")
-            time.sleep(0.02)
+            return self.is_decided() and not (error := self.refusal())
+
+        try:
+            until("its start", is_ready, limit, pause=0.02)
+        except NeverHappened:
+            raise RuntimeError(f"{self.binary} is not ready after {limit} s: {error}\n{self.log()}") from None
 
     def is_decided(self):
         """Returns whether the cluster's version is decided. This happens a moment after the first election, and the

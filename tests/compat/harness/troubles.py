@@ -443,9 +443,18 @@ def power(strike):
 
 def move(strike):
     """The lead is handed from member to member."""
+
+    def leads(member):
+        status = call(member, "maintenance/status")
+        if not status:
+            return False
+        number = status["header"]["member_id"]
+        if status.get("leader") == number:
+            return True
+        return call(strike.bed.await_leader(), "maintenance/transfer-leadership", 3, targetID=number) is not None
+
     for member in strike.order:
-        if status := call(member, "maintenance/status"):
-            call(strike.bed.await_leader(), "maintenance/transfer-leadership", 3, targetID=status["header"]["member_id"])
+        until(f"{member.name} to lead", lambda member=member: leads(member), pause=0.3)
         time.sleep(0.3)
 
 
@@ -463,9 +472,9 @@ def replace(strike):
 
         def attempt():
             call(next(others), f"cluster/member/{verb}", 3, **request)
-            return is_done(listed()) or time.sleep(0.5)
+            return is_done(listed())
 
-        until(f"`member {verb}` of {member.name}", attempt)
+        until(f"`member {verb}` of {member.name}", attempt, pause=0.5)
         strike.say(f"member {verb} {member.name}")
 
     change("remove", lambda row: not row, ID=listed()["ID"])
