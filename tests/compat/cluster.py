@@ -1,15 +1,13 @@
 #!/usr/bin/env python3
 """Tests clusters of several members: of the server under test alone, and mixed with a real etcd.
 
-Usage: cluster.py --server PATH [--only NAME[,NAME]...] [--steps N]
-
 Members are killed, join, leave and are replaced while clients write. Afterwards everything that was acknowledged has to
 be there, and all members have to have the same hash of the key space.
 """
 
-import argparse
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -18,9 +16,11 @@ import signal
 import subprocess
 import tempfile
 import time
+import urllib.error
 
-from harness import servers
-from harness.clusters import EVERYTHING, Cluster, Furnished, Member, Writers, import_grpc, repeated
+from harness import cases, expected, servers
+from harness.clusters import CHANGE_PAUSE, EVERYTHING, Cluster, Furnished, Member, Writers, field, import_grpc, repeated
+from harness.scrape import Scrape
 from harness.waiting import PATIENCE, until
 
 # Fields that are not compared between two clusters, as a row of differences.md.
@@ -73,25 +73,31 @@ def leases(server):
 
 def isolation(server):
     """A leader or a follower that has just lost the others is not healthy, although it still knows a leader."""
+    pages = ("health", "readyz")
 
-    def is_healthy(member, page):
+    def status(member, page):
         try:
-            with member.open(f"/{page}", timeout=1):
-                return True
-        except OSError:
-            return False
+            with member.open(f"/{page}") as response:
+                return response.status
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code
 
-    with Cluster(server, server, server) as cluster:
-        for page, leads in itertools.product(("health", "readyz"), (True, False)):
-            until("health", lambda page=page: all(is_healthy(member, page) for member in cluster.members))
+    with Cluster(server, server, server) as cluster, concurrent.futures.ThreadPoolExecutor(len(pages)) as threads:
+        for leads in (True, False):
+            until("health", lambda: all(status(member, page) == 200 for member in cluster.members for page in pages))
             leader = cluster.await_leader()
             alone = next(member for member in cluster.members if (member is leader) == leads)
             others = [member.process for member in cluster.members if member is not alone]
             for other in others:
                 other.send_signal(signal.SIGSTOP)
                 os.waitpid(other.pid, os.WUNTRACED)
-            assert not is_healthy(alone, page), (page, leads)
-            until("local health", lambda alone=alone: is_healthy(alone, "health?serializable=true"))
+
+            # Both requests have to arrive while the member knows a leader. Each then takes a request timeout.
+            found = threads.map(functools.partial(status, alone), pages)
+            until("local health", lambda alone=alone: status(alone, "health?serializable=true") == 200)
+            assert (codes := list(found)) == [503, 503], (codes, leads)
+
             for other in others:
                 other.send_signal(signal.SIGCONT)
 
@@ -160,8 +166,15 @@ def growth(server):
         for number in range(20):
             cluster.ctl("put", f"old{number}", "x" * number)
         cluster.ctl("compact", "5")
-        cluster.join(server, "second")
-        cluster.join(servers.ETCD, "third")
+        for binary, name in ((server, "second"), (servers.ETCD, "third")):
+            new = cluster.join(binary, name)
+            sent = "etcd_network_snapshot_send_success", f'To="{new.number():x}"'
+            until(f"a snapshot for {name}", lambda sent=sent: any(Scrape(old).total(*sent) for old in cluster.members))
+
+            get = "get", "old", "--prefix", "--keys-only"
+            assert len(cluster.ctl(*get, endpoints=[new]).split()) == 20
+            assert len(cluster.ctl(*get, "--rev=5", endpoints=[new]).split()) == 4
+            cluster.check_rejects("required revision has been compacted", *get, "--rev=4", endpoints=[new])
         cluster.ctl("put", "new", "value")
         cluster.check_equal()
 
@@ -276,13 +289,13 @@ def mixture(server):
         cluster.check_equal()
 
 
-def operations(server, steps=2_000):
+def operations(server, steps=2_000, first_seed=1):
     """Random requests of every kind get the same answers as from a single member of etcd, whichever member leads, and all
     members end with the same data.
     """
     with open(os.path.join(servers.ROOT, "tests", "compat", "differences.md"), encoding="utf-8") as file:
         rows = file.read().replace("\n\n## Between the releases", f"\n{OTHER_CLUSTER}\n\n## Between the releases")
-    for seed, leads in enumerate((0, 1), 1):
+    for seed, leads in enumerate((0, 1), first_seed):
         with Cluster(server, servers.ETCD, server) as cluster, servers.Server(servers.ETCD) as alone:
             cluster.let_lead(cluster.members[leads])
             with open(f"{cluster.folder}/differences.md", "w", encoding="utf-8") as file:
@@ -332,12 +345,15 @@ def corruption(server):
             for value in ("1", "2"):
                 cluster.ctl("put", "other", value)
             cluster.let_lead(leader)
-            # After this time the data is also in the victim's database file.
-            time.sleep(0.5)
+            # This read waits until the victim has applied the data.
+            cluster.ctl("get", "key", endpoints=[victim])
             finished = "finished compaction hash check" if flags == compactions else "finished peer corruption check"
-            until("a comparison", lambda: finished in leader.log())
+            earlier = leader.log().count(finished)
+            until("a comparison", lambda of=leader, line=finished, n=earlier: of.log().count(line) > n)
             assert not cluster.ctl("alarm", "list"), "nobody is blamed who has the same"
-            victim.kill()
+            # A clean shutdown commits the data to the database file.
+            victim.process.terminate()
+            victim.process.wait(PATIENCE)
             path = f"{cluster.folder}/{victim.name}/member/snap/db"
             with open(path, "rb") as database:
                 pages = database.read()
@@ -349,7 +365,7 @@ def corruption(server):
             number = victim.number()
             # The compaction is refused if the difference has already been found.
             cluster.ctl("compact", "3", check=False)
-            alarms = until("an alarm", lambda: cluster.ctl("alarm", "list", check=False))
+            alarms = until("an alarm", lambda: cluster.ctl("alarm", "list", check=False), pause=0.2)
             assert alarms.split() == [f"memberID:{number}", "alarm:CORRUPT"], alarms
             victim.kill()
             victim.command.append("--feature-gates=InitialCorruptCheck=true")
@@ -435,9 +451,9 @@ def learners(server):
                 assert "member not found" in str(error), error
             else:
                 raise AssertionError("a member that does not exist got a vote")
-        until("the vote of the second", promoted)
-        until("another learner", lambda: cluster.ctl(*words, check=False))
-        until("the refusal of one more", refused)
+        until("the vote of the second", promoted, pause=CHANGE_PAUSE)
+        until("another learner", lambda: cluster.ctl(*words, check=False), pause=CHANGE_PAUSE)
+        until("the refusal of one more", refused, pause=CHANGE_PAUSE)
 
 
 def learner_limit(server):
@@ -469,7 +485,7 @@ def votes(server):
             by, endpoints = ("--user", "root:p"), list(cluster.members)
             learner = Member(cluster, server, "learner", ("--auto-promote",))
             words = ("member", "add", "learner", "--learner", f"--peer-urls={learner.peer}", *by)
-            until("its place", lambda: cluster.ctl(*words, endpoints=endpoints, check=False))
+            until("its place", lambda: cluster.ctl(*words, endpoints=endpoints, check=False), pause=CHANGE_PAUSE)
             cluster.members.append(learner)
             learner.start("existing", cluster.members)
 
@@ -477,44 +493,68 @@ def votes(server):
                 members = json.loads(cluster.ctl("member", "list", "-w", "json", *by, endpoints=endpoints))["members"]
                 return [member.get("name") for member in members if not member.get("isLearner")].count("learner")
 
-            until("its vote", votes)
+            until("its vote", votes, pause=CHANGE_PAUSE)
+
+
+def responses_without_quorum(binary):
+    """Returns a line for each response of a member that has lost the others."""
+    grpc = import_grpc()
+    requests = {
+        "list the alarms": ("Maintenance/Alarm", b""),
+        "disarm an alarm": ("Maintenance/Alarm", field(1, 2) + field(3, 1)),
+        "log in": ("Auth/Authenticate", field(1, b"root") + field(2, b"p")),
+        "log in with a wrong password": ("Auth/Authenticate", field(1, b"root") + field(2, b"q")),
+        "log in as an unknown user": ("Auth/Authenticate", field(1, b"nobody") + field(2, b"p")),
+    }
+
+    def ask(member, name):
+        method, message = requests[name]
+        with member.channel([("grpc.enable_retries", 0)]) as channel:
+            try:
+                return f"{name}: OK {channel.unary_unary(f'/etcdserverpb.{method}')(message, timeout=PATIENCE)}"
+            except grpc.RpcError as error:
+                # The client's own deadline has another text than the server's.
+                return f"{name}: {error.code().name} {error.details()}"
+
+    with Cluster(binary, binary, binary) as cluster, concurrent.futures.ThreadPoolExecutor(len(requests)) as threads:
+        for words in ("user add root:p", "user grant-role root root"):
+            cluster.ctl(*words.split())
+        left, *others = cluster.members
+        for member in others:
+            member.kill()
+
+        until("the loss of the leader", lambda: (status := left.status()) and not status.get("leader"), pause=0.2)
+        found = set(threads.map(functools.partial(ask, left), requests))
+        until("a status after the timeouts", left.status)
+        return found
 
 
 def minority(server):
     """A member that has lost the others answers as etcd does. It never invents an answer for which it needs them."""
-    grpc = import_grpc()
-    # These are messages of etcd's API. One AlarmRequest lists all alarms and the other one disarms NOSPACE. An
-    # AuthenticateRequest has a name and a password.
-    requests = [
-        ("Maintenance/Alarm", b""), ("Maintenance/Alarm", b"\x08\x02\x18\x01"), ("Auth/Authenticate", b"\n\x04root\x12\x01p"),
-        ("Auth/Authenticate", b"\n\x04root\x12\x01q"), ("Auth/Authenticate", b"\n\x06nobody\x12\x01p"),
-    ]  # fmt: skip
+    expected.check("minority.txt", responses_without_quorum(server))
 
-    def ask(member, method, message):
-        with member.channel([("grpc.enable_retries", 0)]) as channel:
-            try:
-                return channel.unary_unary(f"/etcdserverpb.{method}")(message, timeout=PATIENCE)
-            except grpc.RpcError as error:
-                return error.code().name, error.details()
 
-    found = []
-    for binary in (servers.ETCD, server):
-        with Cluster(binary, binary, binary) as cluster, concurrent.futures.ThreadPoolExecutor(len(requests)) as threads:
-            for words in ("user add root:p", "user grant-role root root"):
-                cluster.ctl(*words.split())
-            left, *others = cluster.members
-            for member in others:
-                member.kill()
-            # After this time the member no longer knows the last leader.
-            time.sleep(3)
-            found.append(list(threads.map(lambda request: ask(left, *request), requests)))
-    assert found[0] == found[1], found
+def minority_of_etcd(_, records):
+    """The responses that `minority` expects are those of a live etcd."""
+    found = responses_without_quorum(servers.ETCD)
+    if records:
+        expected.write("minority.txt", found)
+    expected.check("minority.txt", found)
 
 
 def quota(server):
     """One member has a smaller quota than the others, and no client writes through it. Its alarm stops all writes, and is
     raised again after it was disarmed.
     """
+
+    def is_full(cluster, writer):
+        try:
+            cluster.ctl("put", "key", text="x" * 50_000, endpoints=[writer])
+        except RuntimeError as error:
+            if "database space exceeded" not in str(error):
+                raise
+            return True
+        return False
 
     def seen(binary):
         cluster = Cluster(binary, binary, binary)
@@ -523,12 +563,11 @@ def quota(server):
             writer, narrow = cluster.members[:2]
             # The number of spaces between the words depends on the build of etcdctl.
             alarm = [f"memberID:{narrow.number()}", "alarm:NOSPACE"]
-            put = lambda: cluster.ctl("put", "key", text="x" * 50_000, endpoints=[writer], check=False)  # noqa: E731
-            until("a write that is refused", lambda: not put())
+            until("a write that is refused", lambda: is_full(cluster, writer), pause=0)
             yield cluster.ctl("alarm", "list").split() == alarm
             cluster.ctl("alarm", "disarm")
             yield cluster.ctl("alarm", "list")
-            put()
+            is_full(cluster, writer)
             until("the alarm", lambda: cluster.ctl("alarm", "list").split() == alarm)
 
     found = [list(seen(binary)) for binary in (servers.ETCD, server)]
@@ -562,15 +601,6 @@ def remainder(server):
         until("its return", last.status)
         cluster.join(server, "new")
         cluster.check_equal()
-
-
-def field(number, content):
-    """Encodes a length-delimited field of a message."""
-    size, length = bytearray(), len(content)
-    while length > 127:
-        size.append(length & 127 | 128)
-        length >>= 7
-    return bytes([number << 3 | 2, *size, length]) + content
 
 
 @contextlib.contextmanager
@@ -668,8 +698,9 @@ def probes(server, megabytes=120):
         late.process.send_signal(signal.SIGSTOP)
         fill(leader, megabytes)
         # The leader keeps its log for a silent member for up to two election timeouts, and drops it with the next write.
-        with puts_to(leader):
-            time.sleep(5)
+        # A stall does not count toward that time, because the leader does not tick then.
+        with puts_to(leader) as puts:
+            until("five seconds of puts", lambda: sum(min(took + 0.002, 0.25) for took in puts) > 5)
         due, failed, times = revision(leader), [], []
 
         def probe():
@@ -713,27 +744,24 @@ def checkpoints(server):
             assert after < before - pause / 2, "it has begun anew"
 
 
-SCENES = {
-    scene.__name__: scene
-    for scene in (
-        kills, stops, leases, departure, restoration, growth, names, replacement, swap, retreat, mixture, operations, locks, corruption,
-        promotion, loss, learners, learner_limit, votes, minority, quota, remainder, absence, probes, checkpoints, isolation,
-    )
-}  # fmt: skip
+USUAL = (
+    kills, stops, leases, departure, restoration, growth, names, swap, retreat, mixture, operations, corruption,
+    promotion, learners, learner_limit, votes, quota, remainder, probes, isolation,
+)  # fmt: skip
+ON_REQUEST = (replacement, locks, loss, minority, absence, checkpoints)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    usual = ",".join(name for name in SCENES if name != checkpoints.__name__)
-    parser.add_argument("--only", default=usual, help=f"{' '.join(SCENES)} (default: all but checkpoints)")
+    parser = cases.parser(__doc__)
     parser.add_argument("--steps", type=int, default=2_000, help="of operations")
+    expected.add_option(parser, "minority-etcd")
     options = parser.parse_args()
-    for name in options.only.split(","):
-        began = time.monotonic()
-        more = {"steps": options.steps} if name == "operations" else {}
-        SCENES[name](os.path.abspath(options.server), **more)
-        print(f"{name}: ok, {time.monotonic() - began:.0f} s", flush=True)
+    options.only = options.record or options.only
+
+    named = {case.__name__: case for case in (*USUAL, *ON_REQUEST)}
+    named["operations"] = functools.partial(operations, steps=options.steps, first_seed=options.seed)
+    named["minority-etcd"] = functools.partial(minority_of_etcd, records=options.record)
+    cases.run(options, named, options.server, on_request=[*(case.__name__ for case in ON_REQUEST), "minority-etcd"])
 
 
 if __name__ == "__main__":
