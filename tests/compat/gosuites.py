@@ -1,19 +1,18 @@
 #!/usr/bin/env python3
 """Runs test suites in Go that start a server's program themselves: etcd's own, and those of Kubernetes' storage and Vitess.
 
-Usage: gosuites.py --server PATH --suite etcd|integration|kubernetes|vitess [--only REGEX] [--jobs N] [--all] [--keep DIR] [-v]
-
-A test that fails is also run on real etcd. If it fails there too, it need not pass, and neither do the tests that
-suites.md lists. Only a timeout gets a second try. Each test runs in a network namespace of its own, because all
-tests use the same ports. That needs root.
+A case may fail only if suites.md lists it, and a minimum number has to pass. Only a timeout gets a second try.
+Each test runs in a network namespace of its own, because all tests use the same ports. That needs root.
 """
 
 import argparse
+import collections
 import concurrent.futures
 import ctypes
 import fcntl
 import fnmatch
 import itertools
+import math
 import os
 import re
 import signal
@@ -23,7 +22,7 @@ import subprocess
 import sys
 import tempfile
 
-from harness import foreign, retries, servers
+from harness import cases, foreign, retries, servers
 
 PROGRAMS = os.path.join(servers.ORACLES, "bin")
 # The programs of each suite, and the folder below ORACLES in which each program has to run.
@@ -50,23 +49,8 @@ SUITES = {
     },
     "vitess": {"vitess-topology": "vitess/go/vt/topo/etcd2topo"},
 }
-# The tests of the suite `short`. Each takes a few seconds, and together they use every service of the API.
-SHORT = {
-    "common": """
-        Alarm AuthPrefixPerm AuthTxn Compact EndpointHashKV EndpointHealth KVDelete KVGet KVGetStream KVPut LeaseGrantAndList
-        LeaseGrantKeepAliveOnce LeaseGrantRevoke MemberList TxnFail TxnSucc UserChangePassword Watch
-    """,
-    "e2e": """
-        ConnectionMultiplexing CtlV3Elect CtlV3GetFormat CtlV3Lock CtlV3MakeMirror CtlV3MoveLeaderScenarios CtlV3Snapshot
-        CurlV3KVTxn CurlV3LockOperations CurlV3Watch EtcdUnixPeers HTTPHealthHandler ServerJsonLogging
-    """,
-    "integration": """
-        ElectionFailover MoveLeader RestartMember STMConflict STMSerialize SnapshotAndRestartMember TLSClusterOf3 V3AuthRevision
-        V3ElectionObserve V3HashRestart V3LeaseExists V3LeaseSwitch V3LockLockWaiter V3RangeRequest V3RangeStreamLargeValues
-        V3TxnNestedPath V3TxnRangeCompare V3TxnTooManyOps
-    """,
-}
-SUITES["short"] = {**SUITES["etcd"], "integration": "integration/integration"}
+# The fewest cases that have to pass in each suite. Tests that skip themselves, or are not found, fail in no other way.
+MINIMUM = {"etcd": 250, "integration": 280, "kubernetes": 250, "vitess": 4}
 # Tests with these prefixes run one at a time, after the others. The first saturate the CPUs and then allow a watch
 # 150 ms. The second needs five members to keep their leader with an election timeout of 100 ms.
 TIMED = ("TestWatchDelay", "TestNetworkPartition5MembersLeaderInMajority")
@@ -76,6 +60,7 @@ CLONE_NEWNET = 0x40000000
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 RESULTS = {"PASS": True, "FAIL": False, "SKIP": None}
+RETRIED, CLEANUP_RACE = "passed at the second try", "failed only in the cleanup"
 
 
 def alone():
@@ -142,13 +127,24 @@ class Runner:
         for word, name in re.findall(r"--- (PASS|FAIL|SKIP): (\S+) \(", text):
             results[name] = RESULTS[word]
         inner = {name[:at] for name in results for at in range(len(name)) if name[at] == "/"}
+        # A test can fail in its own code, although none of its cases does.
+        failed = [name for name, result in results.items() if result is False]
+        inner -= {name for name in failed if not any(other.startswith(f"{name}/") for other in failed)}
         return {f"{program}/{name}": result for name, result in results.items() if name not in inner}, text
 
 
 def listed(suite, server):
     """Returns patterns of the tests that suites.md exempts. When the suites run against etcd itself, nothing is exempt."""
-    rows = foreign.rows_about("etcd" if suite == "short" else suite, 3)
+    rows = foreign.rows_about(suite, 3)
+    if unexplained := [cells[1] for cells in rows if not cells[2]]:
+        sys.exit(f"suites.md gives no reason for {', '.join(unexplained)}")
     return [] if servers.is_etcd(server) else [cells[1] for cells in rows]
+
+
+def has_passed(name, results):
+    """Returns whether a case has passed. A test that has cases is among the results only if its own code failed."""
+    own = [result for other, result in results.items() if f"{other}/".startswith(f"{name}/")]
+    return True in own and False not in own
 
 
 def keep(folder, program, test, text):
@@ -158,69 +154,78 @@ def keep(folder, program, test, text):
             file.write(text)
 
 
+def parse():
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
+        parents=[cases.parser(None)], conflict_handler="resolve",
+    )  # fmt: skip
+    add = parser.add_argument
+    add("--suite", required="--list" not in sys.argv, choices=SUITES)
+    add("--only", default="", metavar="REGEX", help="only tests whose program/name this is found in. Lifts the minimum")
+    add("--list", action="store_true", help="print the test programs, and exit")
+    add("--jobs", type=int, default=4, help="tests at once")
+    add("--all", action="store_true", help="etcd's on every kind of cluster, not just one member and three with TLS")
+    add("--keep", metavar="DIR", help="where what each failed test printed is kept")
+    add("-v", action="store_true", help="print the result of every case")
+    return parser.parse_args()
+
+
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--suite", required=True, choices=SUITES)
-    parser.add_argument("--only", default="", metavar="REGEX", help="only tests whose program/name this is found in")
-    parser.add_argument("--jobs", type=int, default=4, help="tests at once")
-    parser.add_argument("--all", action="store_true", help="etcd's on every kind of cluster, not just one member and three with TLS")
-    parser.add_argument("--keep", metavar="DIR", help="where what each failed test printed is kept")
-    parser.add_argument("-v", action="store_true", help="print the result of every case")
-    options = parser.parse_args()
-    patterns = listed(options.suite, options.server)
-    passed = skipped = 0
-    complaints, known = [], []
+    options = parse()
+    if options.list:
+        print(*(name for suite in SUITES if options.suite in (None, suite) for name in SUITES[suite]), sep="\n")
+        return 0
+
+    patterns, counts = listed(options.suite, options.server), collections.Counter()
+    number, shards = options.shard
     with tempfile.TemporaryDirectory(prefix="etchd-suite-") as folder, concurrent.futures.ThreadPoolExecutor(options.jobs) as pool:
         server = Runner(options.suite, options.server, os.path.join(folder, "server"), options.all)
-        oracle = Runner(options.suite, servers.ETCD, os.path.join(folder, "oracle"), options.all)
 
         def is_known(name):
             return any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns)
 
         def judge(program, test):
             results, text = server.run(program, test)
-            failed = {name for name, result in results.items() if result is False}
-            if not all(map(is_known, failed)):
-                keep(options.keep, program, test, text)
-                there, their_text = oracle.run(program, test)
-                timed_out = retries.is_go_timeout(text)
-                # A timeout on etcd says nothing about a wrong result here.
-                is_comparable = timed_out or not retries.is_go_timeout(their_text)
-                excused = {name for name in failed if is_comparable and there.get(name) is not True}
+            failed = {name for name, result in results.items() if result is False and not is_known(name)}
+            if not failed:
+                return results
+
+            keep(options.keep, program, test, text)
+            if retries.is_cleanup_race(text):
+                results |= dict.fromkeys(failed, CLEANUP_RACE)
+            elif retries.is_go_timeout(text):
                 # Many of these tests give a busy machine too little time.
-                again = server.run(program, test)[0] if timed_out and failed - excused else {}
-                for name in failed:
-                    if name in excused:
-                        results[name] = "fails on etcd too"
-                    elif retries.is_cleanup_race(text):
-                        results[name] = "only its cleanup fails"
-                    elif again.get(name) is True:
-                        results[name] = "passes at the second try"
-                # A rare failure may not come back for a run with --keep.
-                if any(results[name] is False and not is_known(name) for name in failed):
-                    lines = [line for line in text.splitlines() if "logger.go" not in line]
-                    print("\n".join(lines[-20:]), flush=True)
+                again = server.run(program, test)[0]
+                results |= {name: RETRIED for name in failed if has_passed(name, again)}
+
+            # A rare failure may not come back for a run with --keep.
+            if any(results[name] is False for name in failed):
+                lines = [line for line in text.splitlines() if "logger.go" not in line]
+                print("\n".join(lines[-20:]), flush=True)
             return results
 
         tests = [(program, test) for program in server.programs for test in server.names(program)]
-        if options.suite == "short":
-            tests = [(program, "Test" + name) for program, names in SHORT.items() for name in names.split()]
-        tests = [test for test in tests if re.search(options.only, "/".join(test))]
+        tests = [test for test in tests if re.search(options.only, "/".join(test))][number - 1 :: shards]
         timed = [test for test in tests if test[1].startswith(TIMED)]
         futures = [pool.submit(judge, *test) for test in tests if test not in timed]
         parallel = (future.result() for future in concurrent.futures.as_completed(futures))
         for results in itertools.chain(parallel, itertools.starmap(judge, timed)):
             for name, result in results.items():
-                passed += result is True
-                skipped += result is None
-                if result is False:
-                    (known if is_known(name) else complaints).append(name)
+                words = {True: "passed", False: "listed" if is_known(name) else "FAILED", None: "skipped"}
+                outcome = words.get(result, result)
+                counts[outcome] += 1
                 if options.v or result not in (True, None):
-                    words = {True: "ok", False: "listed" if is_known(name) else "FAILED", None: "skipped"}
-                    print(f"{words.get(result, result)}: {name}", flush=True)
-    print(f"{options.suite}: {passed} cases passed, {len(complaints)} failed, {len(known)} listed, {skipped} skipped")
-    return 1 if complaints or not passed else 0
+                    print(f"{outcome}: {name}", flush=True)
+
+    # Each shard has to reach its share, so that all of them together reach the minimum.
+    minimum = 1 if options.only else math.ceil(MINIMUM[options.suite] / shards)
+    passed = counts["passed"] + counts[RETRIED] + counts[CLEANUP_RACE]
+    print(
+        f"{options.suite}: {passed} cases passed (minimum {minimum}), {counts['FAILED']} failed, "
+        f"{counts['listed']} listed, {counts['skipped']} skipped. "
+        f"{counts[RETRIED]} {RETRIED}, {counts[CLEANUP_RACE]} {CLEANUP_RACE}"
+    )
+    return 1 if counts["FAILED"] or passed < minimum else 0
 
 
 if __name__ == "__main__":

@@ -1,22 +1,18 @@
 #!/usr/bin/env python3
 """Runs etcd's robustness suite: kills a member under traffic, and then checks everything that its clients saw.
 
-Usage: robustness.py --server PATH [--runs N] [--scenario NAME] [--members N] [--keep DIR] [-v]
-
 The suite also reads the member's log in etcd's own format, which etchd writes with --mirror-wal.
 """
 
-import argparse
 import http.server
 import os
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import threading
 
-from harness import certificates, foreign, servers
+from harness import cases, certificates, foreign, servers
 
 SUITE = os.path.join(servers.ORACLES, "bin", "robustness")
 # The kinds of traffic. Each runs with a cluster of one member, and with one of three.
@@ -73,19 +69,14 @@ def run(scenario, members, programs, folder, keep):
     complaints = re.findall(r"^    (?!logger\.go|testing\.go|network\.go)\S+\.go:\d+: (.*)", text, re.MULTILINE)
     harmless = [complaint for complaint in complaints if complaint.startswith(HARMLESS)]
     is_slow = any(complaint.startswith(SLOW) for complaint in harmless)
-    is_right = bool(result) and (result[1] == "PASS" or (bool(complaints) and harmless == complaints))
+    # A panic is not among the complaints, and ends the run before it is checked.
+    is_excused = bool(complaints) and harmless == complaints and not re.search(r"^panic:", text, re.MULTILINE)
+    is_right = bool(result) and (result[1] == "PASS" or is_excused)
     return is_right, not is_slow, text
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--runs", type=int, default=1, help="of each scenario")
-    parser.add_argument("--scenario", choices=SCENARIOS, help="only this one")
-    parser.add_argument("--members", type=int, choices=(1, 3), default=1, help="of the cluster")
-    parser.add_argument("--keep", metavar="DIR", help="where data and histories of failed runs are kept")
-    parser.add_argument("-v", action="store_true", help="print all that the suite says")
-    options = parser.parse_args()
+def histories(options):
+    """The scenarios are one case, because they use the same ports, and only one of all runs has to be fast."""
     scenarios = [options.scenario] if options.scenario else SCENARIOS
     keep = options.keep and os.path.abspath(options.keep)
     right = quick = 0
@@ -106,9 +97,21 @@ def main():
             if options.v or not is_right:
                 print("\n".join(line for line in text.splitlines() if options.v or "\tINFO\t" not in line), flush=True)
     due = options.runs * len(scenarios)
-    print(f"robustness: {right} of {due} runs passed, {due - quick} of them with less traffic than the suite wants")
-    return 0 if right == due and servers.in_time(quick > 0) else 1
+    summary = f"{right} of {due} runs passed, {due - quick} of them with less traffic than the suite wants"
+    assert right == due and servers.in_time(quick > 0), summary
+    return summary
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--runs", type=int, default=1, help="of each scenario")
+    parser.add_argument("--scenario", choices=SCENARIOS, help="only this one")
+    parser.add_argument("--members", type=int, choices=(1, 3), default=1, help="of the cluster")
+    parser.add_argument("--keep", metavar="DIR", help="where data and histories of failed runs are kept")
+    parser.add_argument("-v", action="store_true", help="print all that the suite says")
+    options = parser.parse_args()
+    cases.run(options, [histories], options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,15 +1,13 @@
 #!/usr/bin/env python3
 """Runs the test suite of another project's client against real etcd and against a server, and compares.
 
-Usage: suites.py --server PATH --suite etcd-client|etcd3|tooz [-v]
-
 A test that passes on etcd has to pass on the server, except for the tests that suites.md lists. Both servers are tested
 at the same time, so that the many pauses of the suites pass only once. Neither server syncs its disk: the suites use
 leases of two and three seconds, and a shared disk that is still busy with the build may need as long for one write.
 """
 
-import argparse
 import concurrent.futures
+import functools
 import os
 import re
 import subprocess
@@ -17,7 +15,7 @@ import sys
 import tempfile
 import xml.etree.ElementTree
 
-from harness import foreign, servers
+from harness import cases, foreign, servers
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 # The time limit for each test and each group of tests, in seconds. None of them takes nearly as long.
@@ -25,6 +23,8 @@ PATIENCE = 240
 UNSYNCED = "--unsafe-no-fsync"
 # The result of a test that was not run.
 NOT_RUN = "not run"
+# The fewest tests that have to pass. Tests that are skipped or not found on both servers show in no comparison.
+MINIMUM = {"etcd-client": 15, "etcd3": 60, "tooz": 90}
 
 
 def listed(suite, server):
@@ -60,7 +60,7 @@ def etcd_client(binary, programs, skipped):
         ctl = [servers.ETCDCTL, "--endpoints", server.endpoint]
         for words in (["user", "add", "root", "--new-user-password=rootpwd"], ["user", "grant-role", "root", "root"]):
             code, text = start([*ctl, *words])
-            if code:
+            if code != 0:
                 raise RuntimeError(text)
         env = dict(os.environ, ETCHD_TEST_ENDPOINT=server.endpoint)
         for name in ("client", "namespace"):
@@ -226,24 +226,27 @@ def judge(rows, oracle, tested):
     return complaints, passed
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--suite", required=True, choices=["etcd-client", "etcd3", "tooz"])
-    parser.add_argument("-v", action="store_true", help="print the result of every test")
-    options = parser.parse_args()
-    rows = listed(options.suite, options.server)
-    oracle, tested = run_suite(options.suite, options.server, rows)
+def compare(suite, options):
+    rows = listed(suite, options.server)
+    oracle, tested = run_suite(suite, options.server, rows)
     if options.v:
         for test, there in oracle.items():
             on_etcd, here = ({None: "ok", NOT_RUN: NOT_RUN}.get(text, "FAILED") for text in (there, tested.get(test)))
             print(f"{test}: {on_etcd} on etcd, {here} here")
     complaints, passed = judge(rows, oracle, tested)
-    for complaint in complaints:
-        print(complaint)
-    print(f"{options.suite}: {passed} of {len(oracle)} tests have to pass and do, {len(complaints)} complaints")
-    return 1 if complaints or not passed else 0
+    if passed < MINIMUM[suite]:
+        complaints.append(f"at least {MINIMUM[suite]} tests have to pass")
+    summary = f"{passed} of {len(oracle)} tests have to pass and do"
+    assert not complaints, "\n".join([*complaints, summary])
+    return summary
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("-v", action="store_true", help="print the result of every test")
+    options = parser.parse_args()
+    cases.run(options, {suite: functools.partial(compare, suite) for suite in MINIMUM}, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
