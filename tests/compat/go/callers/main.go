@@ -1,10 +1,10 @@
 // Calls every RPC on two servers as every kind of user, while authentication is on, and compares the results.
 //
-// Usage: callers -a ORACLE -b SERVER [-show | -tokens TTL]
+// Usage: callers -a ORACLE -b SERVER [-show | -tokens | -expiry TTL]
 //
 // Both servers are new and get the same users. It is an error if an RPC of etcd's API has no request here.
-// With -tokens, both servers sign tokens with the same key, which are valid for TTL, and each has to accept the
-// other's.
+// With -tokens, both servers sign tokens with the same key, and each has to accept the other's. With -expiry,
+// these tokens are valid for TTL, and each server has to reject the other's after that.
 package main
 
 import (
@@ -385,14 +385,19 @@ func main() {
 	a := flag.String("a", "", "endpoint of the oracle, host:port")
 	b := flag.String("b", "", "endpoint of the server that is compared with it")
 	show := flag.Bool("show", false, "print all answers, not only differences")
-	tokens := flag.Duration("tokens", 0, "only exchange signed tokens, which last this long")
+	tokens := flag.Bool("tokens", false, "only exchange signed tokens")
+	expiry := flag.Duration("expiry", 0, "only let signed tokens expire, which last this long")
 	flag.Parse()
 	all := asks()
 	checkComplete(all)
 	servers := []*server{connect(*a), connect(*b)}
 	servers[0].isOracle = true
-	if *tokens > 0 {
-		exchangeTokens(servers, *tokens)
+	if *tokens {
+		exchangeTokens(servers)
+		return
+	}
+	if *expiry > 0 {
+		expireTokens(servers, *expiry)
 		return
 	}
 	former := make([]string, len(servers))

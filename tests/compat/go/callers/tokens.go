@@ -9,9 +9,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// exchangeTokens checks that each server accepts the signed tokens of the other one exactly as long as they
-// are valid.
-func exchangeTokens(servers []*server, ttl time.Duration) {
+// exchangeTokens checks that each server accepts the signed tokens of the other one.
+func exchangeTokens(servers []*server) {
 	for _, s := range servers {
 		s.setUp()
 		// A client has to know the newest users and roles, even for a transaction that reads nothing.
@@ -26,21 +25,54 @@ func exchangeTokens(servers []*server, ttl time.Duration) {
 	}
 	for i, s := range servers {
 		token := metadata.AppendToOutgoingContext(context.Background(), "token", s.login("reader"))
-		begun := time.Now()
 		other := servers[1-i]
 		answers := []string{
 			other.call(token, "/etcdserverpb.KV/Range", keys("a1", "")),
 			other.call(token, "/etcdserverpb.KV/Range", keys("b1", "")),
 		}
-		// Tokens expire at whole seconds. The server has already accepted this one on the same connection.
-		time.Sleep(time.Until(begun.Add(ttl)))
-		answers = append(answers, other.call(token, "/etcdserverpb.KV/Range", keys("a1", "")))
-		expected := []string{
-			"ok", "PermissionDenied: etcdserver: permission denied", "Unauthenticated: etcdserver: invalid auth token",
-		}
+		expected := []string{"ok", "PermissionDenied: etcdserver: permission denied"}
 		if fmt.Sprint(answers) != fmt.Sprint(expected) {
 			fatal("%s takes a token of %s so: %q", other.conn.Target(), s.conn.Target(), answers)
 		}
 	}
 	fmt.Println("each takes the other's tokens")
+}
+
+const invalidToken = "Unauthenticated: etcdserver: invalid auth token"
+
+// expireTokens checks that each server rejects an expired token of the other one, which it has accepted before
+// on the same connection.
+func expireTokens(servers []*server, ttl time.Duration) {
+	for _, s := range servers {
+		s.setUp()
+	}
+	tokens := make([]context.Context, len(servers))
+	for i, s := range servers {
+		tokens[i] = acceptedToken(servers[1-i], s, ttl)
+	}
+
+	time.Sleep(ttl)
+	for i, s := range servers {
+		if result := s.call(tokens[i], "/etcdserverpb.KV/Range", keys("a1", "")); result != invalidToken {
+			fatal("%s takes an expired token so: %s", s.conn.Target(), result)
+		}
+	}
+	fmt.Println("each rejects the other's expired tokens")
+}
+
+// acceptedToken returns a token of the issuer that the verifier has accepted. It logs in again if a stall has
+// used up the token's lifetime.
+func acceptedToken(issuer, verifier *server, ttl time.Duration) context.Context {
+	for attempt := 1; ; attempt++ {
+		begun := time.Now()
+		token := metadata.AppendToOutgoingContext(context.Background(), "token", issuer.login("reader"))
+		result := verifier.call(token, "/etcdserverpb.KV/Range", keys("a1", ""))
+		if result == "ok" {
+			return token
+		}
+		// Tokens expire at whole seconds, and so up to a second early.
+		if result != invalidToken || time.Since(begun) < ttl-time.Second || attempt == 10 {
+			fatal("%s takes a new token of %s so: %s", verifier.conn.Target(), issuer.conn.Target(), result)
+		}
+	}
 }
