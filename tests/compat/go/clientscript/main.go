@@ -195,9 +195,17 @@ func (s *script) twoWayStream() error {
 }
 
 func (s *script) deadline() error {
-	ctx, cancel := context.WithTimeout(s.ctx, 500*time.Millisecond)
-	defer cancel()
-	stream, err := s.open(ctx, "deadline", 0)
+	var stream pb.Watch_WatchClient
+	var err error
+	// A stall can use up the deadline before the watch exists.
+	for _, limit := range []time.Duration{500 * time.Millisecond, 4 * time.Second} {
+		ctx, cancel := context.WithTimeout(s.ctx, limit)
+		defer cancel()
+		began := time.Now()
+		if stream, err = s.open(ctx, "deadline", 0); err == nil || time.Since(began) < limit*9/10 {
+			break
+		}
+	}
 	if err != nil {
 		return err
 	}

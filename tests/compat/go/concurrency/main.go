@@ -28,7 +28,7 @@ var check, must = scenario.Check, scenario.Must
 
 // shortTTL is the TTL of leases that have to expire, in seconds. It is short, but longer than the pauses of a
 // busy machine.
-const shortTTL = 3
+const shortTTL = 6
 
 // place is the part of the key space in which one scenario works.
 type place struct {

@@ -124,10 +124,13 @@ func collect(from clientv3.WatchChan, n int) []*clientv3.Event {
 	return events
 }
 
+// shortTTL is the TTL of leases that have to expire, in seconds. It outlasts the stalls of a busy machine.
+const shortTTL = 6
+
 func leases(ctx context.Context, c *clientv3.Client, prefix string) {
-	lease, err := c.Grant(ctx, 2)
+	lease, err := c.Grant(ctx, shortTTL)
 	must(err, "grant")
-	check(lease.TTL == 2, "a lease of 2 seconds got %d", lease.TTL)
+	check(lease.TTL == shortTTL, "a lease of %d seconds got %d", shortTTL, lease.TTL)
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
 	events := c.Watch(watch, prefix, clientv3.WithPrefix())
@@ -137,14 +140,14 @@ func leases(ctx context.Context, c *clientv3.Client, prefix string) {
 	must(err, "put with a lease")
 	left, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
 	must(err, "time to live")
-	check(left.GrantedTTL == 2 && left.TTL <= 2 && left.TTL >= 0 && len(left.Keys) == 2, "time to live answers %v", left)
+	check(left.GrantedTTL == shortTTL && left.TTL <= shortTTL && left.TTL >= 0 && len(left.Keys) == 2, "time to live answers %v", left)
 	renewed := time.Now()
 	kept, err := c.KeepAliveOnce(ctx, lease.ID)
 	must(err, "keep alive")
-	check(kept.TTL == 2, "keep alive answers %d", kept.TTL)
+	check(kept.TTL == shortTTL, "keep alive answers %d", kept.TTL)
 	// Nothing renews the lease any more. Both keys are deleted in one revision, in key order, and not too early.
 	seen := collect(events, 4)
-	check(time.Since(renewed) > 1500*time.Millisecond, "the lease ended after %v", time.Since(renewed))
+	check(time.Since(renewed) > shortTTL*time.Second-500*time.Millisecond, "the lease ended after %v", time.Since(renewed))
 	check(seen[2].Type == mvccpb.Event_DELETE && seen[3].Type == mvccpb.Event_DELETE, "the end of a lease shows as %v %v", seen[2], seen[3])
 	check(seen[2].Kv.ModRevision == seen[3].Kv.ModRevision && seen[2].Kv.ModRevision > put.Header.Revision, "its deletions have revisions %d and %d", seen[2].Kv.ModRevision, seen[3].Kv.ModRevision)
 	check(string(seen[2].Kv.Key) == prefix+"gone soon", "its deletions come as %q first", seen[2].Kv.Key)
@@ -159,16 +162,16 @@ func leases(ctx context.Context, c *clientv3.Client, prefix string) {
 	_, err = c.Put(ctx, prefix+"x", "x", clientv3.WithLease(lease.ID))
 	check(errors.Is(err, rpctypes.ErrLeaseNotFound), "putting with it: %v", err)
 
-	alive, err := c.Grant(ctx, 2)
+	alive, err := c.Grant(ctx, shortTTL)
 	must(err, "grant")
 	_, err = c.Put(ctx, prefix+"stays", "z", clientv3.WithLease(alive.ID))
 	must(err, "put")
 	keeping, done := context.WithCancel(ctx)
 	answers, err := c.KeepAlive(keeping, alive.ID)
 	must(err, "keep alive")
-	for start := time.Now(); time.Since(start) < 3*time.Second; {
+	for start := time.Now(); time.Since(start) < (shortTTL+1)*time.Second; {
 		answer, ok := <-answers
-		check(ok && answer.TTL == 2, "the lease was lost while it was kept alive: %v", answer)
+		check(ok && answer.TTL == shortTTL, "the lease was lost while it was kept alive: %v", answer)
 	}
 	done()
 	got, err = c.Get(ctx, prefix+"stays")

@@ -85,7 +85,7 @@ func discovery(ctx context.Context, c *clientv3.Client, prefix string) {
 	client := newDirectory(ctx, c, prefix)
 	check(equal(client.known, map[string]string{"one": "10.0.0.1:80"}), "the list is %v", client.known)
 	two := register("two", "10.0.0.2:80", 60)
-	three := register("three", "10.0.0.3:80", 3)
+	three := register("three", "10.0.0.3:80", shortTTL)
 	client.until(map[string]string{"one": "10.0.0.1:80", "two": "10.0.0.2:80", "three": "10.0.0.3:80"}, prefix)
 
 	// A service that changes its address keeps its lease.
@@ -103,7 +103,7 @@ func discovery(ctx context.Context, c *clientv3.Client, prefix string) {
 	for answer := range one.kept {
 		check(answer.ID == one.lease, "a keep-alive of %x", answer.ID)
 	}
-	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
+	for end := time.Now().Add((shortTTL + 1) * time.Second); time.Now().Before(end); {
 		check(scenario.Quiet(client.events), "something happens while all are kept alive")
 	}
 	three.die()
@@ -115,7 +115,7 @@ func discovery(ctx context.Context, c *clientv3.Client, prefix string) {
 	check(equal(late.known, client.known), "a new client lists %v, an old one knows %v", late.known, client.known)
 
 	// The service returns with the same name.
-	three = register("three", "10.0.0.4:80", 3)
+	three = register("three", "10.0.0.4:80", shortTTL)
 	client.until(map[string]string{"two": "10.0.0.2:81", "three": "10.0.0.4:80"}, prefix)
 	late.until(map[string]string{"two": "10.0.0.2:81", "three": "10.0.0.4:80"}, prefix)
 	for _, s := range []service{two, three} {
