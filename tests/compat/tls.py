@@ -1,29 +1,29 @@
 #!/usr/bin/env python3
 """Gives the same certificates, files and flags to a real etcd and to etchd. Both have to accept the same clients.
 
-Usage: tls.py --server PATH [--only PART[,PART]...]
-
 The table "TLS" of differences.md has the cases in which they differ on purpose.
 """
 
-import argparse
+import contextlib
+import functools
 import os
 import re
 import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import tempfile
-import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import tls_load
 import tls_preflight
-from harness import servers
+from harness import cases, servers
 from harness.certificates import CLIENT, SERVER, forms, join, openssl
 from harness.secure import Files, Tls, client_context
+from harness.waiting import PATIENCE, NeverHappened, until
+
+# The rows of differences.md that each part has to come across, by the beginnings of their names.
+DIFFERING = {"certificates": "RSA of ", "mistaken": "HTTP at "}
 
 
 class Run:
@@ -69,7 +69,7 @@ def certificates_of_clients(run):
     with etcd, etchd:
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             for name, certificate in shown.items():
-                verdicts = ["in" if server.visit(certificate, version) == "ok" else "out" for server in (etcd, etchd)]
+                verdicts = ["in" if server.admits(certificate, version) else "out" for server in (etcd, etchd)]
                 run.compare(f"{name}, {version.name[3:].replace('_', '.')}", *verdicts)
 
 
@@ -92,7 +92,7 @@ def hosts_and_names(run):
     etcd, etchd = both(run, "--client-cert-allowed-hostname=one.host.example,host.example,10.0.0.1,*.other.example")
     with etcd, etchd:
         for name, certificate in shown.items():
-            verdicts = ["in" if server.visit(certificate) == "ok" else "out" for server in (etcd, etchd)]
+            verdicts = ["in" if server.admits(certificate) else "out" for server in (etcd, etchd)]
             run.compare(f"allowed by {name}", *verdicts)
 
 
@@ -128,14 +128,14 @@ def suites(run):
             for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
                 answers = []
                 for server in (etcd, etchd):
-                    is_in = server.visit(run.files.client, version) == "ok"
+                    is_in = server.admits(run.files.client, version)
                     # Which of several good cipher suites is chosen depends on the processor.
                     is_chosen = is_in and name.startswith("one suite") and version == ssl.TLSVersion.TLSv1_2
                     answers.append(server.cipher[0] if is_chosen else "in" if is_in else "out")
                 run.compare(f"{name}, {version.name[3:].replace('_', '.')}", *answers)
 
 
-def starts(binary, flags):
+def starts(binary, flags, should_exit):
     """Returns the reason why a server does not start, or "starts"."""
     with tempfile.TemporaryDirectory() as folder:
         client, peer = (servers.free_port() for _ in range(2))
@@ -145,20 +145,22 @@ def starts(binary, flags):
         command = [binary, *urls, *(flag.replace("{data}", f"{folder}/data") for flag in flags)]
         with open(os.path.join(folder, "log"), "wb") as log:
             process = subprocess.Popen(command, stdout=log, stderr=log, preexec_fn=servers.die_with_parent)
+
+        def has_exited():
+            return process.poll() is not None
+
         try:
-            until = time.monotonic() + 60
-            while process.poll() is None:
-                with open(os.path.join(folder, "log"), encoding="utf-8") as log:
-                    if "serving client traffic securely" in log.read():
-                        # etcd logs this line first, and only then finds that a file is wrong.
-                        time.sleep(0.5)
-                        if process.poll() is None:
-                            return "starts"
-                if time.monotonic() > until:
-                    return "hangs"
-                time.sleep(0.02)
-            with open(os.path.join(folder, "log"), encoding="utf-8") as log:
-                return log.read()
+            serving = "serving client traffic securely"
+            until(f"the start of {command}", lambda: has_exited() or serving in open_text(log.name), pause=0.02)
+            # etcd logs this line first, and only then finds that a file is wrong.
+            with contextlib.suppress(NeverHappened):
+                until("its exit", has_exited, 20 if should_exit else 0.5)
+            if has_exited():
+                return open_text(log.name)
+
+            with socket.create_connection(("127.0.0.1", client), PATIENCE) as plain:
+                client_context().wrap_socket(plain).close()
+            return "starts"
         finally:
             process.kill()
             process.wait()
@@ -185,7 +187,7 @@ def start(run):
     late = files.ca.issue("late-server", SERVER, days=(-3, -1))
     good = [f"--cert-file={certificate}", f"--key-file={key}"]
     client_auth = [*good, "--client-cert-auth"]
-    cases = (
+    variants = (
         ("a pair", good, None),
         ("a key of SEC 1", [good[0], f"--key-file={sec1}"], None),
         ("parameters before the key", [good[0], f"--key-file={join(files.path('with-parameters'), parameters, sec1)}"], None),
@@ -221,13 +223,14 @@ def start(run):
     )
 
     def answer(binary, flags, reason):
-        said = starts(binary, flags)
+        said = starts(binary, flags, should_exit=bool(reason))
         found = re.search(reason, said) if reason else None
-        return said if said in ("starts", "hangs") else found.group() if found else f"ends: {said[-600:]}"
+        return said if said == "starts" else found.group() if found else f"ends: {said[-600:]}"
 
     with ThreadPoolExecutor(4) as pool:
         for name, *answers in pool.map(
-            lambda case: (case[0], *(answer(binary, *case[1:]) for binary in (servers.ETCD, run.options.server))), cases
+            lambda case: (case[0], *(answer(binary, *case[1:]) for binary in (servers.ETCD, run.options.server))),
+            variants,
         ):
             run.compare(f"start with {name}", *answers)
 
@@ -256,8 +259,9 @@ def reload(run):
                 run.count(f"{name}a session is resumed, {version.name}", again == "ok" and server.reused, again)
                 session = server.session
                 shutil.copy(files.ca.revoke(kept[0]), listed)
-                run.count(name + "out with a kept session once revoked", server.visit(context=context, session=session) != "ok")
-                run.count(name + "and without", server.visit(kept, version) != "ok")
+                is_in = server.admits(context=context, session=session)
+                run.count(name + "out with a kept session once revoked", not is_in)
+                run.count(name + "and without", not server.admits(kept, version))
                 run.count(name + "others come in", server.visit(files.client, version) == "ok")
 
 
@@ -277,25 +281,21 @@ def mistaken(run):
         }.items():
             answers = []
             for server in (etcd, etchd):
-                with socket.create_connection(server.address.split(":"), 5) as client:
+                with socket.create_connection(server.address.split(":"), PATIENCE) as client:
                     client.sendall(says)
                     try:
                         first = client.recv(100)
                         answers.append("an alert" if first[:1] == b"\x15" else first[:24].decode(errors="replace"))
                     except ConnectionError:
                         answers.append("")
-                    except TimeoutError:
-                        answers.append("hangs")
             run.compare(f"{name} at a port with TLS", *answers)
         # Another thread writes the log, a moment later.
-        line, until = "first record does not look like a TLS handshake", time.monotonic() + 30
-        while line not in (log := open_text(os.path.join(etchd.folder, "log"))) and time.monotonic() < until:
-            time.sleep(0.05)
-        run.count("a line about it in the log", line in log, log)
+        line = "first record does not look like a TLS handshake"
+        until(f"{line!r} in the log", lambda: line in open_text(os.path.join(etchd.folder, "log")))
         answers = []
         for server in (etcd, etchd):
             secure, server.address = server.address, server.endpoint
-            answers.append("ends" if server.visit() != "ok" else "ok")
+            answers.append("ok" if server.admits() else "ends")
             server.address = secure
         run.compare("TLS at a port without", *answers)
 
@@ -319,7 +319,8 @@ def names(run):
                 done = server.ctl(*line.split(), certificate=certificate)
                 errors = [text for text in done.stderr.splitlines() if text.startswith("Error")]
                 # A client that is rejected may notice it in several ways.
-                answers.append("out" if not certificate and done.returncode else done.stdout + "".join(errors))
+                is_out = not certificate and done.returncode and not server.admits()
+                answers.append("out" if is_out else done.stdout + "".join(errors))
             run.compare(f"{line}, {who}", *(re.sub(r"/[0-9a-f]{10,}", "/lease", answer) for answer in answers))
         answers = []
         for server in (etcd, etchd):
@@ -328,12 +329,17 @@ def names(run):
             told = files.path("told")
             with open(told, "w", encoding="utf-8") as output:
                 watch = subprocess.Popen(command, stdout=output, preexec_fn=servers.die_with_parent)
-            until = time.monotonic() + 10
-            while "x" not in (text := open_text(told)) and time.monotonic() < until:
-                server.ctl("put", "w", "x", certificate=files.client)
-            watch.kill()
-            watch.wait()
-            answers.append(text[:8])
+
+            def has_event(server=server, told=told):
+                server.ctl("put", "w", "x", certificate=files.client).check_returncode()
+                return "x" in open_text(told)
+
+            try:
+                until("an event of the watch", has_event)
+            finally:
+                watch.kill()
+                watch.wait()
+            answers.append(open_text(told)[:8])
         run.compare("watch", *answers)
 
 
@@ -345,7 +351,7 @@ def metrics(run):
             server.address = f"127.0.0.1:{port}"
             for path in ("/metrics", "/health"):
                 run.count(f"{name}: {path} over TLS", server.visit(run.files.client, path=path) == "ok")
-            run.count(f"{name}: metrics without a certificate", server.visit(path="/metrics") != "ok")
+            run.count(f"{name}: metrics without a certificate", not server.admits(path="/metrics"))
 
 
 def members(run):
@@ -374,7 +380,7 @@ def members(run):
         with etcd, etchd:
             etcd.address, etchd.address = (f"127.0.0.1:{port}" for port in ports)
             for name, one in shown.items():
-                verdicts = ["in" if server.visit(one) == "ok" else "out" for server in (etcd, etchd)]
+                verdicts = ["in" if server.admits(one) else "out" for server in (etcd, etchd)]
                 run.compare(f"a member whose certificate names {name}{' (not checked)' if flags else ''}", *verdicts)
 
 
@@ -385,34 +391,29 @@ PARTS = {
 }
 
 
-def attempt(run, part):
-    """Runs one part. A part that breaks off counts as a failure, and the others continue."""
-    began = time.monotonic()
-    try:
-        PARTS[part](run)
-    except Exception:  # noqa: BLE001
-        run.count(part, False, traceback.format_exc())
-    print(f"{part}: {time.monotonic() - began:.0f} s", flush=True)
+def attempt(part, options):
+    """Runs one part with certificates of its own, because some parts change them."""
+    with tempfile.TemporaryDirectory(prefix="etchd-tls-") as folder:
+        run = Run(options, Files(folder))
+        try:
+            PARTS[part](run)
+        finally:
+            for failure in run.failed:
+                print(failure, flush=True)
+
+    stale = [
+        row for row in sorted(run.differences.keys() - run.met)
+        if row.startswith(DIFFERING.get(part, ())) or not row.startswith(tuple(DIFFERING.values()))
+    ]  # fmt: skip
+    assert not run.failed, f"{len(run.failed)} checks failed, and {len(run.passed)} passed"
+    assert not stale, f"these rows of differences.md never came up, or belong to no part in DIFFERING: {stale}"
+    return f"{len(run.passed)} checks"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--only", default=",".join(PARTS))
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="etchd-tls-") as folder:
-        files = Files(folder)
-        run = Run(options, files)
-        # The parts spend most of their time waiting.
-        with ThreadPoolExecutor(4) as pool:
-            pool.map(lambda part: attempt(run, part), options.only.split(","))
-        if options.only == parser.get_default("only"):
-            for case in sorted(set(run.differences) - run.met):
-                run.count(case, False, "is in the table of differences, but never came up")
-    print("\n".join(run.failed))
-    print(f"tls: {len(run.passed)} passed, {len(run.failed)} failed")
-    return bool(run.failed)
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, {part: functools.partial(attempt, part) for part in PARTS}, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -12,6 +12,7 @@ import time
 from harness import servers
 from harness.certificates import openssl
 from harness.secure import Tls, client_context
+from harness.waiting import PATIENCE
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 REQUEST = b"GET /version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
@@ -96,16 +97,17 @@ def packets(run):
         together(client)
         client.socket.shutdown(socket.SHUT_WR)
 
-    for name, send in (("together", together), ("in halves", half), ("byte by byte", bytewise), ("as the last words", last)):
-        answers = []
-        for binary in (servers.ETCD, run.options.server):
-            with Tls(binary, run.files) as server:
+    ways = {"together": together, "in halves": half, "byte by byte": bytewise, "as the last words": last}
+    with Tls(servers.ETCD, run.files) as etcd, Tls(run.options.server, run.files) as etchd:
+        for name, send in ways.items():
+            answers = []
+            for server in (etcd, etchd):
                 client = InMemory(server, run.files.client)
                 client.shake_hands()
                 send(client)
                 answer, end = client.read()
                 answers.append(f"{answer[:12].decode()} {end}")
-        run.compare(f"request {name}", *answers)
+            run.compare(f"request {name}", *answers)
 
 
 def frame(kind, flags, stream, payload):
@@ -132,7 +134,7 @@ def slow(run):
     """A client that requests much and reads nothing must not hold more of the server's memory with TLS than without."""
     with Tls(run.options.server, run.files) as server:
         for number in range(8):
-            server.ctl("put", f"k{number}", text="v" * 1_000_000, certificate=run.files.client)
+            server.ctl("put", f"k{number}", text="v" * 1_000_000, certificate=run.files.client).check_returncode()
         grown = []
         for connect in (
             lambda: socket.create_connection(server.endpoint.split(":"), 10),
@@ -189,7 +191,9 @@ def silent(run):
             run.count("a client is served beside them", server.visit(run.files.client) == "ok")
             took.append(time.monotonic() - began)
         run.count("within 100 ms", servers.in_time(min(took) <= 0.1), f"{min(took)} s")
-        clients[-1].settimeout(20)
+        clients[-1].settimeout(PATIENCE)
+        began = time.monotonic()
         run.count("they are cut off", clients[-1].recv(1) == b"")
+        run.count("within 20 s", servers.in_time(time.monotonic() - began < 20))
         for client in clients:
             client.close()

@@ -93,7 +93,7 @@ def crl(run):
         good, revoked = ca.issue("good", CLIENT), ca.issue("revoked", CLIENT)
         pem = ca.revoke(revoked[0]).removesuffix("der") + "pem"
         with Tls(server, files, f"--trusted-ca-file={ca.certificate}", f"--client-crl-file={pem}") as member:
-            verdicts = [member.visit(one) == "ok" for one in (good, revoked)]
+            verdicts = [member.admits(one) for one in (good, revoked)]
             run.count("a CRL in PEM format", verdicts == [True, False], verdicts)
 
         url, data, config = f"https://127.0.0.1:{servers.free_port()}", f"{directory}/data", Path(directory, "config")

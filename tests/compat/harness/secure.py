@@ -7,6 +7,7 @@ import subprocess
 
 from harness import servers
 from harness.certificates import CLIENT, SERVER, Authority, join
+from harness.waiting import PATIENCE
 
 
 class Files:
@@ -48,7 +49,7 @@ class Tls(servers.Server):
         """Connects a client, and returns "ok" or how it was rejected. With OpenSSL the client can show any certificate."""
         context = context or client_context(certificate, version)
         try:
-            with socket.create_connection(self.address.split(":"), 10) as plain:
+            with socket.create_connection(self.address.split(":"), PATIENCE) as plain:
                 with context.wrap_socket(plain, session=session) as client:
                     client.sendall(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
                     answer = b""
@@ -59,8 +60,18 @@ class Tls(servers.Server):
                     return "ok" if b" 200 " in answer[:20] else answer[:20].decode(errors="replace") or "closed"
         except ssl.SSLError as error:
             return (error.reason or str(error)).lower().replace("_", " ")
+        except (TimeoutError, ConnectionRefusedError):
+            # A server that hangs or is gone has rejected nobody.
+            raise
         except OSError:
             return "closed"
+
+    def admits(self, *arguments, **more):
+        """Returns whether `visit` succeeds. Only a live server that ends the connection has rejected the client."""
+        result = self.visit(*arguments, **more)
+        assert not result.startswith("HTTP/"), f"{self.binary} neither serves nor rejects the client: {result}"
+        assert self.process.poll() is None, f"{self.binary} has exited:\n{self.log()}"
+        return result == "ok"
 
 
 def client_context(certificate=None, version=None, alpn=()):
