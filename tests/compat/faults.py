@@ -21,7 +21,7 @@ import tempfile
 import threading
 import time
 
-from harness import configs, hosts, servers, troubles
+from harness import cases, configs, hosts, servers, troubles
 from harness.testbed import NoProgress, testbed
 from harness.witness import Witness
 
@@ -119,8 +119,10 @@ def run(options, seed):
             with make_witness(bed, seed) as witness:
                 time.sleep(CALM)
                 end = time.monotonic() + options.seconds
-                while time.monotonic() < end:
-                    strike_with(next(deck), bed, witness, random.Random(dice.random()), options.silence, tally)
+                for fault in itertools.islice(deck, options.faults):
+                    if not options.faults and time.monotonic() >= end:
+                        break
+                    strike_with(fault, bed, witness, random.Random(dice.random()), options.silence, tally)
             counts, complaints = witness.judge()
             tally.seen.update(counts)
             tally.complaints += complaints
@@ -170,11 +172,13 @@ def parse():
         for line in (f"{group}:", *(f"  {fault.__name__:9} {fault.__doc__}" for fault in faults))
     ]
     parser = argparse.ArgumentParser(
-        description=__doc__, epilog="\n".join(catalogue), formatter_class=argparse.RawDescriptionHelpFormatter
+        description=__doc__, epilog="\n".join(catalogue), formatter_class=argparse.RawDescriptionHelpFormatter,
+        parents=[cases.parser(None)], conflict_handler="resolve",
     )
     add = parser.add_argument
-    add("--server", type=os.path.abspath, help="the server under test; real etcd serves as a control")
-    add("--seconds", type=int, default=180, help="for how long a run begins new faults (180)")
+    length = parser.add_mutually_exclusive_group().add_argument
+    length("--seconds", type=int, default=180, help="for how long a run begins new faults (180)")
+    length("--faults", type=int, metavar="N", help="inject N faults. None repeats until each selected one has occurred")
     add("--seed", type=int, default=random.randrange(1 << 32), help="of the first run")
     add("--runs", type=int, default=1, help="each has a new cluster, and the next seed (1)")
     add("--members", type=int, choices=(3, 5))
@@ -185,15 +189,24 @@ def parse():
     add("--keep", metavar="DIR", help="where logs and histories are kept; without it only those of failures are")
     add("--try-checkers", action="store_true", help="only show that each checker can fail")
     options = parser.parse_args()
-    if not options.server:
-        parser.error("--server is missing")
+    if options.faults is not None and options.faults < 1:
+        parser.error("--faults has to be at least 1")
     if options.peer_tls is False and configs.selected().mtls:
         parser.error(f"--no-peer-tls contradicts {configs.VARIABLE}")
+
+    number, count = options.shard
+    options.only = options.only[number - 1 :: count]
+    if not options.only:
+        parser.error("no fault is selected")
     return options
 
 
 def main():
     options = parse()
+    if options.list:
+        print(*(fault.__name__ for fault in options.only), sep="\n")
+        return 0
+
     hosts.confine(NEEDS)
     hosts.run("mount", "-t", "tmpfs", "none", MEMORY)
     tempfile.tempdir = MEMORY
