@@ -1,24 +1,23 @@
 #!/usr/bin/env python3
 """Runs the subcommands of etcdctl against two servers and compares everything that they print.
 
-Usage: etcdctl.py --server PATH [--oracle PATH] [--etcdctl PATH]... [-v]
-
 Standard output, standard error and the exit code are compared, once for each output format. Before that, everything
 that may differ between two servers is replaced: times, sizes, addresses, the server's own version, and lease ids that
 the server has chosen.
 """
 
-import argparse
 import base64
 import os
 import re
 import subprocess
-import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
-from harness import servers
+from harness import cases, servers
 
 FORMATS = ["simple", "json", "fields", "table", "protobuf"]
+# A stall of the machine can exceed the default of five seconds.
+TIMEOUT = "--command-timeout=30s"
 
 # Each step has its arguments and its standard input. LEASE1 and LEASE2 stand for the ids of leases that were granted
 # before.
@@ -199,7 +198,7 @@ class Side:
         written = any(a.startswith("--write-out") for a in out)
         at = out.index("--") if "--" in out else len(out)
         out[at:at] = [] if written else ["-w", output]
-        return [ctl, "--endpoints", self.server.endpoint, *out]
+        return [ctl, "--endpoints", self.server.endpoint, TIMEOUT, *out]
 
     def lease(self, match):
         number = int(match[1]) - 1
@@ -215,6 +214,8 @@ class Side:
             self.command(ctl, arguments, output), input=stdin.encode() if stdin else b"", capture_output=True,
             timeout=60, env=environment, check=False,
         )
+        # Two timeouts would be equal.
+        assert b"context deadline exceeded" not in done.stderr, f"{self.server.binary}: {arguments}: {done.stderr}"
         text = done.stdout.decode(errors="surrogateescape")
         if grants:
             # Not every format of every release prints the id, so the new lease is found with the list of leases.
@@ -246,21 +247,22 @@ class Side:
 
     def ask_revision(self, environment):
         done = subprocess.run(
-            [servers.ETCDCTL, "--endpoints", self.server.endpoint, "get", "none", "-w", "fields"],
+            [servers.ETCDCTL, "--endpoints", self.server.endpoint, TIMEOUT, "get", "none", "-w", "fields"],
             capture_output=True, env=environment, check=True,
         )
         self.revision = int(re.search(rb'"Revision" : (\d+)', done.stdout)[1])
 
     def lease_ids(self):
         done = subprocess.run(
-            [servers.ETCDCTL, "--endpoints", self.server.endpoint, "lease", "list"], capture_output=True, check=True
+            [servers.ETCDCTL, "--endpoints", self.server.endpoint, TIMEOUT, "lease", "list"],
+            capture_output=True, check=True,
         )
         return [int(line, 16) for line in done.stdout.decode().split("\n")[1:] if line.strip()]
 
     def revoke_quietly(self, lease):
         """Revokes a lease with a very short TTL, which can't be compared because it may expire at any moment."""
         subprocess.run(
-            [servers.ETCDCTL, "--endpoints", self.server.endpoint, "lease", "revoke", f"{lease:x}"],
+            [servers.ETCDCTL, "--endpoints", self.server.endpoint, TIMEOUT, "lease", "revoke", f"{lease:x}"],
             capture_output=True, check=False,
         )
 
@@ -296,17 +298,8 @@ def compare(name, a, b, report):
 
 
 def both(call, sides):
-    results = [None, None]
-
-    def work(i):
-        results[i] = call(sides[i])
-
-    threads = [threading.Thread(target=work, args=(i,)) for i in range(2)]
-    for t in threads:
-        t.start()
-    for t in threads:
-        t.join()
-    return results
+    with ThreadPoolExecutor(len(sides)) as threads:
+        return list(threads.map(call, sides))
 
 
 def run_watches(ctl, sides, report):
@@ -361,22 +354,23 @@ def run_etcdctl(ctl, oracle, tested, report, verbose):
     return count
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--oracle", default=servers.ETCD, help="the server to compare with")
-    parser.add_argument("--etcdctl", action="append", help="the etcdctl to use (default: the newest)")
-    parser.add_argument("-v", action="store_true", help="print every step")
-    options = parser.parse_args()
+def commands(options):
     report = []
     count = 0
     for ctl in options.etcdctl or [servers.ETCDCTL]:
         count += run_etcdctl(ctl, options.oracle, options.server, report, options.v)
-    for text in report:
-        print(text)
-    print(f"etcdctl: {count} commands, {len(report)} differences")
-    return 1 if report else 0
+    assert not report, "\n".join([f"{count} commands, {len(report)} differences", *report])
+    return f"{count} commands"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--oracle", default=servers.ETCD, help="the server to compare with")
+    parser.add_argument("--etcdctl", action="append", help="the etcdctl to use (default: the newest)")
+    parser.add_argument("-v", action="store_true", help="print every step")
+    options = parser.parse_args()
+    cases.run(options, [commands], options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,14 +1,11 @@
 #!/usr/bin/env python3
 """Tests the JSON gateway: sends the same HTTP/1 requests to the newest etcd and to the server, and compares.
 
-Usage: gateway.py --server PATH [--rule TEXT]
-
 The requests of REQUESTS follow each other and use all services. gateway.toml has the rules by which JSON, paths and
 header fields are read, with cases for each; --rule tries only those whose names contain the text. The status, the header
 fields and the JSON of each answer are compared, without ids and times.
 """
 
-import argparse
 import base64
 import concurrent.futures
 import http.client
@@ -18,10 +15,14 @@ import os
 import tomllib
 import urllib.parse
 
-from harness import servers
+from harness import cases, servers
 
 # A stream counts as complete after this many seconds without another line.
 QUIET = 1.0
+# A stall can cut a stream short, so one that is only shorter than the other server's is read again with this time.
+QUIET_AGAIN = 10.0
+STREAMS = ("watch", "keepalive", "observe")
+GOES_ON = "and goes on"
 # An answer that has to come may take this many seconds.
 PATIENCE = 30
 
@@ -182,12 +183,13 @@ class Client:
         self.is_etcd = servers.is_etcd(server.binary)
         place = urllib.parse.urlsplit(server.endpoint if "//" in server.endpoint else f"http://{server.endpoint}")
         self.connection = http.client.HTTPConnection(place.hostname, place.port, timeout=QUIET)
-        self.token = None
+        self.token, self.quiet = None, QUIET
 
     def send(self, method, path, body, lines=()):
         """Returns the status, the header fields and the lines of the answer, or None if the server sends nothing."""
         # Only streams may have nothing to say.
-        self.connection.timeout = QUIET if path.endswith(("watch", "keepalive")) else PATIENCE
+        is_stream = path.endswith(STREAMS)
+        self.connection.timeout = self.quiet if is_stream else PATIENCE
         if self.connection.sock:
             self.connection.sock.settimeout(self.connection.timeout)
         self.connection.putrequest(method, path, skip_accept_encoding=True)
@@ -196,9 +198,13 @@ class Client:
         try:
             self.connection.endheaders(body)
             answer = self.connection.getresponse()
-        except (TimeoutError, ConnectionError, http.client.RemoteDisconnected):
+        except ConnectionError:
+            self.connection.close()
+            return "closed", {}, []
+        except TimeoutError:
             # The server has sent nothing, not even a status.
             self.connection.close()
+            assert is_stream, f"no response to {method} {path}"
             return None
         lines = []
         try:
@@ -207,7 +213,8 @@ class Client:
             # An answer of known length ends only with this read.
             answer.read()
         except TimeoutError:
-            lines.append("and goes on")
+            assert is_stream, f"the response to {method} {path} does not end"
+            lines.append(GOES_ON)
             self.connection.close()
         heads = {name.lower(): value for name, value in answer.getheaders() if name.lower() not in ("date", "content-length")}
         # Only etchd tells proxies not to buffer a stream.
@@ -250,7 +257,28 @@ def compared(answer, path):
     return status, heads, lines
 
 
-def cases(rule):
+def is_cut_short(one, other):
+    """Returns whether a response is an open stream that could still become the other one."""
+    if one is None or other is None:
+        return one is None
+    return one[:2] == other[:2] and GOES_ON in one[2] and all(line in other[2] for line in one[2] if line != GOES_ON)
+
+
+def ask_both(clients, both, ask):
+    """Returns the results of `ask` for both servers. Each is a tuple that begins with the response."""
+    one, other = both.map(ask, clients)
+    if one[0] == other[0] or not (is_cut_short(one[0], other[0]) or is_cut_short(other[0], one[0])):
+        return one, other
+
+    for client in clients:
+        client.quiet = QUIET_AGAIN
+    one, other = both.map(ask, clients)
+    for client in clients:
+        client.quiet = QUIET
+    return one, other
+
+
+def cases_of(rule):
     """Returns the cases of a rule, each with its path, its method, its header lines and its body."""
     part, times = rule.get("repeat", ["", 0])
     every = [rule.get("paths", ["kv/range"]), rule.get("methods", ["POST"]), rule.get("fields", [[]]), rule.get("bodies", [f'{{"key":"{KEY}"}}'])]
@@ -262,7 +290,7 @@ def cases(rule):
 def try_rule(clients, rule, both):
     """Tries each case of a rule on both servers. Returns the number of cases and the number of differences."""
     tried = differences = 0
-    for path, method, fields, body in cases(rule):
+    for path, method, fields, body in cases_of(rule):
         def said(client, case=(path, method, fields, body)):
             path, method, fields, body = case
             answer = client.send(method, path if path.startswith("/") else f"/v3/{path}", body, fields)
@@ -270,7 +298,7 @@ def try_rule(clients, rule, both):
             return compared(answer, path), compared(after, "")
 
         tried += 1
-        one, other = both.map(said, clients)
+        one, other = ask_both(clients, both, said)
         if one != other:
             differences += 1
             shown = [f"{method} {path} {fields or ''} {body!r}", *(f"{name:7}{said}" for name, said in apart(one, other))]
@@ -293,11 +321,7 @@ def apart(one, other):
             yield from (("etcd", fields[0] - fields[1]), ("server", fields[1] - fields[0]))
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--rule", help="only the rules of gateway.toml whose names contain this text")
-    options = parser.parse_args()
+def responses(options):
     with open(os.path.join(os.path.dirname(os.path.abspath(__file__)), "gateway.toml"), "rb") as file:
         rules = [rule for rule in tomllib.load(file)["rule"] if (options.rule or "") in rule["name"]]
     requests = [] if options.rule else REQUESTS
@@ -309,15 +333,24 @@ def main():
         clients = [Client(oracle), Client(server)]
         for path, body, *more in requests:
             how = more[0] if more else {}
-            said = [client.ask(path, body, how) for client in clients]
+            asked = ask_both(clients, both, lambda client, request=(path, body, how): (client.ask(*request),))
+            said = [response for (response,) in asked]
             if said[0] != said[1]:
                 differences += 1
                 print(f"{path} {body} {how}\n  etcd   {said[0]}\n  server {said[1]}", flush=True)
         for rule in rules:
             some, wrong = try_rule(clients, rule, both)
             tried, differences = tried + some, differences + wrong
-    print(f"gateway: {len(requests)} requests and {tried} cases of {len(rules)} rules, {differences} differences")
-    raise SystemExit(differences > 0 or not rules)
+    assert rules, "no rule is selected"
+    assert not differences, f"{differences} differences"
+    return f"{len(requests)} requests and {tried} cases of {len(rules)} rules"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--rule", help="only the rules of gateway.toml whose names contain this text")
+    options = parser.parse_args()
+    cases.run(options, [responses], options)
 
 
 if __name__ == "__main__":
