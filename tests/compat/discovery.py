@@ -1,12 +1,9 @@
 #!/usr/bin/env python3
 """Tests clusters whose members find each other by SRV records or by a discovery service.
 
-Usage: discovery.py --server PATH [--only NAME[,NAME]...]
-
 This needs root, for a network and a resolv.conf of its own.
 """
 
-import argparse
 import json
 import os
 import shutil
@@ -16,9 +13,9 @@ import subprocess
 import tempfile
 import threading
 
-from harness import hosts, servers
+from harness import cases, hosts, servers
 from harness.certificates import Authority
-from harness.clusters import Cluster, Member
+from harness.clusters import CHANGE_PAUSE, Cluster, Member
 from harness.waiting import PATIENCE, until
 
 NAME_SERVER, DOMAIN = "127.0.0.53", "cluster.test"
@@ -159,7 +156,7 @@ def growth(server, names):
         with ByRecords(names, server, server) as cluster:
             late = Member(cluster, binary, "m2")
             add = lambda: cluster.ctl("member", "add", late.name, f"--peer-urls={late.peer}", check=False)  # noqa: E731
-            until("its addition", add)
+            until("its addition", add, pause=CHANGE_PAUSE)
             cluster.members.append(late)
             cluster.record()
             late.start("existing", cluster.members)
@@ -209,7 +206,7 @@ def refusals(server, names):
     gone = struct.pack(">3H", 0, 0, 2380) + name(f"gone.{DOMAIN}")
     here = struct.pack(">3H", 0, 0, 2381) + name(f"here.{DOMAIN}")
     names.set(A, f"here.{DOMAIN}", socket.inet_aton("127.0.0.1"))
-    cases = (
+    mistakes = (
         ((), (), "no such host"),
         ((gone,), (), f"lookup gone.{DOMAIN}"),
         ((here,), (), 'cannot find local etcd member \\"m\\" in SRV records'),
@@ -217,7 +214,7 @@ def refusals(server, names):
         ((here,), ("--initial-cluster=m=http://127.0.0.1:2381",), "multiple discovery or bootstrap flags are set"),
     )
     for binary in (servers.ETCD, server):
-        for places, flags, words in cases:
+        for places, flags, words in mistakes:
             names.forget_services()
             if places:
                 names.set(SRV, f"_etcd-server._tcp.{DOMAIN}", *places)
@@ -263,23 +260,21 @@ def locks(server, _):
                 assert late.process.wait(PATIENCE) == 1 and "invalid user ID or password" in late.log(), late.log()
 
 
-SCENES = {scene.__name__: scene for scene in (records, growth, interruptions, suffixes, domains, refusals, services, locks)}
+CASES = {case.__name__: case for case in (records, growth, interruptions, suffixes, domains, refusals, services, locks)}
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--only", default=",".join(SCENES), help=" ".join(SCENES))
-    options = parser.parse_args()
+    options = cases.parser(__doc__).parse_args()
+    cases.select(options, CASES)
+
     hosts.confine()
     hosts.run("ip", "link", "set", "lo", "up")
     with tempfile.TemporaryDirectory(prefix="etchd-names-") as folder:
         look_up(folder)
-        names = Names()
-        for scene in options.only.split(","):
-            SCENES[scene](os.path.abspath(options.server), names)
-            print(f"{scene}: ok", flush=True)
-        hosts.run("umount", "/etc/resolv.conf")
+        try:
+            cases.run(options, CASES, options.server, Names())
+        finally:
+            hosts.run("umount", "/etc/resolv.conf")
 
 
 if __name__ == "__main__":

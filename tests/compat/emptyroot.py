@@ -1,23 +1,19 @@
 #!/usr/bin/env python3
 """Starts a server in an empty root, as in etcd's official image: only the server and a container's files are there.
 
-Usage: emptyroot.py --server PATH
-
 scripts/build-static builds such a server. This needs root, for chroot and for port 53. The server's URLs have host
 names. One of them is in /etc/hosts, and one is known only to a name server.
 """
 
-import argparse
 import os
 import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 
-from harness import servers
+from harness import cases, servers
 from harness.client import run
 
 # An address of its own, so that no other program listens on its port 53.
@@ -45,13 +41,10 @@ def serve_names(listener, asked):
         listener.sendto(answer(question), sender)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="a server that is linked statically")
-    options = parser.parse_args()
+def start(options):
     if os.geteuid() != 0:
         servers.skip("it needs root, for chroot and port 53")
-        return
+        return "skipped"
     asked = []
     with tempfile.TemporaryDirectory(prefix="etchd-root-") as root, socket.socket(type=socket.SOCK_DGRAM) as listener:
         listener.bind((NAME_SERVER, 53))
@@ -94,11 +87,13 @@ def main():
                 raise RuntimeError(f"{error}\n{log.read()[-4000:]}") from None
         if found != "in an empty root" or code != -signal.SIGTERM or not asked:
             raise RuntimeError(f"get says {found!r}, the server ended with {code}, {len(asked)} questions to the name server")
-    print(f"emptyroot: started, resolved names, put and got, after {len(asked)} questions to the name server")
+    return f"started, resolved names, put and got, after {len(asked)} questions to the name server"
+
+
+def main():
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [start], options)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as error:
-        sys.exit(str(error))
+    main()

@@ -1,27 +1,25 @@
 #!/usr/bin/env python3
 """Kills real members of etcd, and lets etchd continue with their data or with a snapshot of them.
 
-Usage: importing.py --server PATH [--keys N]
-
 etchd has to answer everything as the member did: the same HashKV at several revisions, the same keys, leases and ids.
 The source has to stay unchanged.
 """
 
-import argparse
+import functools
 import os
 import random
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import threading
 import time
 import urllib.error
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
 from harness.client import VERSIONS, Client, digest, fill, put_until, run, what_it_says
+from harness.waiting import until
 
 
 def ids(client):
@@ -65,10 +63,13 @@ def in_place(server, version, keys, folder):
     kept = os.path.join(data, "imported", "member")
     if digest(kept) != before:
         raise RuntimeError(f"the data of etcd {version} was changed")
-    done = subprocess.run([etcd, "--data-dir", data, "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls",
-                           "http://127.0.0.1:0"], capture_output=True, text=True, timeout=60, check=False)
-    if done.returncode == 0:
-        raise RuntimeError(f"etcd {version} serves the data that etchd has taken over")
+    flags = servers.ARGUMENTS.format(
+        dir=data, client=f"http://127.0.0.1:{servers.free_port()}", peer=f"http://127.0.0.1:{servers.free_port()}",
+        advertise=servers.ADVERTISED,
+    )  # fmt: skip
+    done = subprocess.run([etcd, *flags.split()], capture_output=True, text=True, timeout=60, check=False)
+    if done.returncode == 0 or "failed to open database" not in done.stderr:
+        raise RuntimeError(f"etcd {version} does not reject the data that etchd has taken over: {done.stderr[-3000:]}")
     member, back = os.path.join(data, "member"), os.path.join(folder, f"back-{version}")
     os.rename(member, back)
     shutil.copytree(kept, member)
@@ -177,17 +178,27 @@ class Killed:
         """Kills the server some time after its next step of progress. Returns what it had logged about the import."""
         endpoint, step = f"127.0.0.1:{servers.free_port()}", self.step()
         urls = [f"--{kind}-client-urls=http://{endpoint}" for kind in ("listen", "advertise")]
+        urls.append(f"--listen-peer-urls=http://127.0.0.1:{servers.free_port()}")
         with open(self.log, "wb") as log:
             process = subprocess.Popen(
                 [self.server, "--data-dir", self.data, *urls], stdout=log, stderr=log, preexec_fn=servers.die_with_parent
             )
-        while self.step() == step and not self.is_done() and process.poll() is None:
+
+        def has_progressed():
             self.unready |= (probe(endpoint, "/readyz"), probe(endpoint, "/livez")) == (503, 200)
-        time.sleep(random.random() / 20)
-        process.kill()
-        process.wait()
+            return self.step() != step or self.is_done() or process.poll() is not None
+
+        try:
+            until("a step of the import", has_progressed, pause=0.002)
+            time.sleep(random.random() / 20)
+            code = process.poll()
+        finally:
+            process.kill()
+            process.wait()
         with open(self.log, encoding="utf-8") as log:
-            return log.read()
+            text = log.read()
+        assert code is None, f"the server exited with {code}:\n{text[-3000:]}"
+        return text
 
     def round(self):
         """Runs the server once. It has to continue where the last run was killed, except for one step."""
@@ -253,8 +264,7 @@ def import_of(server, version, keys, folder):
         refused(server, source, "--data-dir", new, says="in use by a running etcd")
         puts = threading.Thread(target=quietly, args=(put_until, client, done))
         puts.start()
-        while client.revision() < revision + 20:
-            pass
+        until("twenty puts", lambda: client.revision() >= revision + 20)
         acknowledged = client.revision()
         member.process.kill()
         member.process.wait()
@@ -358,30 +368,35 @@ def with_users(server, version, folder):
         check_users(f"etcd {version} again", member.endpoint)
 
 
+def rejections(server, folder):
+    refused(server, folder, "--data-dir", os.path.join(folder, "x"), says="no etcd data found")
+    junk = os.path.join(folder, "junk")
+    with open(junk, "wb") as file:
+        file.write(b"x" * 10_000)
+    refused(server, junk, "--data-dir", os.path.join(folder, "x"), says="no checksum")
+    refused(server, junk, "--data-dir", os.path.join(folder, "x"), "--skip-hash-check", says="not a bbolt database")
+
+
+def in_directory(case, *arguments):
+    with tempfile.TemporaryDirectory(prefix="etchd-compat-") as directory:
+        case(*arguments, directory)
+
+
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
+    parser = cases.parser(__doc__)
     parser.add_argument("--keys", type=int, default=1_000)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
-        for version in VERSIONS:
-            import_of(options.server, version, options.keys, folder)
-            in_place(options.server, version, options.keys, folder)
-            with_users(options.server, version, folder)
-        log_elsewhere(options.server, options.keys, folder)
-        log_in_member(options.server, options.keys, folder)
-        killed(options.server, options.keys, folder)
-        refused(options.server, folder, "--data-dir", os.path.join(folder, "x"), says="no etcd data found")
-        junk = os.path.join(folder, "junk")
-        with open(junk, "wb") as file:
-            file.write(b"x" * 10_000)
-        refused(options.server, junk, "--data-dir", os.path.join(folder, "x"), says="no checksum")
-        refused(options.server, junk, "--data-dir", os.path.join(folder, "x"), "--skip-hash-check", says="not a bbolt database")
-    print(f"import: members and snapshots of etcd {' and '.join(VERSIONS)} live on")
+    random.seed(options.seed)
+
+    server, keys, calls = options.server, options.keys, {}
+    for version in VERSIONS:
+        calls[f"import-{version}"] = import_of, server, version, keys
+        calls[f"in_place-{version}"] = in_place, server, version, keys
+        calls[f"users-{version}"] = with_users, server, version
+    calls |= {case.__name__: (case, server, keys) for case in (log_elsewhere, log_in_member, killed)}
+    calls["rejections"] = rejections, server
+    cases.run(options, {name: functools.partial(in_directory, *call) for name, call in calls.items()})
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as error:
-        sys.exit(str(error))
+    main()

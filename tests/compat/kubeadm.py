@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Runs a control plane of one member as kubeadm configures it, and replaces only the binary of its etcd.
 
-Usage: kubeadm.py --server PATH [--plain]
-
 An apiserver keeps its objects in a real etcd, over TLS with a certificate of its own. The etcd stops, and the server
 under test starts with the same command line on the same data. The apiserver then continues: it finds its objects,
 creates, lists, watches and updates. The answers to the kubelet's probes and the progress notifications of watches have
@@ -10,18 +8,16 @@ to be those of etcd. In the end etcd's own tools save and restore a snapshot, an
 it.
 """
 
-import argparse
 import os
 import signal
 import subprocess
-import sys
 import tempfile
-import time
 import urllib.error
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
 from harness.client import VERSIONS, run
+from harness.waiting import NeverHappened, until
 
 APISERVER = os.path.join(servers.ORACLES, "bin", "apiserver")
 NODE = "control-plane"
@@ -129,11 +125,16 @@ class Etcd:
         with open(self.log, "wb") as log:
             command = [binary, *node.arguments(older)]
             self.process = subprocess.Popen(command, stdout=log, stderr=log, preexec_fn=servers.die_with_parent)
-        until = time.monotonic() + PATIENCE
-        while (node.ask("/readyz") or [0])[0] != 200:
-            if self.process.poll() is not None or time.monotonic() > until:
-                self.fail("is not ready")
-            time.sleep(0.05)
+
+        def is_ready():
+            if self.process.poll() is not None:
+                self.fail("has exited")
+            return (node.ask("/readyz") or [0])[0] == 200
+
+        try:
+            until("its start", is_ready, PATIENCE)
+        except NeverHappened:
+            self.fail("is not ready")
         self.notices = subprocess.Popen([*node.ctl(), "watch", "nothing", "--progress-notify"], stdout=subprocess.PIPE,
                                         text=True, preexec_fn=servers.die_with_parent)
 
@@ -215,6 +216,7 @@ def story(server, node):
         with Etcd(node, servers.ETCD) as etcd:
             apiserver.round(0, "etcd")
             expected = etcd.probes()
+            assert all(expected.values()), f"etcd does not respond to every probe: {expected}"
         with Etcd(node, server) as swapped:
             apiserver.round(1, "the same data after the swap")
             if swapped.probes() != expected:
@@ -229,18 +231,20 @@ def story(server, node):
         apiserver.round(3, "etcd with the snapshot")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--plain", action="store_true", help="without TLS")
-    options = parser.parse_args()
+def tls(server):
     with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
-        story(options.server, Node(folder, options.plain))
-    print(f"kubeadm: the binary was swapped under an apiserver, and back{' (without TLS)' if options.plain else ''}")
+        story(server, Node(folder, plain=False))
+
+
+def plain(server):
+    with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
+        story(server, Node(folder, plain=True))
+
+
+def main():
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [tls, plain], options.server, on_request=["plain"])
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as error:
-        sys.exit(str(error))
+    main()

@@ -1,25 +1,22 @@
 #!/usr/bin/env python3
 """Kills a server that mirrors its log several times while clients put. Then a real etcd continues with the mirror.
 
-Usage: mirror.py --server PATH [--keys N] [--kills N]
-
 etcd reads the log from its first entry on, and has to answer everything as the server did: the same HashKV at several
 revisions, the same keys and leases.
 """
 
-import argparse
 import base64
 import itertools
 import os
 import random
 import shutil
-import sys
 import tempfile
 import threading
 import time
 
-from harness import servers
+from harness import cases, servers
 from harness.client import Client, fill, what_it_says
+from harness.waiting import until
 
 
 def put_until_killed(client, life, acknowledged):
@@ -38,19 +35,17 @@ def killed_at_work(server, data, life):
     with servers.Server(server, "--mirror-wal", "--snapshot-count=50", data=data) as running:
         puts = threading.Thread(target=put_until_killed, args=(Client(running.endpoint), life, acknowledged))
         puts.start()
+        until("the first put", lambda: acknowledged or not puts.is_alive())
         time.sleep(random.uniform(0.5, 1.5))
+        assert puts.is_alive(), f"a put failed before the kill:\n{running.log()}"
         running.process.kill()
         running.process.wait()
         puts.join()
     return acknowledged
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--keys", type=int, default=1_000)
-    parser.add_argument("--kills", type=int, default=4)
-    options = parser.parse_args()
+def kills(options):
+    random.seed(options.seed)
     with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
         data, copy = os.path.join(folder, "data"), os.path.join(folder, "copy")
         with servers.Server(options.server, "--mirror-wal", data=data) as server:
@@ -65,15 +60,22 @@ def main():
             found = what_it_says(Client(etcd.endpoint), revision)
         for name, value in expected.items():
             if found[name] != value:
-                sys.exit(f"{name} are {str(value)[:300]}, and {str(found[name])[:300]} for etcd with the mirror")
+                ours, theirs = str(value)[:300], str(found[name])[:300]
+                raise RuntimeError(f"{name} are {ours}, and {theirs} for etcd with the mirror")
         keys = {base64.b64decode(pair["key"]).decode() for pair in found["keys"]}
         if not acknowledged or not keys.issuperset(acknowledged):
-            sys.exit(f"of {len(acknowledged)} acknowledged puts these are gone: {sorted(set(acknowledged) - keys)}")
-    print(f"mirror: etcd has the same {len(keys)} keys, {len(acknowledged)} of them put between {options.kills} kills")
+            lost = sorted(set(acknowledged) - keys)
+            raise RuntimeError(f"of {len(acknowledged)} acknowledged puts these are gone: {lost}")
+    return f"etcd has the same {len(keys)} keys, {len(acknowledged)} of them put between {options.kills} kills"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--keys", type=int, default=1_000)
+    parser.add_argument("--kills", type=int, default=4)
+    options = parser.parse_args()
+    cases.run(options, [kills], options)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as error:
-        sys.exit(str(error))
+    main()

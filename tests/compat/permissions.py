@@ -8,7 +8,6 @@ roles after it. The test `permissions_are_those_of_etcd` makes the same requests
 empty text, and "0" for the byte zero.
 """
 
-import argparse
 import base64
 import json
 import random
@@ -16,7 +15,7 @@ import sys
 import urllib.error
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
 
 KEYS = ["a", "b", "c", "d", "e"]
 KINDS = ["READ", "WRITE", "READWRITE"]
@@ -192,10 +191,11 @@ class Chance(random.Random):
 
 
 def main():
-    parser = argparse.ArgumentParser()
+    parser = cases.parser(__doc__, server=False)
     parser.add_argument("--steps", type=int, default=1500)
-    parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
+    # The case runner would print its results into the table.
+    cases.select(options, ["table"])
     chance = Chance(options.seed)
     with servers.Server(servers.ETCD, "--bcrypt-cost=4") as server:
         etcd = Etcd(server.endpoint)

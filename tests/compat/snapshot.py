@@ -1,38 +1,36 @@
 #!/usr/bin/env python3
 """Saves a snapshot of a server, and lets etcd's own tools and servers continue with it.
 
-Usage: snapshot.py --server PATH [--keys N]
-
 etcdctl saves the snapshot while clients put. etcdutl checks it and restores a data directory from it. A real etcd that
 is started there has to answer everything as the server did: the same HashKV at several revisions, the same keys and
 leases.
 """
 
-import argparse
 import json
 import os
-import sys
 import tempfile
-import threading
 
-from harness import servers
-from harness.client import VERSIONS, Client, fill, put_until, run, what_it_says
+from harness import cases, servers
+from harness.client import VERSIONS, Client, fill, run, what_it_says
+from harness.clusters import repeated
+from harness.waiting import PATIENCE
+
+
+def patient(endpoint, ctl=servers.ETCDCTL):
+    """Returns a client that outlasts a stall of the machine. etcdctl's own timeout is five seconds."""
+    client = Client(endpoint, ctl)
+    client.command.append(f"--command-timeout={PATIENCE}s")
+    return client
 
 
 def check(server, version, folder):
     etcd, ctl, utl = VERSIONS[version]
-    client = Client(server.endpoint)
+    client = patient(server.endpoint)
     revision, file = client.revision(), os.path.join(folder, f"{version}.db")
     expected = what_it_says(client, revision)
 
-    done = threading.Event()
-    puts = threading.Thread(target=put_until, args=(Client(server.endpoint), done))
-    puts.start()
-    try:
-        Client(server.endpoint, ctl)("snapshot", "save", file)
-    finally:
-        done.set()
-        puts.join()
+    with repeated(lambda: client("put", "meanwhile", "x")):
+        patient(server.endpoint, ctl)("snapshot", "save", file)
 
     status = json.loads(run(utl, "snapshot", "status", file, "-w", "json"))
     if status["revision"] < revision or status["totalSize"] != os.path.getsize(file) - 32:
@@ -44,7 +42,7 @@ def check(server, version, folder):
     # This reads and writes every page with bbolt itself.
     run(utl, "defrag", "--data-dir", data)
     with servers.Server(etcd, data=data) as restored:
-        client = Client(restored.endpoint)
+        client = patient(restored.endpoint)
         found = what_it_says(client, revision)
         if found != expected:
             differing = [name for name in expected if found[name] != expected[name]]
@@ -56,20 +54,20 @@ def check(server, version, folder):
     return status
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--keys", type=int, default=3_000)
-    options = parser.parse_args()
+def restore(options):
     with servers.Server(options.server) as server, tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder:
-        fill(Client(server.endpoint), options.keys)
+        fill(patient(server.endpoint), options.keys)
         for version in VERSIONS:
             status = check(server, version, folder)
-    print(f"snapshot: restored by etcd {' and '.join(VERSIONS)}, {status['totalKey']} pairs in {status['totalSize']} bytes")
+    return f"restored by etcd {' and '.join(VERSIONS)}, {status['totalKey']} pairs in {status['totalSize']} bytes"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--keys", type=int, default=3_000)
+    options = parser.parse_args()
+    cases.run(options, [restore], options)
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except RuntimeError as error:
-        sys.exit(str(error))
+    main()
