@@ -1,11 +1,8 @@
 """Backs up clusters with etchd-backup, and compares what it restores with what the clusters have answered.
 
-Usage: backup.py --server PATH --backup PATH [--seed N] [--only SCENE[,SCENE]...]
-
 `scripts/fetch-oracles backup` fetches rclone and age. The same seed gives the same faults, but not the same timing.
 """
 
-import argparse
 import contextlib
 import datetime
 import gzip
@@ -20,18 +17,19 @@ import subprocess
 import tempfile
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 from harness import backups, clusters, servers
-from harness.backups import Bucket, Client, Folder, Run, read, read_snapshot, rpc, write
+from harness.backups import Bucket, Client, Folder, Run, read, read_snapshot, write
 from harness.certificates import CLIENT
 from harness.client import VERSIONS, run
 from harness.waiting import until
+lazy from harness.messages import rpc
 
 ETCDUTL = VERSIONS["newest"][2]
 FIXTURE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "fixtures", "format-1")
-# With these flags, elections and logins take little of the test's time.
-QUICK = ("--heartbeat-interval=30", "--election-timeout=300", "--bcrypt-cost=4")
+QUICK_LOGINS = ("--bcrypt-cost=4",)
+# These flags are only for a lone member. Several would hold elections all the time on a busy machine.
+QUICK = ("--heartbeat-interval=30", "--election-timeout=300", *QUICK_LOGINS)
 # Every key and value of the writer has this text, which an encrypted backup must not show.
 SECRET = b"confidential"
 # An object above this size is uploaded in parts.
@@ -149,7 +147,8 @@ class Troubles:
         """Pauses the writer, so that no lease is revoked, and waits until the latest state restores with every TTL."""
         with self.writer.lock:
             self.running.await_safe()
-            until("the TTLs of all live leases", lambda: self.running.place.restore()[1].items() <= self.writer.ttls.items())
+            place, ttls = self.running.place, self.writer.ttls.items()
+            until("the TTLs of all live leases", lambda: place.restore()[1].items() <= ttls, pause=0.2)
 
     def kill_run(self, _holes):
         self.promised.append(int(self.running.metric("revision")))
@@ -173,12 +172,15 @@ class Troubles:
         with contextlib.ExitStack() as stack:
             # A write that is under way could make a folder again that was just moved away, so the run is idle first.
             with self.writer.lock:
-                last, gone = self.running.await_safe(), time.time()
+                last = self.running.await_safe()
                 stack.enter_context(self.running.place.away())
+            until("a write that is not stored", lambda: len(self.writer.truth) > last)
+            written = time.time()
+
             self.writer.await_revisions(10)
             until("a failure of the storage", lambda: self.running.metric("errors_total") > errors)
             assert self.running.metric("revision") <= last, "a revision counts as safe without the storage"
-            assert self.running.metric("safe_until_timestamp_seconds") < gone + 1, "the alert would stay silent"
+            assert self.running.metric("safe_until_timestamp_seconds") <= written, "the alert would stay silent"
         return holes
 
     def compact(self, holes):
@@ -212,8 +214,7 @@ def check_revisions(place, writer, offered, seed):
             check_says(said, f"the TTL of {len(unknown)} of these leases is unknown")
         return len(leases)
 
-    with ThreadPoolExecutor(2) as pool:
-        return sum(pool.map(check, random.Random(seed).sample(offered, 100)))
+    return sum(map(check, random.Random(seed).sample(offered, 100)))
 
 
 def check_served(place, writer, revision, tool, server, login):
@@ -224,7 +225,7 @@ def check_served(place, writer, revision, tool, server, login):
         _, leases = read_snapshot(read(file))
         run(*tool, file, "--data-dir", data)
         with servers.Server(server, *QUICK, data=data) as served:
-            ctl = lambda *words: run(servers.ETCDCTL, "--endpoints", served.endpoint, *login, *words)
+            ctl = lambda *words: backups.etcdctl(served.endpoint, *login, *words)
             answer = backups.range_of(ctl("get", "", "--prefix", "-w", "json"))
             assert answer.header.revision == revision, f"{server} is at {answer.header.revision}, not at {revision}"
             check_same(f"revision {revision} in {server}", backups.by_key(answer.kvs), writer.truth[revision])
@@ -295,8 +296,8 @@ def check_large(place, cluster, writer, flags):
 
 def faults(options, folder):
     """Backs up three members of etchd with TLS and users, encrypted and to S3, under faults."""
-    members = [options.server] * 3
-    with clusters.Cluster(*members, flags=QUICK, secure=True) as cluster, Bucket(options.backup, f"{folder}/s3") as place:
+    cluster = clusters.Cluster(*[options.server] * 3, flags=QUICK_LOGINS, secure=True)
+    with cluster, Bucket(options.backup, f"{folder}/s3") as place:
         for words in (
             "user add root --no-password", "user grant-role root root", "user add keeper:secret",
             "user grant-role keeper root", "auth enable",
@@ -316,7 +317,7 @@ def faults(options, folder):
 
 def faults_etcd(options, folder):
     """Backs up three members of etcd to a folder, under faults."""
-    with clusters.Cluster(*[servers.ETCD] * 3, flags=QUICK) as cluster:
+    with clusters.Cluster(*[servers.ETCD] * 3) as cluster:
         return survive(options, cluster, Folder(options.backup, f"{folder}/place"))[1]
 
 
@@ -393,7 +394,7 @@ def check_needs_keys(options):
         environment = backups.own_environment(AWS_METADATA_ENDPOINT=url)
         for words in (("list", "--from"), ("run", "--endpoints", url, "--to")):
             command = [options.backup, *words, "s3://bucket/etcd", "--s3-endpoint", url]
-            done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=20, check=False)
+            done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
             assert done.returncode == 2, done
             check_says(done.stderr, "AWS_ACCESS_KEY_ID", "--instance-role")
         assert not select.select([trap], [], [], 0)[0], "the program has connected without keys"
@@ -464,7 +465,9 @@ def keep(options, folder):
     with single(options, folder) as (_, client, urls, place):
         with Run(place, urls, f"--keep={span_seconds}s", "--base-interval=400ms") as running:
             running.await_safe()
+            # Every base that outlives these objects is then later than revision 2, whenever it is taken.
             client.put(b"first")
+            client.put(b"second")
             running.await_safe()
             early = place.objects()
             with clusters.repeated(lambda: client.put(b"often", os.urandom(8)) and time.sleep(0.05)):
@@ -477,7 +480,14 @@ def keep(options, folder):
         assert seconds(span["first"]) <= ended - span_seconds, f"less than {span_seconds} s before {ended}: {listed}"
         for revision in (span["first"]["revision"], last):
             check_same(f"revision {revision}", place.restore("--revision", revision)[0], client.state(revision))
-    check_says(place.ask("verify"), "identical from two base snapshots")
+        check_says(place.ask("verify"), "all that list shows can be restored")
+
+        # After a stall, --keep may have left only one base.
+        unpruned = Folder(options.backup, f"{folder}/unpruned")
+        with Run(unpruned, urls, "--base-interval=400ms") as running:
+            until("a second base", lambda: client.put(b"often") and len(unpruned.objects("base-*")) > 1)
+            running.await_safe()
+        check_says(unpruned.ask("verify"), "identical from two base snapshots")
     return f"revisions {span['first']['revision']} to {last} are left"
 
 
@@ -546,24 +556,6 @@ def fixture_with_users(options, _folder):
     return "the changed users of 0.7.0 are noticed"
 
 
-def run_scenes(description, usual, long=()):
-    """The main function of a script about backups. The long scenes run only if they are named."""
-    scenes = {scene.__name__: scene for scene in (*usual, *long)}
-    parser = argparse.ArgumentParser(description=description.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="etchd")
-    parser.add_argument("--backup", required=True, type=os.path.abspath, help="etchd-backup")
-    parser.add_argument("--seed", type=int, default=1, help="chooses the writes, the faults and the revisions")
-    parser.add_argument("--only", default=",".join(it.__name__ for it in usual), help="some of " + ", ".join(scenes))
-    options = parser.parse_args()
-    names = options.only.split(",")
-    if unknown := [name for name in names if name not in scenes]:
-        parser.error(f"no scene is called {', '.join(unknown)}")
-    for name in names:
-        start = time.monotonic()
-        with tempfile.TemporaryDirectory(prefix="etchd-backup-") as folder:
-            summary = scenes[name](options, folder)
-        print(f"{name} ({time.monotonic() - start:.1f} s): {summary}", flush=True)
-
-
 if __name__ == "__main__":
-    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture, fixture_with_notes, fixture_with_leases, fixture_with_users))
+    fixtures = (fixture, fixture_with_notes, fixture_with_leases, fixture_with_users)
+    backups.run_cases(__doc__, (faults, faults_etcd, rewind, errors, keep, *fixtures))

@@ -1,28 +1,25 @@
 """Tries etchd-backup on its bad days: twin clusters, restarts, lost objects, second restores, and huge deletes.
 
-Usage: backup_safety.py --server PATH --backup PATH [--only SCENE[,SCENE]...]
-
 Wrong clocks are left to the simulator, which can set them.
 """
 
 import base64
 import contextlib
 import datetime
-import functools
 import json
 import os
 import re
 import shutil
 import signal
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from backup.continuous import ETCDUTL, QUICK, check_same, check_says, revisions, run_scenes
+from backup.continuous import ETCDUTL, QUICK, check_same, check_says, revisions
 from harness import backups, servers
-from harness.backups import Client, Folder, Run, read, rpc
+from harness.backups import Client, Folder, Run, etcdctl, read
 from harness.client import run
-from harness.waiting import until
+from harness.waiting import PATIENCE, until
+lazy from harness.messages import rpc
 
 
 @contextlib.contextmanager
@@ -197,7 +194,7 @@ def users(options, folder):
     for name, binary in (("etchd", options.server), ("etcd", servers.ETCD)):
         place = Folder(options.backup, f"{folder}/{name}")
         with member(binary) as (server, client, urls):
-            ctl = lambda *words, at=server: run(servers.ETCDCTL, "--endpoints", at.endpoint, *words)
+            ctl = lambda *words, at=server: etcdctl(at.endpoint, *words)
             ctl("user", "add", "gone:secret")
             before = client.put(b"before")
             with Run(place, urls) as running:
@@ -223,19 +220,19 @@ def lockout(options, folder):
     for name, flags in (("enabled", ()), ("password", ("--user=root:old",))):
         place = Folder(options.backup, f"{folder}/{name}")
         with member(options.server) as (server, _, urls):
-            ctl = functools.partial(run, servers.ETCDCTL, "--endpoints", server.endpoint, *flags)
             for words in ("user add root:old", *["auth enable"] * len(flags)):
-                run(servers.ETCDCTL, "--endpoints", server.endpoint, *words.split())
+                etcdctl(server.endpoint, *words.split())
             running = Run(place, urls, *flags)
             with open(f"{folder}/log", "w") as running.log:
                 running.start()
                 running.await_safe()
                 if flags:
-                    subprocess.run([*ctl.args, "user", "passwd", "root", "--interactive=false"], input=b"new\n", check=True)
+                    etcdctl(server.endpoint, *flags, "user", "passwd", "root", "--interactive=false", text="new\n")
                 else:
-                    ctl("auth", "enable")
+                    etcdctl(server.endpoint, "auth", "enable")
                 running.process.terminate()
-                assert running.process.wait(60) == 1, name
+                assert running.process.wait(PATIENCE) == 1, name
+        check_says(read(f"{folder}/log").decode(), "the latest changes to users and roles are not")
         check_says(place.ask("restore", f"{folder}/stale.db", code=1), "--allow-stale-auth")
     return "the stop and the restore fail, instead of bringing back the old access"
 
@@ -265,7 +262,7 @@ def leases(options, folder):
         last = put_all(client, [rpc.PutRequest(key=b"%d" % lease, lease=lease) for lease in ids])
         running.process.send_signal(signal.SIGCONT)
         running.await_safe()
-        until("all TTLs", lambda: place.restore("--revision", last)[1] == dict.fromkeys(ids, 86_400))
+        until("all TTLs", lambda: place.restore("--revision", last)[1] == dict.fromkeys(ids, 86_400), pause=0.2)
     return f"{len(ids)} leases have their TTLs"
 
 
@@ -276,7 +273,7 @@ def unreached(options, folder):
         running.start()
         until("a failure", lambda: running.metric("errors_total"))
         running.process.terminate()
-        assert running.process.wait(60) == 1
+        assert running.process.wait(PATIENCE) == 1
     check_says(read(f"{folder}/log").decode(), "every 200 milliseconds", "kept for 7 days", "stopped before a base snapshot was stored")
     return "it says what it has understood, and that nothing is stored"
 
@@ -308,7 +305,7 @@ def alerts(options, folder):
         return undone(lambda: server.process.send_signal(signal.SIGSTOP), lambda: server.process.send_signal(signal.SIGCONT))
 
     def locked_out(_, server, __):
-        ctl = lambda words: run(servers.ETCDCTL, "--endpoints", server.endpoint, *words.split())
+        ctl = lambda words: etcdctl(server.endpoint, *words.split())
         ctl("user add root:secret")
         return undone(lambda: ctl("auth enable"), lambda: ctl("--user root:secret auth disable"))
 
@@ -339,22 +336,31 @@ def alerts(options, folder):
         os.mkdir(place.environment["TMPDIR"])
         flags = ["--base-interval=2s"] if causes[name] is no_bases else []
         with member(options.server) as (server, client, urls), contextlib.ExitStack() as stack, Run(place, urls, *flags) as running:
-            fires = lambda: abs(time.time() - running.metric(metric)) > int(bound)
+
+            def fires():
+                return abs(time.time() - running.metric(metric)) > int(bound)
+
+            def fires_under_writes():
+                client.attempt("KV/Put", rpc.PutRequest(key=b"more"))
+                return fires()
+
+            def is_current():
+                return running.await_safe() and place.restore()[0] == client.state()
+
             for _ in range(4):
                 client.put(b"key", os.urandom(8))
                 running.await_safe()
             assert not fires(), name
+
             with causes[name](place, server, stack):
-                end = time.monotonic() + 2 * int(bound)
-                while not fires():
-                    assert time.monotonic() < end, f"the alert is silent beside {name}"
-                    client.attempt("KV/Put", rpc.PutRequest(key=b"more"))
-                    time.sleep(0.5)
+                until(f"the alert for {name}", fires_under_writes, 2 * int(bound), pause=1)
+
             client.insist("KV/Put", rpc.PutRequest(key=b"last"))
             # The pause between two bases has grown meanwhile.
-            until(f"the end of the alert after {name}", lambda: not fires(), 3 * int(bound))
-            until(f"a current state after {name}", lambda: running.await_safe() and place.restore()[0] == client.state())
+            until(f"the end of the alert after {name}", lambda: not fires(), 3 * int(bound), pause=0.5)
+            until(f"a current state after {name}", is_current, pause=0.5)
 
+    # Each cause mostly waits for the alert's threshold.
     with ThreadPoolExecutor(len(causes)) as pool:
         list(pool.map(attempt, causes))
     return f"the alert fires and ends for {len(causes)} causes"
@@ -469,12 +475,15 @@ def regrants(options, folder):
             client.call("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=77, TTL=ttl))
             granted[client.put(b"key", lease=77)] = ttl
             running.await_safe()
-            until(f"a TTL of {ttl} s", lambda ttl=ttl: place.restore()[1] == {77: ttl})
+            until(f"a TTL of {ttl} s", lambda ttl=ttl: place.restore()[1] == {77: ttl}, pause=0.2)
             client.call("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=77))
     assert {revision: place.restore("--revision", revision)[1][77] for revision in granted} == granted
     return "each revision has the TTL of its own grant"
 
 
 if __name__ == "__main__":
-    usual = (twins, pair, replaced, restart, again, users, lockout, emptied, leases, regrants, unreached, rotation, zones, proxies)
-    run_scenes(__doc__, usual, (alerts, deletes, values))
+    default = (
+        twins, pair, replaced, restart, again, users, lockout, emptied, leases, regrants, unreached, rotation, zones,
+        proxies, alerts,
+    )  # fmt: skip
+    backups.run_cases(__doc__, default, on_request=(deletes, values))

@@ -1,8 +1,6 @@
 """Tries etchd-backup with folders, buckets, credentials and networks as people have them.
 
-Usage: backup_storage.py --server PATH --backup PATH [--seed N] [--only SCENE[,SCENE]...]
-
-`scripts/fetch-oracles backup` fetches rclone, MinIO and age. The scenes `slow` and `far` take long, and depend on time.
+`scripts/fetch-oracles backup` fetches rclone, MinIO and age. The cases `slow` and `far` take long, and depend on time.
 """
 
 import contextlib
@@ -17,12 +15,12 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from backup.continuous import run_scenes
 from harness import backups, clusters, servers
 from harness.backups import Bucket, Client, Folder, Run, write
 from harness.certificates import SERVER, Authority
 from harness.storage import LockedBucket, front, refusal
 from harness.waiting import until
+lazy from harness.messages import rpc
 
 # With these flags, a run soon has something to remove.
 SHORT_LIVED = ("--keep=1s", "--base-interval=400ms")
@@ -229,8 +227,8 @@ def locked(options, folder):
         ((base, version),) = re.findall(r"<Key>([^<]*/base-[^<]*)<.*?<ETag>[^<]*-2[^<]*<.*?<VersionId>(.*?)<", versions)
         check_says(place.request("DELETE", f"/{base}", f"versionId={version}")[1], "WORM")
         # Smaller bases take less of the test's time.
-        gone = client.call("KV/DeleteRange", backups.rpc.DeleteRangeRequest(key=b"large", range_end=b"largf"))
-        client.call("KV/Compact", backups.rpc.CompactionRequest(revision=gone.header.revision, physical=True))
+        gone = client.call("KV/DeleteRange", rpc.DeleteRangeRequest(key=b"large", range_end=b"largf"))
+        client.call("KV/Compact", rpc.CompactionRequest(revision=gone.header.revision, physical=True))
         with Run(place, urls, *SHORT_LIVED) as running:
             until("the removal of the base", lambda: client.put(b"often") and place.request("HEAD", f"/{base}")[0] == 404)
             running.await_safe()
@@ -271,10 +269,11 @@ def silence(options, folder):
         place.environment["AWS_TIMEOUT"] = "1s"
         with Run(place, urls) as running:
             running.await_safe()
+            errors = running.metric("errors_total")
             losses.append("PUT")
             client.put(b"lost")
             running.await_safe()
-            assert running.metric("errors_total"), "the lost answer is not counted"
+            assert not losses and running.metric("errors_total") > errors, "the lost response is not counted"
             running.log.seek(0)
             check_says(running.log.read(), "did not respond")
         losses.append("GET")
@@ -378,4 +377,5 @@ def invalid(options, folder):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (folders, listings, settings, invalid, certificates, locked, frugal, silence, addresses), (slow, far))
+    default = (folders, listings, settings, invalid, certificates, locked, frugal, silence, addresses)
+    backups.run_cases(__doc__, default, on_request=(slow, far))

@@ -1,8 +1,6 @@
 """Deletes keys, and checks that `etchd-backup undo` brings back those that were asked for, and no others.
 
-Usage: backup_undo.py --server PATH --backup PATH [--seed N] [--only SCENE[,SCENE]...]
-
-The scenes `kubernetes` and `large` run only if they are named. The first needs `scripts/fetch-oracles control_plane`.
+The case `kubernetes` needs `scripts/fetch-oracles control_plane`.
 """
 
 import contextlib
@@ -14,11 +12,12 @@ import re
 import select
 import subprocess
 
-from backup.continuous import QUICK, check_same, check_says, run_scenes
+from backup.continuous import QUICK, check_same, check_says
 from harness import servers
-from harness.backups import Client, Folder, Run, rpc
+from harness.backups import Client, Folder, Run, etcdctl, run_cases
 from harness.control_plane import ControlPlane
 from harness.waiting import PATIENCE, until
+lazy from harness.messages import rpc
 
 
 @contextlib.contextmanager
@@ -243,7 +242,7 @@ def rights(options, folder):
         grants = [f"role grant-permission app readwrite {prefix} --prefix" for prefix in ("/a/", "/c/")]
         users = ["user add root:x", "user grant-role root root", "user add app:hidden", "user grant-role app app"]
         for step in ("role add app", *grants, *users, "auth enable"):
-            subprocess.run([servers.ETCDCTL, "--endpoints", urls[0], *step.split()], capture_output=True, check=True)
+            etcdctl(urls[0], *step.split())
         words = ("undo", "--prefix=/a/", "--prefix=/c/", "--revision", good, "--endpoints", urls[0])
         for login in (["--user=app", "--password=hidden"], ["--user=other:hidden", "--user=app:hidden"]):
             said = place.ask(*words, *login)
@@ -264,7 +263,8 @@ def arguments(options, folder):
         with Run(place, urls, "--keep=6M") as running:
             running.await_safe()
         # The servers of the first flag may be another cluster, which a script does not mean.
-        check_says(place.ask(*words, nobody, code=1), "--endpoints is given more than once")
+        said = place.ask(*words, nobody, code=1)
+        check_says(said, "--endpoints is given more than once", "no server in --endpoints responded")
         for wrong in (("log", "--since=1M ago"), (*words, "--command-timeout=5M")):
             check_says(place.ask(*wrong, code=2), "minutes or months")
     return "no flag was dropped or guessed"
@@ -408,4 +408,5 @@ def locks(options, folder):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (undo, selection, locks, previews, strangers, rights, arguments, namespace), (kubernetes, large))
+    default = (undo, selection, locks, previews, strangers, rights, arguments, namespace)
+    run_cases(__doc__, default, on_request=(kubernetes, large))

@@ -1,7 +1,4 @@
-"""Uses the small client as people use etcdctl, and checks how it and `etchd-backup` reach their servers.
-
-Usage: small_client.py --server PATH --backup PATH [--seed N] [--only SCENE[,SCENE]...]
-"""
+"""Uses the small client as people use etcdctl, and checks how it and `etchd-backup` reach their servers."""
 
 import base64
 import os
@@ -10,10 +7,11 @@ import signal
 import subprocess
 import textwrap
 
-from backup.continuous import QUICK, check_says, run_scenes
+from backup.continuous import QUICK, check_says
 from harness import clusters, servers
-from harness.backups import Folder, Run, make_key, own_environment, read, write
+from harness.backups import Folder, Run, etcdctl, make_key, own_environment, read, run_cases, write
 from harness.certificates import CLIENT, SERVER, Authority
+from harness.waiting import until
 
 
 def run(program, line, **variables):
@@ -45,7 +43,7 @@ class Secure(servers.Server):
 
     def enable_users(self):
         for step in ("user add root:word", "user add app:word", "auth enable"):
-            ask(servers.ETCDCTL, f"--endpoints {self.endpoint} {step}")
+            etcdctl(self.endpoint, *step.split())
 
 
 def health(options, folder):
@@ -53,17 +51,22 @@ def health(options, folder):
     link = f"{folder}/etcdctl"
     os.symlink(options.server, link)
 
-    def outcome(program, line):
-        done = run(program, line)
+    def run_until(text, program, line):
+        return until(f"{text!r} from {program} {line}", lambda: text in (done := run(program, line)).stdout and done)
+
+    def outcome(done):
         lines = [it for it in done.stderr.splitlines() if not it.startswith("{")]
         errors = [re.sub("proposal: (?!Active).*", "", it) for it in lines]
         return done.returncode, re.sub(r"took = [\d.]+[µm]?s", "", done.stdout), errors
 
-    def compare(code, flags, words="endpoint health"):
-        theirs = outcome(servers.ETCDCTL, f"{flags} {words}")
+    def compare(flags, words="endpoint health", error="", etcdctl_flags="", awaited=""):
+        """A command is repeated until it prints `awaited`, because a stall can use up a short timeout."""
+        theirs = outcome(run_until(awaited, servers.ETCDCTL, f"{flags} {etcdctl_flags} {words}"))
         for line in (f"{flags} {words}", f"{words} {flags}"):
-            own = outcome(link, line)
-            assert own == theirs and own[0] == code, f"{line}: {own}, but etcdctl: {theirs}"
+            own = run_until(awaited, link, line)
+            assert outcome(own) == theirs, f"{line}: {own}, but etcdctl: {theirs}"
+            assert own.returncode == (1 if error else 0), own
+            check_says(own.stderr, error)
 
     ca = Authority(folder, "ca")
     certificate, key = ca.issue("client", CLIENT)
@@ -71,20 +74,21 @@ def health(options, folder):
         plain = f"--endpoints {server.endpoint}"
         secure = f"--endpoints={server.address} --cert {certificate} --key={key}"
         nobody = f"--endpoints=127.0.0.1:{servers.free_port()}"
-        compare(0, f"{plain} --dial-timeout 9s --command-timeout=9s -w simple")
-        compare(0, plain, "endpoint health --cluster")
-        compare(0, f"{secure} --cacert {ca.certificate}")
-        compare(0, f"{secure} --insecure-transport=false --insecure-skip-tls-verify")
-        compare(1, f"{secure} --command-timeout=300ms")
-        compare(1, f"{plain} {nobody} --command-timeout=2s")
-        compare(0, plain.replace("127.0.0.1", ""), "put key value")
-        compare(0, f"{plain} {nobody}", "get k --prefix=True")
+        compare(f"{plain} --dial-timeout 9s --command-timeout=9s -w simple")
+        compare(plain, "endpoint health --cluster")
+        compare(f"{secure} --cacert {ca.certificate}")
+        compare(f"{secure} --insecure-transport=false --insecure-skip-tls-verify")
+        # etcdctl retries a failed handshake until its timeout.
+        compare(secure, error="unknown authority", etcdctl_flags="--command-timeout=300ms")
+        compare(f"{plain} {nobody} --command-timeout=2s", error="connection refused", awaited="is healthy")
+        compare(plain.replace("127.0.0.1", ""), "put key value")
+        compare(f"{plain} {nobody}", "get k --prefix=True")
         server.enable_users()
-        compare(1, plain)
-        compare(1, f"{plain} --user root:wrong")
-        compare(0, f"{plain} --user app --password word")
-        ask(link, f"{plain} --user root:word put key {'x' * 60000}", code=1)
-        compare(1, f"{plain} --user root:word")
+        compare(plain, error="user name is empty")
+        compare(f"{plain} --user root:wrong", error="invalid user ID or password")
+        compare(f"{plain} --user app --password word")
+        check_says(ask(link, f"{plain} --user root:word put key {'x' * 60000}", code=1), "database space exceeded")
+        compare(f"{plain} --user root:word", error="Active Alarm(s): NOSPACE")
         for line in ("top", "member list", "endpoint status", "endpoint health -w json"):
             check_says(ask(link, f"{plain} {line}", code=1), "etcd's own etcdctl")
     for line, code in (("", 0), ("version", 0), ("--name=a", 1)):
@@ -106,7 +110,7 @@ def variables(options, folder):
         check_says(ask(options.server, f"del key {plain}", 1, ETCDCTL_INSECURE_TRANSPORT="false"), "TLS")
         check_says(ask(options.server, f"watch key {plain}", 2, ETCDCTL_WATCH_RANGE_END="z"), "use etcdctl")
         check_says(ask(options.backup, f"{plain} run --to {folder}/place", 2, ETCDCTL_DISCOVERY_SRV="a.test"), "SRV")
-        ask(options.server, f"get key {plain}", 1, ETCDCTL_MAX_RECV_BYTES="9")
+        check_says(ask(options.server, f"get key {plain}", 1, ETCDCTL_MAX_RECV_BYTES="9"), "response is too large")
         get = f"get key --endpoints https://{server.address}"
         check_says(ask(options.server, get, 1), "unknown authority")
         assert ask(options.server, get, SSL_CERT_FILE=ca.certificate) == "key\nvalue\n"
@@ -218,4 +222,4 @@ def files(options, folder):
 
 
 if __name__ == "__main__":
-    run_scenes(__doc__, (health, variables, endpoints, secrets, credentials, files))
+    run_cases(__doc__, (health, variables, endpoints, secrets, credentials, files))

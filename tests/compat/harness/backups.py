@@ -1,6 +1,7 @@
 """Runs etchd-backup and its storage, and reads what it restores without a server."""
 
 import contextlib
+import functools
 import glob
 import hashlib
 import importlib
@@ -14,28 +15,40 @@ import tempfile
 import time
 import urllib.request
 
-from harness import clusters, servers
+from harness import cases, servers
+from harness.client import run
 from harness.waiting import PATIENCE, until
-
-grpc = clusters.import_grpc()
+lazy from harness.messages import grpc, json_format, mvcc, rpc
 
 RCLONE, AGE, AGE_KEYGEN = (os.path.join(servers.ORACLES, "bin", name) for name in ("rclone", "age", "age-keygen"))
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def load_messages():
-    """Compiles etcd's messages from the schema, and returns the modules of the requests and of the keys."""
-    with tempfile.TemporaryDirectory() as folder:
-        schema = os.path.join(servers.ROOT, "schema", "etcd")
-        files = ("rpc.proto", "kv.proto", "auth.proto")
-        protoc = importlib.import_module("grpc_tools.protoc")
-        if protoc.main(["protoc", f"-I{schema}", f"--python_out={folder}", *files]):
-            raise RuntimeError("the schema can't be compiled")
-        sys.path.insert(0, folder)
-        return importlib.import_module("rpc_pb2"), importlib.import_module("kv_pb2")
+def parser(description):
+    """Returns the command line of a script that also needs etchd-backup."""
+    made = cases.parser(description)
+    made.add_argument("--backup", type=os.path.abspath, required="--list" not in sys.argv, help="etchd-backup")
+    return made
 
 
-rpc, mvcc = load_messages()
+def run_cases(description, default, on_request=()):
+    """Parses the command line, and calls each selected case with the options and a temporary directory."""
+
+    def in_directory(case, options):
+        # A lazy import holds the interpreter's import lock, so the first one must not race with the threads of a case.
+        importlib.import_module("harness.messages")
+        with tempfile.TemporaryDirectory(prefix="etchd-backup-") as directory:
+            return case(options, directory)
+
+    options = parser(description).parse_args()
+    named = {case.__name__: functools.partial(in_directory, case) for case in (*default, *on_request)}
+    cases.run(options, named, options, on_request=[case.__name__ for case in on_request])
+
+
+def etcdctl(endpoint, *words, text=None):
+    """Runs etcdctl with timeouts that a stall of the machine does not exceed, and returns its output."""
+    timeouts = (f"--{what}-timeout={PATIENCE}s" for what in ("dial", "command"))
+    return run(servers.ETCDCTL, f"--endpoints={endpoint}", *timeouts, *words, text=text)
 
 
 def read(path):
@@ -55,7 +68,7 @@ def by_key(pairs):
 
 def range_of(text):
     """Returns the answer that `etcdctl get -w json` has printed."""
-    return importlib.import_module("google.protobuf.json_format").Parse(text, rpc.RangeResponse())
+    return json_format.Parse(text, rpc.RangeResponse())
 
 
 class Client:
