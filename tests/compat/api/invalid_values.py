@@ -1,21 +1,20 @@
 """Requests with an undefined enum value or an invalid peer URL are rejected, and change nothing.
 
-Usage: invalid_values.py --server PATH
-
 etcd runs the enum cases as different requests, so only the server gets them. Peer URLs go to etcd's `member add` too: the
 server has to accept the same ones in both `member add` and `member update`. A password change without a password has to leave the
 same passwords valid as in etcd.
 """
 
-import argparse
 import base64
 import json
 import random
 import urllib.error
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
+from harness.waiting import PATIENCE
 
+FLAGS = ("--strict-reconfig-check=false", "--unsafe-no-fsync", "--bcrypt-cost=4")
 KEY = "YQ=="
 PUT = {"request_put": {"key": KEY}}
 INVALID_ENUMS = [
@@ -44,55 +43,82 @@ PARTS = ["[::1]", "[", "]", ":", "@", "%", "%25", "%41", "#", "?", "/", " ", "h"
 def post(server, path, body):
     """Returns the HTTP status and the first message of the response."""
     try:
-        response = urllib.request.urlopen(f"http://{server.endpoint}/v3/{path}", json.dumps(body).encode(), timeout=60)
+        response = urllib.request.urlopen(f"http://{server.endpoint}/v3/{path}", json.dumps(body).encode(), PATIENCE)
     except urllib.error.HTTPError as error:
         response = error
     with response:
         return response.status, json.loads(response.readline())
 
 
-def enums(server):
-    post(server, "auth/role/add", {"name": "role"})
-    for path, body in INVALID_ENUMS:
-        status, message = post(server, path, body)
-        assert status == 400, f"{path} {body}: {status} {message}"
-    assert "kvs" not in post(server, "kv/range", {"key": KEY})[1]
-    assert "alarms" not in post(server, "maintenance/alarm", {})[1]
-    assert "perm" not in post(server, "auth/role/get", {"role": "role"})[1]
-    created = post(server, "watch", {"create_request": {"key": KEY, "filters": [2]}})[1]["result"]
-    assert created.get("canceled") and "invalid watch filter" in created["cancel_reason"], created
-    for result, succeeds in (("equal", True), ("Not_Equal", False)):
-        message = post(server, "kv/txn", {"compare": [{"key": KEY, "target": "create", "result": result, "future_field": 1}]})[1]
-        assert message.get("succeeded", False) == succeeds, f"{result}: {message}"
+def call(server, path, body):
+    """Returns the first message of a response that has to be successful."""
+    status, message = post(server, path, body)
+    assert status == 200, f"{path} {body}: {status} {message}"
+    return message
+
+
+def enums(options):
+    with servers.Server(options.server, *FLAGS) as server:
+        call(server, "auth/role/add", {"name": "role"})
+        for path, body in INVALID_ENUMS:
+            status, message = post(server, path, body)
+            assert status == 400, f"{path} {body}: {status} {message}"
+
+        assert "kvs" not in call(server, "kv/range", {"key": KEY})
+        assert "alarms" not in call(server, "maintenance/alarm", {})
+        assert "perm" not in call(server, "auth/role/get", {"role": "role"})
+
+        created = call(server, "watch", {"create_request": {"key": KEY, "filters": [2]}})["result"]
+        assert created.get("canceled") and "invalid watch filter" in created["cancel_reason"], created
+        for result, succeeds in (("equal", True), ("Not_Equal", False)):
+            compare = {"key": KEY, "target": "create", "result": result, "future_field": 1}
+            message = call(server, "kv/txn", {"compare": [compare]})
+            assert message.get("succeeded", False) == succeeds, f"{result}: {message}"
+    return f"{len(INVALID_ENUMS)} undefined values are rejected"
 
 
 def own_member(server):
-    return post(server, "cluster/member/list", {})[1]["members"][0]
+    return call(server, "cluster/member/list", {})["members"][0]
 
 
-def is_valid(server, call, url):
-    """The request fails either way, because its other URL is taken or its member unknown. So nothing is ever dialled."""
-    status, message = post(server, f"cluster/member/{call}", {"ID": 7, "peerURLs": [url, *own_member(server)["peerURLs"]]})
-    assert status != 200, message
-    return "URLs are invalid" not in message["message"]
+def is_valid(server, change, url):
+    """The request fails either way, because its other URL is taken or its member unknown. So nothing is dialled."""
+    request = {"ID": 7, "peerURLs": [url, *own_member(server)["peerURLs"]]}
+    _, message = post(server, f"cluster/member/{change}", request)
+    if message.get("message") == "etcdserver: given member URLs are invalid":
+        return False
+
+    assert message.get("message") in ("etcdserver: Peer URLs already exists", "etcdserver: member not found"), message
+    return True
 
 
-def peer_urls(server, oracle):
-    for url in URLS:
-        expected = is_valid(oracle, "add", url)
-        assert [is_valid(server, call, url) for call in ("add", "update")] == [expected] * 2, f"{url!r}: valid in etcd: {expected}"
-    prng = random.Random(1)
-    for _ in range(1000):
-        text = "".join(prng.choices(PARTS, k=prng.randint(1, 3)))
-        url = prng.choice(["http://{}:1", "http://{}h:1", "http://h:1{}", "http://[::1{}]:1", "unix://{}", "unix:{}"]).format(text)
-        assert not is_valid(server, "update", url) or is_valid(oracle, "add", url), f"etcd would panic on {url!r}"
-    own = own_member(server)["ID"]
-    assert post(server, "cluster/member/update", {"ID": own, "peerUrls": ["http://localhost:1"]})[0] == 400
-    post(server, "cluster/member/update", {"ID": own, "peerURLs": ["http://localhost:2", " HTTP://localhost:1 "]})
-    assert own_member(server)["peerURLs"] == ["http://localhost:1", "http://localhost:2"]
+def peer_urls(options):
+    with servers.Server(options.server, *FLAGS) as server, servers.Server(servers.ETCD, *FLAGS) as oracle:
+        for url in URLS:
+            expected = is_valid(oracle, "add", url)
+            found = [is_valid(server, change, url) for change in ("add", "update")]
+            assert found == [expected] * 2, f"{url!r}: valid in etcd: {expected}"
+
+        prng = random.Random(options.seed)
+        forms = ["http://{}:1", "http://{}h:1", "http://h:1{}", "http://[::1{}]:1", "unix://{}", "unix:{}"]
+        for _ in range(1000):
+            text = "".join(prng.choices(PARTS, k=prng.randint(1, 3)))
+            url = prng.choice(forms).format(text)
+            assert not is_valid(server, "update", url) or is_valid(oracle, "add", url), f"etcd would panic on {url!r}"
+
+        own = own_member(server)["ID"]
+        assert post(server, "cluster/member/update", {"ID": own, "peerUrls": ["http://localhost:1"]})[0] == 400
+        call(server, "cluster/member/update", {"ID": own, "peerURLs": ["http://localhost:2", " HTTP://localhost:1 "]})
+        assert own_member(server)["peerURLs"] == ["http://localhost:1", "http://localhost:2"]
 
 
-def password_changes(server):
+def can_log_in(server, name, password):
+    status, message = post(server, "auth/authenticate", {"name": name, "password": password})
+    assert status == 200 or "authentication failed" in message["message"], f"{name}: {message}"
+    return status == 200
+
+
+def change_passwords(server):
     """Returns the status of each change, and the passwords that work afterwards. Authentication stays on."""
     # The password "root" at cost 4.
     hashed = base64.b64encode(b"$2a$04$etchdbenchetchdbencheeqvT1KydSRJ6fo14hIdUZFOZwgVm1Ewq").decode()
@@ -105,26 +131,25 @@ def password_changes(server):
     }
     results = {}
     for name, change in changes.items():
-        post(server, "auth/user/add", {"name": name, "password": "old"})
+        call(server, "auth/user/add", {"name": name, "password": "old"})
         results[name] = [post(server, "auth/user/changepw", {"name": name, **change})[1].get("message")]
-    post(server, "auth/user/grant", {"user": "root", "role": "root"})
-    post(server, "auth/enable", {})
+
+    call(server, "auth/user/grant", {"user": "root", "role": "root"})
+    call(server, "auth/enable", {})
     for name, result in results.items():
-        passwords = ("", "old", "new", "root")
-        result += [word for word in passwords if post(server, "auth/authenticate", {"name": name, "password": word})[0] == 200]
+        result += [password for password in ("", "old", "new", "root") if can_log_in(server, name, password)]
     return results
 
 
+def password_changes(options):
+    with servers.Server(options.server, *FLAGS) as server, servers.Server(servers.ETCD, *FLAGS) as oracle:
+        found, expected = change_passwords(server), change_passwords(oracle)
+    assert found == expected and expected["root"] == [None, "root"], f"{found}, but in etcd {expected}"
+
+
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    flags = ("--strict-reconfig-check=false", "--unsafe-no-fsync", "--bcrypt-cost=4")
-    with servers.Server(parser.parse_args().server, *flags) as server, servers.Server(servers.ETCD, *flags) as oracle:
-        enums(server)
-        peer_urls(server, oracle)
-        found, expected = password_changes(server), password_changes(oracle)
-        assert found == expected and expected["root"] == [None, "root"], f"{found}, but in etcd {expected}"
-    print(f"{len(INVALID_ENUMS)} undefined enum values are rejected, and peer URLs and password changes are handled as in etcd")
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, (enums, peer_urls, password_changes), options)
 
 
 if __name__ == "__main__":

@@ -4,10 +4,8 @@ Each value is written and read through the leader and through a follower, and wa
 request is in flight, so no later message can push a stuck one along. ETCHD_TEST_CONFIG selects the reactor and mTLS.
 """
 
-import argparse
 import contextlib
 import glob
-import os
 import pathlib
 import queue
 import random
@@ -15,7 +13,7 @@ import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import configs, servers
+from harness import cases, configs, servers
 from harness.clusters import Cluster, field, import_grpc, repeated
 from harness.waiting import PATIENCE
 
@@ -100,7 +98,7 @@ def watch(member):
             requests.put(None)
 
 
-def sweep(cluster, member, role, events, values):
+def send_all(cluster, member, role, events, values):
     blocked = []
 
     def look():
@@ -122,12 +120,8 @@ def sweep(cluster, member, role, events, values):
             assert servers.in_time(seconds < SLOW), f"{case} took {seconds:.1f} s"
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--full", action="store_true", help="try every size up to 256 KiB, not 64 KiB, and more above")
-    options = parser.parse_args()
-    noise, count = random.Random(0).randbytes(5 * MIB), 0
+def sweep(options):
+    noise, count = random.Random(options.seed).randbytes(5 * MIB), 0
     with Cluster(*[options.server] * 3, flags=FLAGS) as cluster:
         leader = cluster.await_leader()
         follower, other = (member for member in cluster.members if member is not leader)
@@ -137,12 +131,20 @@ def main():
         with watch(other) as events:
             for batch in batches:
                 for member, role in ((leader, "leader"), (follower, "follower")):
-                    sweep(cluster, member, role, events, (noise[at : at + size] for at, size in enumerate(batch, count)))
+                    values = (noise[at : at + size] for at, size in enumerate(batch, count))
+                    send_all(cluster, member, role, events, values)
                     count += len(batch)
                     cluster.check_equal()
                     cluster.ctl("compact", "--physical", str(count + 1), timeout=f"{PATIENCE}s")
         assert cluster.await_leader() is leader, "the leader changed"
-    print(f"{count:,} values around {len(BOUNDARIES)} boundaries")
+    return f"{count:,} values around {len(BOUNDARIES)} boundaries"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--full", action="store_true", help="try every size up to 256 KiB, not 64 KiB, and more above")
+    options = parser.parse_args()
+    cases.run(options, [sweep], options)
 
 
 if __name__ == "__main__":

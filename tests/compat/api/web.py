@@ -1,31 +1,34 @@
 """Tests what browsers, proxies and monitoring ask for over HTTP: sends the same requests to the newest etcd and to the
 server, and compares.
 
-Usage: web.py --server PATH
-
 The status, the header fields and the body of each answer are compared, without dates, lengths and terms. The table "HTTP" of
 differences.md has the cases in which they differ on purpose.
 """
 
-import argparse
+import contextlib
+import functools
 import gzip
 import http.client
 import os
 import re
+import select
 import socket
 import subprocess
 import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
 
-from harness import servers
+from harness import cases, servers
+from harness.waiting import PATIENCE, NeverHappened, until
 
-# A connection counts as silent after this many seconds.
+# After each frame, both servers get at least this many seconds to send something that they should not.
 QUIET = 0.7
 PAGE = "http://page.example:80"
 RANGE = b'{"key":"YQ=="}'
 
-# Flags of the server, and the requests: a method, a target, header fields, and a body.
-REQUESTS = [
-    ([], [
+# For each case, the flags of the server, and the requests: a method, a target, header fields, and a body.
+REQUESTS = {
+    "defaults": ([], [
         ("GET", "/health", {"Origin": PAGE}, b""),
         ("HEAD", "/version", {}, b""),
         ("POST", "/version", {}, b"x"),
@@ -44,7 +47,7 @@ REQUESTS = [
         ("GET", "/health/", {}, b""),
         ("POST", "/v3/kv/range/", {}, RANGE),
     ]),
-    ([f"--cors={PAGE},https://b.example:443", "--host-whitelist=good.example,::1"], [
+    "cors": ([f"--cors={PAGE},https://b.example:443", "--host-whitelist=good.example,::1"], [
         ("GET", "/health", {"Host": "good.example", "Origin": PAGE}, b""),
         ("POST", "/v3/kv/range", {"Host": "good.example:2379", "Origin": PAGE}, RANGE),
         ("POST", "/v3/kv/range", {"Host": "[::1]:2379", "Origin": "http://page.example:81"}, RANGE),
@@ -52,8 +55,8 @@ REQUESTS = [
         ("POST", "/v3/kv/range", {"Host": "evil.example"}, RANGE),
         ("GET", "//health", {"Host": "e:v:il", "Origin": PAGE}, b""),
     ]),
-    (["--host-whitelist="], [("GET", "/health", {"Host": "good.example"}, b"")]),
-]
+    "empty_whitelist": (["--host-whitelist="], [("GET", "/health", {"Host": "good.example"}, b"")]),
+}
 
 
 def frame(first, payload):
@@ -105,9 +108,9 @@ def shown(status, fields, body):
     return f"{status} {fields} {'metrics' if 'etcd_server_has_leader' in text else plain(text)!r}"
 
 
-def ask(server, method, target, fields, body):
+def ask(method, target, fields, body, server):
     host, port = server.endpoint.split(":")
-    connection = http.client.HTTPConnection(host, int(port), timeout=10)
+    connection = http.client.HTTPConnection(host, int(port), timeout=PATIENCE)
     connection.putrequest(method, target, skip_host="Host" in fields, skip_accept_encoding=True)
     for name, value in {**fields, "Content-Length": len(body)}.items():
         connection.putheader(name, value)
@@ -120,93 +123,156 @@ def ask(server, method, target, fields, body):
     return shown(answer.status, answer.getheaders(), text)
 
 
-def talk(server, path, fields, frames):
-    """Opens a WebSocket. Returns what the server has sent before the first frame and after each of them."""
-    host, port = server.endpoint.split(":")
-    fields = {
-        "Host": "a", "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13",
-        "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==", **fields,
-    }
-    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-    said = []
-    with socket.create_connection((host, int(port)), 10) as connection:
-        connection.settimeout(QUIET)
-        for bytes_out in [f"GET {path} HTTP/1.1\r\n{head}\r\n".encode(), *frames]:
-            connection.sendall(bytes_out)
-            said.append(hear(connection))
-    return " | ".join(said)
+class WebSocket:
+    """A connection that records what the server sends after each write."""
+
+    def __init__(self, server):
+        host, port = server.endpoint.split(":")
+        self.connection, self.received = socket.create_connection((host, int(port)), PATIENCE), []
+
+    def send(self, data):
+        self.received.append(b"")
+        # The transcript shows if the server has closed the connection.
+        with contextlib.suppress(ConnectionError):
+            self.connection.sendall(data)
+
+    def receive(self):
+        """Returns all that has arrived since the last write."""
+        while not self.received[-1].endswith(b"<end>") and select.select([self.connection], [], [], 0)[0]:
+            try:
+                self.received[-1] += self.connection.recv(65536) or b"<end>"
+            except ConnectionError:
+                self.received[-1] += b"<end>"
+        return self.received[-1]
+
+    def has_response(self):
+        return re.search(rb"\r\n\r\n|<end>", self.receive())
+
+    def transcript(self):
+        self.receive()
+        return " | ".join(map(describe, self.received))
 
 
-def hear(connection):
-    text = b""
-    try:
-        while part := connection.recv(65536):
-            text += part
-        text += b"<end>"
-    except TimeoutError:
-        pass
-    except ConnectionResetError:
-        text += b"<end>"
-    text = text.decode("latin-1")
+def describe(data):
+    text = data.decode("latin-1")
     if text.startswith("HTTP/"):
         head, _, text = text.partition("\r\n\r\n")
-        lines = head.lower().split("\r\n")
-        text = " ".join([lines[0], *sorted(line for line in lines[1:] if line.partition(":")[0] not in OWN)]) + "\n" + text
+        status, *fields = head.lower().split("\r\n")
+        text = " ".join([status, *sorted(line for line in fields if line.partition(":")[0] not in OWN)]) + "\n" + text
     return plain(text)
 
 
 def by_http2(server):
     """Asks for a page with HTTP/2 on a connection without TLS. Returns the status."""
-    with tempfile.TemporaryDirectory() as folder:
-        command = ["curl", "-s", "-m", "10", "--http2-prior-knowledge", "-o", os.path.join(folder, "page"), "-w", "%{http_code}"]
-        return subprocess.run([*command, f"http://{server.endpoint}/health"], capture_output=True, check=False).stdout.decode()
+    with tempfile.TemporaryDirectory() as directory:
+        command = ["curl", "-s", f"-m{PATIENCE}", "--http2-prior-knowledge", "-o", f"{directory}/page"]
+        command += ["-w", "%{http_code}", f"http://{server.endpoint}/health"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
+@functools.cache
 def known_differences():
+    """Returns the patterns for the responses of etcd and of the server, by the name of the request."""
     with open(os.path.join(servers.ROOT, "tests", "compat", "differences.md"), encoding="utf-8") as file:
         section = file.read().partition("\n## HTTP\n")[2].partition("\n## ")[0]
+
+    known = {}
     for line in section.splitlines():
         cells = [cell.strip().strip("`").replace("\\|", "|") for cell in line.strip("|").split(" | ")]
         if line.startswith("|") and not line.startswith("|---") and cells[0] != "case":
-            yield cells[0], (cells[1], cells[2])
+            known[cells[0]] = cells[1], cells[2]
+    return known
 
 
-def results(binary):
-    """Yields each case with the server's answer."""
-    for flags, requests in REQUESTS:
-        with servers.Server(binary, *flags) as server:
-            for method, target, fields, body in requests:
-                yield f"{method} {target} {fields} {flags}", ask(server, method, target, fields, body)
-            if flags and flags[0].startswith("--cors"):
-                fields = {"Host": "good.example", "Origin": "https://b.example"}
-                yield "an origin without its usual port", ask(server, "GET", "/health", fields, b"")
-            if not flags:
-                many = {f"X-{number}": "x" * 1_000 for number in range(1_000)}
-                yield "a megabyte of header fields", ask(server, "GET", "/version", many, b"")
-                yield "HTTP/2 without TLS", by_http2(server)
-                for case, (path, more, frames) in SOCKETS.items():
-                    yield f"WebSocket: {case}", talk(server, path, more, frames)
+def difference(name, theirs, ours):
+    """Describes how two responses differ in a way that is not listed, or returns an empty text."""
+    if patterns := known_differences().get(name):
+        is_good = all(re.fullmatch(it, text, re.DOTALL) for it, text in zip(patterns, (theirs, ours), strict=True))
+    else:
+        is_good = theirs == ours
+    return "" if is_good else f"{name}\n  etcd   {theirs!r}\n  server {ours!r}\n"
+
+
+def requests_of(case):
+    """Returns by name the functions that send a request of this case to a server."""
+    flags, requests = REQUESTS[case]
+    named = {f"{' '.join(map(str, request[:3]))} {flags}": functools.partial(ask, *request) for request in requests}
+    if case == "cors":
+        fields = {"Host": "good.example", "Origin": "https://b.example"}
+        named["an origin without its usual port"] = functools.partial(ask, "GET", "/health", fields, b"")
+    if case == "defaults":
+        many = {f"X-{number}": "x" * 1_000 for number in range(1_000)}
+        named["a megabyte of header fields"] = functools.partial(ask, "GET", "/version", many, b"")
+        named["HTTP/2 without TLS"] = by_http2
+    return named
+
+
+def compare_requests(case, binary):
+    flags, requests = REQUESTS[case][0], requests_of(case)
+    with servers.Server(servers.ETCD, *flags) as etcd, servers.Server(binary, *flags) as server:
+        differences = "".join(difference(name, send(etcd), send(server)) for name, send in requests.items())
+    assert not differences, differences
+    return f"{len(requests)} requests"
+
+
+def compare_socket(both, title):
+    """Sends each frame to both servers, and then waits for the slower one. Returns the difference."""
+    name, (path, more, frames) = f"WebSocket: {title}", SOCKETS[title]
+    fields = {
+        "Host": "a", "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13",
+        "Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==", **more,
+    }  # fmt: skip
+    head = "".join(f"{field}: {value}\r\n" for field, value in fields.items())
+    writes = [f"GET {path} HTTP/1.1\r\n{head}\r\n".encode(), *frames]
+    theirs, ours = sockets = [WebSocket(server) for server in both]
+
+    def current_difference():
+        return difference(name, theirs.transcript(), ours.transcript())
+
+    with theirs.connection, ours.connection:
+        for number, data in enumerate(writes, 1):
+            for each in sockets:
+                each.send(data)
+            if number == 1:
+                until(f"the handshakes of {title}", lambda: all(each.has_response() for each in sockets))
+
+            # Silence counts only from a server that is running.
+            for server in both:
+                ask("GET", "/version", {}, b"", server)
+            time.sleep(QUIET)
+
+            # The patterns of a listed difference describe the whole transcript.
+            if current_difference() and (name not in known_differences() or number == len(writes)):
+                try:
+                    until("matching responses", lambda: not current_difference())
+                except NeverHappened:
+                    break
+        return current_difference()
+
+
+def websockets(binary):
+    with (
+        servers.Server(servers.ETCD) as etcd,
+        servers.Server(binary) as server,
+        # Each connection mostly waits.
+        ThreadPoolExecutor(len(SOCKETS)) as pool,
+    ):
+        differences = "".join(pool.map(functools.partial(compare_socket, (etcd, server)), SOCKETS))
+    assert not differences, differences
+    return f"{len(SOCKETS)} connections"
+
+
+def listed_differences(_binary):
+    """Each row of differences.md names a request."""
+    names = {name for case in REQUESTS for name in requests_of(case)} | {f"WebSocket: {title}" for title in SOCKETS}
+    stale = known_differences().keys() - names
+    assert not stale, f"differences.md has requests that do not exist: {sorted(stale)}"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    options = parser.parse_args()
-    known, bad, count = dict(known_differences()), 0, 0
-    for (case, etcd), (_, ours) in zip(results(servers.ETCD), results(options.server), strict=True):
-        count += 1
-        allowed = known.pop(case, None)
-        if allowed:
-            is_good = all(re.fullmatch(pattern, said, re.DOTALL) for pattern, said in zip(allowed, (etcd, ours), strict=True))
-        else:
-            is_good = etcd == ours
-        if not is_good:
-            bad += 1
-            print(f"{case}\n  etcd   {etcd!r}\n  server {ours!r}", flush=True)
-    if known:
-        print(f"differences.md has cases that do not exist: {', '.join(known)}")
-    print(f"web: {count} cases, {bad} differences")
-    raise SystemExit(bool(bad or known))
+    options = cases.parser(__doc__).parse_args()
+    named = {case: functools.partial(compare_requests, case) for case in REQUESTS}
+    cases.run(options, {**named, "websockets": websockets, "listed_differences": listed_differences}, options.server)
 
 
 if __name__ == "__main__":
