@@ -1,11 +1,9 @@
 """Completes command lines of a server in bash, zsh and fish, and looks at its manual page.
 
 `scripts/fetch-oracles shells` fetches the shells.
-
-Usage: completion.py --server PATH
 """
 
-import argparse
+import functools
 import os
 import pty
 import re
@@ -13,14 +11,14 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 
-from harness import servers
+from harness import cases, servers
+from harness.waiting import PATIENCE
 
 # What is typed after `etchd`, and the arguments after the key Tab.
-CASES = {
+LINES = {
     "ins": ["inspect"],
     "--heartbeat": ["--heartbeat-interval"],
     "-heartbeat": ["-heartbeat-interval"],
@@ -70,9 +68,9 @@ class Shell:
 
     def read_until(self, pattern):
         """Returns what the shell has written up to a text that fits to the pattern, without the terminal's commands."""
-        text, until = "", time.monotonic() + 30
+        text, deadline = "", time.monotonic() + PATIENCE
         while not re.search(pattern, text):
-            if not select.select([self.terminal], [], [], max(until - time.monotonic(), 0))[0]:
+            if not select.select([self.terminal], [], [], max(deadline - time.monotonic(), 0))[0]:
                 raise RuntimeError(f"the shell has not written {pattern!r}, but {text!r}")
             try:
                 part = os.read(self.terminal, 65536).decode(errors="replace")
@@ -130,7 +128,7 @@ def check_shell(name, program, server, folder):
     environment = {"HOME": folder, "ZDOTDIR": folder, "TERM": "xterm", "COLUMNS": "200", "LANG": "C.UTF-8"}
     real, odd = ({**environment, "PATH": f"{folder}/{bin}:{os.environ['PATH']}"} for bin in ("real", "odd"))
     if name == "fish":
-        for typed, expected in CASES.items():
+        for typed, expected in LINES.items():
             *before, _ = typed.split(" ")
             lines = fish(program, script, real, folder, typed)
             found = [*before, *(line.partition("\t")[0] for line in lines)]
@@ -139,7 +137,7 @@ def check_shell(name, program, server, folder):
         shown = "\n".join(fish(program, script, odd, folder, "--odd"))
     else:
         shell = start(name, program, script, real, folder)
-        for typed, expected in CASES.items():
+        for typed, expected in LINES.items():
             found = shell.complete(typed)
             if found != expected:
                 yield f"{name}: {typed!r} becomes {found}, not {expected}"
@@ -158,55 +156,58 @@ def ask(server, *arguments):
     return subprocess.run([server, *arguments], capture_output=True, text=True, timeout=60, check=True).stdout
 
 
-def check_programs(server):
-    """Yields flags that only the help page of a program has, or only its completion."""
-    for line in ask(server, "__complete", "").splitlines()[:-1]:
-        name = line.partition("\t")[0]
-        page = ask(server, name, "--help")
-        heads = re.findall(r"^  (?:etchd|--).*", page, re.MULTILINE)
+def in_shell(name, server):
+    program = shutil.which(name) or shutil.which(os.path.join(servers.ORACLES, "bin", name))
+    assert program, f"no {name} is here: scripts/fetch-oracles shells"
+
+    with tempfile.TemporaryDirectory(prefix="etchd-completion-") as directory:
+        for path in ("real", "odd", "some-folder"):
+            os.mkdir(os.path.join(directory, path))
+        for path in ("some-certificate", "some-snapshot"):
+            with open(os.path.join(directory, path), "x", encoding="utf-8"):
+                pass
+        os.symlink(server, os.path.join(directory, "real", "etchd"))
+        with open(os.path.join(directory, "odd", "etchd"), "x", encoding="utf-8") as stand_in:
+            lines = f"--odd-one\t{DESCRIPTION}\n--odd-two\tanother one\n:4"
+            stand_in.write(f"#!/bin/sh\ncat <<'THE-END'\n{lines}\nTHE-END\n")
+            os.chmod(stand_in.fileno(), 0o755)
+
+        problems = list(check_shell(name, program, server, directory))
+    assert not problems, "\n".join(problems)
+    return f"{len(LINES)} lines"
+
+
+def help_pages(server):
+    """The help page and the completion of each subcommand have the same flags."""
+    names = [line.partition("\t")[0] for line in ask(server, "__complete", "").splitlines()[:-1]]
+    assert "inspect" in names, names
+
+    for name in names:
+        heads = re.findall(r"^  (?:etchd|--).*", ask(server, name, "--help"), re.MULTILINE)
         known = {flag for head in heads for flag in re.findall(r"--[a-z0-9-]+", head)}
         offered = {line.partition("\t")[0] for line in ask(server, "__complete", name, "--").splitlines()[:-1]}
-        if known != offered:
-            yield f"etchd {name}: its help page and its completion differ in {sorted(known ^ offered)}"
+        assert known == offered, f"etchd {name}: its help page and its completion differ in {sorted(known ^ offered)}"
+    return f"{len(names)} subcommands"
 
 
-def check_page(server):
-    """Yields the complaints of groff about the manual page."""
+def manual_page(server):
+    """groff reads the manual page without a warning."""
     if not shutil.which("groff"):
         servers.skip("no groff is here to read the manual page")
-        return
-    page = subprocess.run([server, "man"], capture_output=True, timeout=60, check=True).stdout
+        return "skipped"
+
+    page = ask(server, "man")
+    assert ".TH " in page, page[:200]
     command = ["groff", "-man", "-ww", "-z", "-Tutf8", "-rLL=78n", "-k"]
-    done = subprocess.run(command, input=page, capture_output=True, timeout=60, check=False)
-    if done.returncode or done.stderr:
-        yield f"manual page: {done.stderr.decode()}"
+    done = subprocess.run(command, input=page, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert not done.returncode and not done.stderr, done.stderr
+    return None
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, help="the server whose arguments are completed")
-    server = os.path.abspath(parser.parse_args().server)
-    problems = []
-    for name in ("bash", "zsh", "fish"):
-        program = shutil.which(name) or shutil.which(os.path.join(servers.ORACLES, "bin", name))
-        if not program:
-            sys.exit(f"no {name} is here: scripts/fetch-oracles shells")
-        with tempfile.TemporaryDirectory(prefix="etchd-completion-") as folder:
-            for path in ("real", "odd", "some-folder"):
-                os.mkdir(os.path.join(folder, path))
-            for path in ("some-certificate", "some-snapshot"):
-                with open(os.path.join(folder, path), "x", encoding="utf-8"):
-                    pass
-            os.symlink(server, os.path.join(folder, "real", "etchd"))
-            with open(os.path.join(folder, "odd", "etchd"), "x", encoding="utf-8") as stand_in:
-                lines = f"--odd-one\t{DESCRIPTION}\n--odd-two\tanother one\n:4"
-                stand_in.write(f"#!/bin/sh\ncat <<'THE-END'\n{lines}\nTHE-END\n")
-                os.chmod(stand_in.fileno(), 0o755)
-            problems += check_shell(name, program, server, folder)
-    problems += [*check_programs(server), *check_page(server)]
-    print("\n".join(problems))
-    print(f"completion: {len(CASES)} lines in 3 shells, {len(problems)} problems")
-    sys.exit(bool(problems))
+    options = cases.parser(__doc__).parse_args()
+    shells = {name: functools.partial(in_shell, name) for name in ("bash", "zsh", "fish")}
+    cases.run(options, {**shells, "help_pages": help_pages, "manual_page": manual_page}, options.server)
 
 
 if __name__ == "__main__":

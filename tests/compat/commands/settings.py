@@ -1,28 +1,23 @@
 """Compares how etcd and a server read their flags, variables and configuration files.
 
-etcd's own code reads each case of settings/ in the program `settings`, and the server reads it with --check. Both have to
-refuse it, or both have to take it and come to the same settings and members.
-
-Usage: settings.py --server PATH [--only SECTION[,SECTION]...]
+etcd's own code reads each input of settings-cases/ in the program `settings`, and the server reads it with --check.
+Both have to reject it, or both have to accept it with the same settings and members. Each section of cases.ini is a
+case, and so is each sample.
 """
 
-import argparse
-import concurrent.futures
 import configparser
-import glob
 import json
 import os
+import pathlib
 import re
 import shlex
 import subprocess
-import sys
 import tempfile
 from functools import partial
 
-from harness import servers
+from harness import cases, servers
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-FOLDER = os.path.join(HERE, "settings-cases")
+DIRECTORY = pathlib.Path(__file__).resolve().with_name("settings-cases")
 ETCD = os.path.join(servers.ORACLES, "bin", "settings")
 # A process of etcd may be as slow as this on a busy machine.
 SECONDS = 60
@@ -109,6 +104,8 @@ def answer(program, case, folder):
         # etcd may have been told to write its log there, too.
         found = json.loads(done.stdout if "--check" in program else done.stdout.strip().rpartition("\n")[2])
     except ValueError:
+        # A crash of the server is no rejection. etcd rejects some values by a panic, whose exit code is 2.
+        assert done.returncode in (1, 2), f"{case.text}: {program[0]} ended with {done.returncode}: {said}"
         return None, said
     # A new member can't start without its cluster. Nothing else that is missing here concerns the settings.
     if "settings" in found:
@@ -147,73 +144,74 @@ def compare(server, case):
     return "; ".join(differences) or None, True
 
 
-def judge_together(server, make, names, value):
-    """Tries a value with all names at once, and with each of them if they are refused together."""
+def check_together(server, make, names, value):
+    """Tries a value with all names at once, and with each of them unless both programs accept it alike."""
     together = make(names, value)
     difference, is_taken = compare(server, together)
-    if len(names) == 1 or (is_taken and not difference):
-        return 1, [(together.text, difference)] if difference else []
-    cases = [make([name], value) for name in names]
-    results = [(case.text, compare(server, case)[0]) for case in cases]
-    return len(cases), [result for result in results if result[1]]
+    yield together, difference
+
+    if len(names) > 1 and (difference or not is_taken):
+        for name in names:
+            yield from check_same(server, make([name], value))
 
 
-def judge_more(server, case):
-    """A case that only etchd takes."""
+def check_only_etchd(server, case):
     difference, _ = compare(server, case)
     is_right = difference and difference.startswith("only etcd refuses it")
-    return 1, [] if is_right else [(case.text, difference or "etcd and etchd agree: remove it from only-etchd")]
+    yield case, None if is_right else difference or "etcd and etchd agree: remove it from only-etchd"
 
 
-def judge_one(server, case):
-    difference, _ = compare(server, case)
-    return 1, [(case.text, difference)] if difference else []
+def check_same(server, case):
+    yield case, compare(server, case)[0]
 
 
-def jobs(server, only):
-    """Returns a function for each piece of work. It gives the number of cases, and those that differ."""
-    cases = configparser.ConfigParser(interpolation=None, delimiters=("=",), comment_prefixes=("#",))
-    cases.read(os.path.join(FOLDER, "cases.ini"), encoding="utf-8")
-    for title, section in cases.items():
-        if only and title not in only:
-            continue
-        lines = [line for line in section.get("values", "").split("\n") if line]
-        for value in shlex.split(" ".join(lines)) if "flags" in section else []:
-            for make in (flags_with, variables_with):
-                yield partial(judge_together, server, make, section["flags"].split(), value)
-        for value in lines if "keys" in section else []:
-            yield partial(judge_together, server, keys_with, section["keys"].split(), value)
-        for kind, make in (("commands", command), ("files", file)):
-            for line in filter(None, section.get(kind, "").split("\n")):
-                yield partial(judge_one, server, make(line))
-        make = command if "commands" in section else file
-        for line in filter(None, section.get("only-etchd", "").split("\n")):
-            yield partial(judge_more, server, make(line))
-    for path in sorted(glob.glob(os.path.join(FOLDER, "samples", "*"))):
-        name = os.path.basename(path)
-        if only and "samples" not in only and name not in only:
-            continue
-        with open(path, encoding="utf-8") as sample:
-            text = sample.read()
-        case = command(text) if path.endswith(".command") else Case(name, file=text)
-        case.text = name
-        yield partial(judge_one, server, case)
+def check_section(section, server):
+    """Yields each input of a section, and what is wrong with its results or None."""
+
+    def lines(key):
+        return [line for line in section.get(key, "").split("\n") if line]
+
+    for value in shlex.split(" ".join(lines("values"))) if "flags" in section else []:
+        for make in (flags_with, variables_with):
+            yield from check_together(server, make, section["flags"].split(), value)
+    for value in lines("values") if "keys" in section else []:
+        yield from check_together(server, keys_with, section["keys"].split(), value)
+
+    for kind, make in (("commands", command), ("files", file)):
+        for line in lines(kind):
+            yield from check_same(server, make(line))
+    for line in lines("only-etchd"):
+        yield from check_only_etchd(server, command(line) if "commands" in section else file(line))
+
+
+def check_sample(path, server):
+    # --check asks the other members of an existing cluster, so they get a reserved port on which nothing listens.
+    text = path.read_text(encoding="utf-8").replace("OTHER_MEMBER", f"127.0.0.1:{servers.free_port()}")
+    case = command(text) if path.suffix == ".command" else Case(text, file=text)
+    case.text = path.name
+
+    # A sample comes from a real deployment, so it does not suffice that both programs reject it.
+    difference, is_taken = compare(server, case)
+    yield case, difference or (None if is_taken else "both reject it")
+
+
+def expect_agreement(check, source, server):
+    results = list(check(source, server))
+    differences = [f"{case.text}\n    {difference}" for case, difference in results if difference]
+    assert results, "it has no inputs"
+    assert not differences, "\n".join([f"{len(differences)} of {len(results)} inputs differ:", *differences])
+    return f"{len(results)} inputs"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--only", default="", help="only these sections of cases.ini, or samples, with commas between them")
-    options = parser.parse_args()
-    server = os.path.abspath(options.server)
-    only = [name.strip() for name in options.only.split(",") if name.strip()]
-    with concurrent.futures.ThreadPoolExecutor(os.cpu_count()) as pool:
-        results = list(pool.map(lambda job: job(), jobs(server, only)))
-    differences = [difference for _, some in results for difference in some]
-    for text, difference in differences:
-        print(f"{text}\n    {difference}")
-    print(f"settings: {sum(count for count, _ in results)} cases, {len(differences)} differ")
-    sys.exit(1 if differences else 0)
+    options = cases.parser(__doc__).parse_args()
+    ini = configparser.ConfigParser(interpolation=None, delimiters=("=",), comment_prefixes=("#",))
+    ini.read_string((DIRECTORY / "cases.ini").read_text(encoding="utf-8"))
+
+    named = {title.replace(" ", "_"): partial(expect_agreement, check_section, ini[title]) for title in ini.sections()}
+    for path in sorted((DIRECTORY / "samples").iterdir()):
+        named[f"sample-{path.stem}"] = partial(expect_agreement, check_sample, path)
+    cases.run(options, named, options.server)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@
 --data-dir=/var/lib/etcd
 --feature-gates=InitialCorruptCheck=true
 --initial-advertise-peer-urls=https://192.168.10.11:2380
---initial-cluster=cp-2=https://192.168.10.12:2380,cp-1=https://192.168.10.11:2380
+--initial-cluster=cp-2=https://OTHER_MEMBER,cp-1=https://192.168.10.11:2380
 --initial-cluster-state=existing
 --key-file=/etc/kubernetes/pki/etcd/server.key
 --listen-client-urls=https://127.0.0.1:2379,https://192.168.10.11:2379
