@@ -1,15 +1,14 @@
 """Runs two PostgreSQL servers with Patroni, which chooses their leader through the server's JSON gateway.
 
-Usage: patroni.py --server PATH [--migrate]
+Authentication is on, and Patroni has a user that may only touch its own keys. In the case `failover`, the leader
+is switched over and killed while a client writes, and the server is killed and restarted. Each row that was
+acknowledged has to survive.
 
-Authentication is on, and Patroni has a user that may only touch its own keys. While a client writes, the leader is
-switched over and killed, and the server is killed and restarted. Each row that was acknowledged has to survive.
-
-With --migrate, a cluster of etcd goes to etchd and back below Patroni instead, and its voters are restarted beside the shadow.
-PostgreSQL's leader has to stay the same.
+In the case `migration`, a cluster of etcd goes to etchd and back below Patroni, and its voters are restarted beside the
+shadow. PostgreSQL's leader has to stay the same.
 """
 
-import argparse
+import functools
 import json
 import os
 import signal
@@ -18,8 +17,9 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from unittest import mock
 
-from harness import clusters, servers
+from harness import cases, clusters, servers, waiting
 from harness.migration import Operator
 
 FOLDER = os.path.join(servers.ORACLES, "patroni")
@@ -28,7 +28,8 @@ USER, PASSWORD = "patroni", "Zö: \"1/'2"
 SCOPE = "shop"
 # Patroni allows no shorter ones. The leader's key ends so many seconds after its death.
 TIMES = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
-PATIENCE = 120
+# PostgreSQL is slow to start, and each attempt may start patronictl.
+until = functools.partial(waiting.until, seconds=120, pause=0.3)
 # So many restarts of voters are enough to make Patroni try the shadow.
 RESTARTS_MAX = 45
 
@@ -129,13 +130,6 @@ class Shop:
                 with open(node.log, encoding="utf-8", errors="replace") as log:
                     print(f"== {node.name}\n{log.read()[-6000:]}")
 
-    def until(self, what, condition):
-        start = time.monotonic()
-        while not condition():
-            if time.monotonic() - start > PATIENCE:
-                raise RuntimeError(f"waited {PATIENCE} s for {what}")
-            time.sleep(0.1)
-
     def execute(self, text):
         """Runs a statement on the server that accepts writes."""
         hosts, ports = ",".join("127.0.0.1" for _ in self.nodes), ",".join(str(node.port) for node in self.nodes)
@@ -170,9 +164,9 @@ class Shop:
         return None if done.returncode else done.stdout.decode()
 
     def check(self):
-        found = self.execute("SELECT count(*) FROM orders")[0][0]
-        if found < self.written:
-            raise RuntimeError(f"{found} rows, but {self.written} were acknowledged")
+        # A row that was written without an acknowledgement must not make up for a lost one.
+        found = self.execute(f"SELECT count(*) FROM orders WHERE number < {self.written}")[0][0]
+        assert found == self.written, f"{found} rows, but {self.written} were acknowledged"
 
 
 def protect(dcs):
@@ -186,40 +180,35 @@ def protect(dcs):
         dcs.ctl(*words)
 
 
-def story(server):
-    """Yields the name of each step that has passed."""
+def failover(server):
     with clusters.Cluster(server) as dcs:
         protect(dcs)
         with Shop(dcs) as shop:
-            shop.until("both servers", shop.is_whole)
-            yield "a leader and its follower"
+            until("both servers", shop.is_whole)
             shop.execute("CREATE TABLE orders (number int PRIMARY KEY)")
-            shop.until("rows", lambda: shop.write() and shop.written >= 20)
+            until("rows", lambda: shop.write() and shop.written >= 20, pause=0.05)
 
             old = shop.leader()
             new = next(node for node in shop.nodes if node is not old)
             if not shop.ctl("switchover", SCOPE, "--leader", old.name, "--candidate", new.name, "--force"):
                 raise RuntimeError(f"no switchover: {shop.complaint}")
-            shop.until("the other leader", lambda: shop.leader() is new and shop.write())
-            shop.until("both servers", shop.is_whole)
-            yield "a switchover"
+            until("the other leader", lambda: shop.leader() is new and shop.write())
+            until("both servers", shop.is_whole)
 
             new.kill()
-            shop.until("the first leader again", lambda: shop.leader() is old and shop.write())
+            until("the first leader again", lambda: shop.leader() is old and shop.write())
             shop.check()
-            yield "the leader's death"
             new.start()
-            shop.until("both servers", shop.is_whole)
-            yield "its return"
+            until("both servers", shop.is_whole)
 
             dcs.members[0].kill()
             dcs.members[0].again()
             # Nobody may write while PostgreSQL's leader cannot renew its key, and its token has died with the server.
-            shop.until("a whole cluster", lambda: shop.write() and shop.is_whole())
-            time.sleep(TIMES["ttl"] / 2)
-            shop.until("a row after the old key's end", shop.write)
+            until("a whole cluster", lambda: shop.write() and shop.is_whole())
+            # The restart has given the lease of that key its full TTL again.
+            time.sleep(TIMES["ttl"] + 2)
+            until("a row after the old key's end", shop.write)
             shop.check()
-            yield "a restart of the server"
 
             with open(shop.nodes[0].file, encoding="utf-8") as file:
                 settings = json.load(file)
@@ -229,18 +218,15 @@ def story(server):
                 json.dump(settings, file)
             if shop.ctl("list", file=stranger) or "invalid user ID or password" not in shop.complaint:
                 raise RuntimeError(f"a wrong password: {shop.complaint or 'is taken'}")
-            yield "a wrong password"
 
 
 def migration(server):
-    """Yields the name of each step that has passed."""
-    with clusters.Cluster(*[servers.ETCD] * 3, flags=("--bcrypt-cost=4",)) as dcs:
+    with clusters.Cluster(*[servers.ETCD] * 3, flags=("--bcrypt-cost=4",)) as dcs, mock.patch.dict(os.environ):
         protect(dcs)
         os.environ["ETCDCTL_USER"] = "root:secret"
         with Shop(dcs, {"ttl": 30, "retry_timeout": 10}) as shop:
-            shop.until("both servers", shop.is_whole)
+            until("both servers", shop.is_whole)
             shop.execute("CREATE TABLE orders (number int PRIMARY KEY)")
-            yield "a leader and its follower"
             leader, operator = shop.leader(), Operator(server, servers.ETCD, dcs, ("--user=root",))
 
             def log():
@@ -259,30 +245,22 @@ def migration(server):
                     member.kill()
                     time.sleep(3 * TIMES["loop_wait"])
                     member.again()
-                    dcs.until(f"the return of {member.name}", member.status)
+                    until(f"the return of {member.name}", member.status)
                 assert has_tried_shadow(), "Patroni's leader has never tried the shadow"
-                shop.until("a row", shop.write)
+                until("a row", shop.write)
 
             said = operator.travel(settled)
-            shop.until("both servers", shop.is_whole)
+            until("both servers", shop.is_whole)
             shop.check()
             if shop.leader() is not leader or "demot" in log().lower():
                 raise RuntimeError("PostgreSQL's leader was demoted")
-            yield f"{said}, with {log().count(f'Retrying on {operator.shadow.client}')} visits at the shadow"
+            return f"{said}, with {log().count(f'Retrying on {operator.shadow.client}')} visits at the shadow"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--migrate", action="store_true", help="go from etcd to etchd and back")
-    options = parser.parse_args()
-    steps, start = [], time.monotonic()
-    for name in (migration if options.migrate else story)(os.path.abspath(options.server)):
-        steps.append(f"{name} {time.monotonic() - start:.0f} s")
-        start = time.monotonic()
-    print(f"Patroni: {', '.join(steps)}")
-    return 0
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, (failover, migration), options.server, on_request=["migration"])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -4,8 +4,8 @@ Each case runs on etcd and on the server side by side. The cases with other clie
 `scripts/fetch-oracles old_patroni etcd3 watch_clients`, and the one with a full disk needs root.
 """
 
-import argparse
 import contextlib
+import functools
 import json
 import logging
 import multiprocessing
@@ -16,9 +16,10 @@ import signal
 import subprocess
 import sys
 import time
+import traceback
 import types
 
-from harness import configs, servers
+from harness import cases, configs, retries, servers
 from harness.clusters import Cluster, field
 from harness.scrape import Scrape
 from harness.subscribers import Subscribers
@@ -146,7 +147,13 @@ def patroni_full_disk(binary):
             return False
         # At first, etchd's reserve and its checkpoints free some space.
         time.sleep(2)
-        return not call(follower, "kv/range", PATIENCE, key=text(b"any"))
+        if call(follower, "kv/range", PATIENCE, key=text(b"any")):
+            return False
+
+        # A read can fail for other reasons, too.
+        if servers.is_etcd(binary):
+            return follower.process.poll() is not None
+        return Scrape(follower).total("etchd_disk_full")
 
     with cluster:
         cluster.let_lead(leader)
@@ -311,6 +318,7 @@ def clients_permission(binary):
         until("the permitted watches", lambda: all(program.has(KEPT + "last") for program in audience.programs))
         as_root(cluster, f"role grant-permission app readwrite {SCOPE} --prefix")
         audience.programs = [program for program in audience.programs if not program.has_failed()]
+        assert "etcd3gw" in [program.name for program in audience.programs], "the watch on the gateway was not held"
         audience.expect(SCOPE + "secret")
         audience.expect_failover("third")
     return "every permitted watch got its events"
@@ -416,41 +424,44 @@ def lock_snapshot(binary):
 
 
 def report(case, binary):
+    """Runs a case in a child process, whose exit code is the result."""
     name = f"{case.__name__} on {os.path.basename(binary)}"
     try:
         print(f"{name}: {case(binary)}")
     except (AssertionError, RuntimeError) as error:
-        sys.exit(f"{name}: FAILED: {error}")
+        print(f"{name}:\n{traceback.format_exc()}")
+        sys.exit(retries.ONLY_TIMEOUTS if retries.is_timeout(error) else 1)
 
 
-def passes(case, server):
+def on_both(case, server):
     """Uses a process for each server, because the client libraries leave threads that reconnect forever."""
     context = multiprocessing.get_context("fork")
-    runs = [context.Process(target=report, args=(case, binary)) for binary in (servers.ETCD, server)]
-    for run in runs:
+    runs = {binary: context.Process(target=report, args=(case, binary)) for binary in (servers.ETCD, server)}
+    for run in runs.values():
         run.start()
-    for run in runs:
+
+    failures = {}
+    for binary, run in runs.items():
         run.join(4 * PATIENCE)
-        if run.is_alive():
-            print(f"{case.__name__}: FAILED: it hangs", flush=True)
+        if run.exitcode != 0:
+            failures[binary] = "it hangs" if run.exitcode is None else run.exitcode
             run.kill()
-    return all(run.exitcode == 0 for run in runs)
+
+    if set(failures.values()) == {retries.ONLY_TIMEOUTS}:
+        raise retries.RequestTimeout(f"a request to {' and '.join(failures)} has timed out")
+    assert not failures, failures
 
 
 def main():
-    every = (
-        patroni_regrant, patroni_full_disk, python_burst, python_regrant, go_sibling, lock_snapshot,
-        proxy_auth_enable, proxy_user_deleted, clients_permission, clients_compaction, clients_snapshot,
+    options = cases.parser(__doc__).parse_args()
+    on_request = (
+        patroni_regrant, patroni_full_disk, python_burst, python_regrant, proxy_auth_enable, proxy_user_deleted,
+        clients_permission, clients_compaction, clients_snapshot,
     )  # fmt: skip
-    cases = {case.__name__: case for case in every}
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", nargs="+", choices=cases, default=list(cases))
-    options = parser.parse_args()
-    results = [passes(cases[name], options.server) for name in options.only]
-    print(f"{results.count(True)} passed, {results.count(False)} failed")
-    return 0 if all(results) else 1
+    every = (go_sibling, lock_snapshot, *on_request)
+    named = {case.__name__: functools.partial(on_both, case) for case in every}
+    cases.run(options, named, options.server, on_request=[case.__name__ for case in on_request])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
