@@ -1,11 +1,11 @@
 """Tests restarts under a supervisor, and the flags --learner-serves, --avoid-leading and --auto-disarm.
 
-Usage: operations.py --server PATH [--only NAME[,NAME]...] [--seed N]
+The cases `last`, `succession` and `sleepers` rely on timeouts of a few seconds, so they need an idle machine.
 """
 
-import argparse
+import errno
 import http.client
-import os
+import json
 import random
 import re
 import signal
@@ -15,7 +15,7 @@ import time
 import urllib.error
 import urllib.request
 
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster, repeated
 from harness.configs import Config
 from harness.restarts import Supervisor, steady
@@ -37,14 +37,20 @@ def page(member, path):
 
 def is_refused(member):
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", int(member.client.rpartition(":")[2]))) != 0
+        error = probe.connect_ex(("127.0.0.1", int(member.client.rpartition(":")[2])))
+    assert error in (0, errno.ECONNREFUSED), errno.errorcode[error]
+    return error == errno.ECONNREFUSED
 
 
 PUTS_PER_SECOND = 500
 
 
 def await_revision(member, revision):
-    until(f"revision {revision:.0f}", lambda: member.status()["header"]["revision"] >= revision)
+    def current():
+        with member.open("/v3/maintenance/status", b"{}") as response:
+            return int(json.load(response)["header"]["revision"])
+
+    until(f"revision {revision:.0f}", lambda: current() >= revision)
 
 
 def restarts(options):
@@ -81,7 +87,8 @@ def restarts(options):
             supervisor.stop()
             assert not is_refused(member)
             supervisor.release()
-            assert is_refused(member)
+            # The kernel closes the sockets of an io_uring a moment after their process has ended.
+            until("the port to close", lambda member=member: is_refused(member))
     with Cluster(options.server, options.server, flags=QUICK, config=Config()) as cluster:
         supervisor = Supervisor(cluster.members[0])
         supervisor.stop()
@@ -97,7 +104,7 @@ def last(options):
         for member in (cluster.join(options.server, "other", SLOW), cluster.members[0]):
             member.process.terminate()
             # A member that waits takes at least the 5 s that its clients are given.
-            member.process.wait(4)
+            assert member.process.wait(4) == -signal.SIGTERM
     return "it has stopped at once"
 
 
@@ -121,32 +128,58 @@ def succession(options):
     return "all requests were answered"
 
 
+def check_serves(cluster, far):
+    def there(*words):
+        return cluster.ctl(*words, endpoints=[far])
+
+    lease = there("lease", "grant", "3600").split()[1]
+    there("put", "key", "one", f"--lease={lease}")
+    there("lease", "keep-alive", "--once", lease)
+    there("lock", "name", "true")
+    assert there("get", "key") == "key\none\n"
+    until("its readiness", lambda: page(far, "/readyz") == "ok\n")
+
+
+def check_goes_stale(cluster, leader, far):
+    def open_watch():
+        command = [far.binary, "watch", "key", "--rev=1", f"--endpoints={far.endpoint}", *cluster.client_flags()]
+        watch = servers.popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        if watch.stdout.readline() == "PUT\n":
+            return watch
+        # A stall of the machine has made the data too old already.
+        error = watch.communicate(timeout=PATIENCE)[1]
+        assert re.search("there is no connection available|no leader", error), error
+        return None
+
+    until("its readiness", lambda: page(far, "/readyz") == "ok\n")
+    watch = until("a watch", open_watch, pause=0.5)
+    leader.process.send_signal(signal.SIGSTOP)
+    assert "the watch has ended" in watch.communicate(timeout=PATIENCE)[1]
+
+    until("its age", lambda: "too old" in page(far, "/readyz/non_learner"))
+    assert float(re.search(r"^etchd_data_age_seconds (.*)", page(far, "/metrics"), re.MULTILINE)[1]) >= 1
+    assert cluster.ctl("get", "key", "--consistency=s", endpoints=[far]) == "key\none\n"
+    until("the warning", lambda: "older than --learner-max-age" in far.log())
+
+    leader.process.send_signal(signal.SIGCONT)
+    until("its return", lambda: page(far, "/readyz") == "ok\n")
+
+
 def learner(options):
-    """A learner answers as a follower does, beside etcd and beside etchd. Without news it says so, and sends its watcher away."""
+    """A learner serves like a follower, beside etcd and beside etchd. Once stale it says so, and ends its watches."""
     for voter in (servers.ETCD, options.server):
         with Cluster(voter, flags=QUICK) as cluster:
             (leader,) = cluster.members
-            far = cluster.join(options.server, "far", ("--learner-serves", "--learner-max-age=1s", *QUICK), promotes=False)
+            # With a short limit, a stall of the machine would end the streams of these requests.
+            flags = ("--learner-serves", "--learner-max-age=1h", *QUICK)
+            far = cluster.join(options.server, "far", flags, promotes=False)
+            check_serves(cluster, far)
 
-            def there(*words, cluster=cluster, far=far):
-                return cluster.ctl(*words, endpoints=[far])
-
-            lease = there("lease", "grant", "100").split()[1]
-            there("put", "key", "one", f"--lease={lease}")
-            there("lease", "keep-alive", "--once", lease)
-            there("lock", "name", "true")
-            assert there("get", "key") == "key\none\n"
-            until("its readiness", lambda far=far: page(far, "/readyz") == "ok\n")
-            command = [options.server, "watch", "key", "--rev=1", f"--endpoints={far.endpoint}", *cluster.client_flags()]
-            with servers.popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch:
-                assert watch.stdout.readline() == "PUT\n"
-                leader.process.send_signal(signal.SIGSTOP)
-                assert "the watch has ended" in watch.communicate(timeout=PATIENCE)[1]
-            until("its age", lambda far=far: "too old" in page(far, "/readyz/non_learner"))
-            assert float(re.search(r"^etchd_data_age_seconds (.*)", page(far, "/metrics"), re.MULTILINE)[1]) >= 1
-            assert there("get", "key", "--consistency=s") == "key\none\n" and "older than --learner-max-age" in far.log()
-            leader.process.send_signal(signal.SIGCONT)
-            until("its return", lambda far=far: page(far, "/readyz") == "ok\n")
+            far.kill()
+            far.command[far.command.index("--learner-max-age=1h")] = "--learner-max-age=1s"
+            far.again()
+            until("its restart", far.status)
+            check_goes_stale(cluster, leader, far)
     return "it serves, and is never silently stale"
 
 
@@ -169,20 +202,33 @@ def reluctance(options):
     """A member that avoids leading gives the leadership back."""
     with Cluster(options.server, options.server, flags=QUICK) as cluster:
         weak = cluster.join(options.server, "weak", ("--avoid-leading", *QUICK))
-        until("its term", lambda: cluster.ctl("move-leader", f"{weak.number():x}", endpoints=[cluster.await_leader()], check=False))
-        until("another leader", lambda: cluster.await_leader() is not weak)
+        number = f"{weak.number():x}"
+
+        def has_handed_over():
+            if not cluster.ctl("move-leader", number, endpoints=[cluster.await_leader()], check=False):
+                return False
+            until("another leader", lambda: cluster.await_leader() is not weak)
+            # On a busy machine, an ordinary election may have ended its term.
+            return "this member has --avoid-leading" in weak.log()
+
+        until("a transfer of the leadership", has_handed_over)
     return "another member leads"
 
 
 def disarming(options):
     """The alarm NOSPACE ends when a client has made room, and the alarm CORRUPT stays."""
     with Cluster(options.server, flags=["--auto-disarm", "--quota-backend-bytes=1MiB"]) as cluster:
-        until("the quota", lambda: not cluster.ctl("put", "key", text="x" * 300_000, check=False))
+        # Three versions exceed the 90 % of the quota below which the alarm ends, so only the compaction makes room.
+        value = "x" * 330_000
+        for _ in range(3):
+            cluster.ctl("put", "key", text=value)
+        cluster.check_rejects("database space exceeded", "put", "key", text=value)
+
         cluster.ctl("compact", re.search(r'"revision":(\d+)', cluster.ctl("get", "a", "-w", "json"))[1])
         (member,), alarm = cluster.members, b'{"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": "%d"}'
         member.open("/v3/maintenance/alarm", alarm % member.number(), PATIENCE).close()
         assert "NOSPACE" in cluster.ctl("alarm", "list")
-        until("its end", lambda: time.sleep(0.5) or "NOSPACE" not in cluster.ctl("alarm", "list"))
+        until("its end", lambda: "NOSPACE" not in cluster.ctl("alarm", "list"), pause=1)
         assert "CORRUPT" in cluster.ctl("alarm", "list")
     return "NOSPACE has ended, and CORRUPT has not"
 
@@ -196,7 +242,7 @@ def orphan(options):
             cluster.members[0].open("/v3/maintenance/alarm", request, PATIENCE).close()
         cluster.ctl("member", "remove", gone)
         assert "NOSPACE" in cluster.ctl("alarm", "list")
-        until("its end", lambda: time.sleep(0.5) or not cluster.ctl("alarm", "list"))
+        until("its end", lambda: not cluster.ctl("alarm", "list"), pause=1)
     return "NOSPACE has ended"
 
 
@@ -221,14 +267,9 @@ def chance(options):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (restarts, last, succession, learner, sleepers, reluctance, disarming, orphan, chance)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))
-    parser.add_argument("--seed", type=int, default=1)
-    options = parser.parse_args()
-    for name in options.only.split(","):
-        print(f"{name}: {scenes[name](options)}", flush=True)
+    options = cases.parser(__doc__).parse_args()
+    every = (restarts, last, succession, learner, sleepers, reluctance, disarming, orphan, chance)
+    cases.run(options, every, options, on_request=("last", "succession", "sleepers", "chance"))
 
 
 if __name__ == "__main__":

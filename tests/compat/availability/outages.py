@@ -2,7 +2,6 @@
 the server under test and for etcd. It needs root; without it the program says so.
 """
 
-import argparse
 import contextlib
 import itertools
 import os
@@ -10,7 +9,7 @@ import random
 import statistics
 import time
 
-from harness import hosts, servers
+from harness import cases, hosts, servers
 from harness.testbed import ELECTION_TIMEOUT, testbed
 from harness.waiting import until
 from harness.witness import Witness
@@ -74,25 +73,26 @@ def median_outage(server, what, fault, seconds, is_quick):
     return medians[0]
 
 
-def partition(server, is_quick):
-    median_outage(server, "partition of the leader", cut_off, 0, is_quick)
+def partition(options):
+    median_outage(options.server, "partition of the leader", cut_off, 0, options.quick)
 
 
-def freeze(server, is_quick):
-    short_freezes(server, 8 if is_quick else 20)
+def freeze(options):
+    server, is_quick = options.server, options.quick
+    short_freezes(server, 8 if is_quick else 20, options.seed)
     median = median_outage(server, "the leader's disk stands still", frozen, 3 if is_quick else 10, is_quick)
     if median > OUTAGE_MAX:
         raise RuntimeError(f"that is too long: {OUTAGE_MAX} x the election timeout at most")
 
 
-def short_freezes(server, count):
+def short_freezes(server, count, seed):
     """A disk that hangs for less than half of the election timeout must not cause a change of the leader."""
     with testbed([server] * 3) as bed, Witness(bed, "-only-keys", "-every=20ms"):
 
         def term():
             return until("a term", leader.status)["raftTerm"]
 
-        dice, lengths = random.Random(count), []
+        dice, lengths = random.Random(seed), []
         while len(lengths) < count:
             leader = bed.await_leader()
             before, began = term(), time.monotonic()
@@ -113,18 +113,17 @@ def short_freezes(server, count):
     )  # fmt: skip
 
 
-MEASURED = {"partition": partition, "freeze": freeze}
+CASES = {"partition": partition, "freeze": freeze}
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, help="the server under test")
-    parser.add_argument("--only", choices=MEASURED, help="only this fault")
+    parser = cases.parser(__doc__)
     parser.add_argument("--quick", action="store_true", help="measure less, and not etcd")
     options = parser.parse_args()
+    cases.select(options, CASES)
+
     hosts.confine()
-    for name in [options.only] if options.only else MEASURED:
-        MEASURED[name](os.path.abspath(options.server), options.quick)
+    cases.run(options, CASES, options)
 
 
 if __name__ == "__main__":

@@ -6,9 +6,9 @@ A member that exits or a lease that is lost fails at once.
 It needs root; without it the program says so.
 """
 
-import argparse
 import collections
 import contextlib
+import functools
 import itertools
 import json
 import os
@@ -19,12 +19,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import clusters, hosts, servers
+from harness import cases, clusters, hosts, servers
 from harness.conditions import CONDITIONS, every
 from harness.relays import Relay
 from harness.testbed import Testbed, at_once, call, put, text
 from harness.waiting import until
 
+LAUNCHER = os.path.join(servers.ROOT, "tests", "compat", "run")
 # The server is worse if its share of answered calls of one kind is below this part of etcd's,
 ANSWERED_MIN = 0.95
 # or if a dead client's lease or lock lasts so many times as long.
@@ -170,7 +171,7 @@ def run_both(server, name):
     """Runs the twins side by side, so that whatever else the machine does disturbs both."""
 
     def run(binary):
-        command = [sys.executable, __file__, "--server", binary, "--only", name, "--alone"]
+        command = [sys.executable, LAUNCHER, "availability/twins", "--server", binary, "--only", name, "--alone"]
         return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
 
     with ThreadPoolExecutor(2) as pool:
@@ -199,8 +200,8 @@ def describe(result):
     return f"{answered}; {result['elections']} elections; a dead client's {lasting}"
 
 
-def compare(server, name):
-    """Returns the faults that all runs have shown. No more runs are made as soon as there can't be one."""
+def compare(name, server):
+    """Fails with the faults that all runs have shown. No more runs are made as soon as there can't be one."""
     common = None
     for _ in range(RUNS):
         theirs, ours = run_both(server, name)
@@ -208,23 +209,22 @@ def compare(server, name):
         common = faults(theirs, ours) if common is None else common & faults(theirs, ours)
         if not common:
             break
-    return [f"{name}: the server {fault}" for fault in sorted(common)]
+    assert not common, f"in {RUNS} runs of {RUNS}, the server {', and '.join(sorted(common))}"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", nargs="+", choices=CONDITIONS, default=list(CONDITIONS), help="only these conditions")
+    parser = cases.parser(__doc__)
     parser.add_argument("--alone", action="store_true", help="measure only the server, under the first condition")
     options = parser.parse_args()
+    names = cases.select(options, CONDITIONS)
+
     if options.alone:
-        return run_one(options.server, CONDITIONS[options.only[0]])
-    if why := hosts.obstacle("type nft tc"):
-        return servers.skip(why)
-    found = [fault for name in options.only for fault in compare(options.server, name)]
-    print(*found, f"{len(options.only)} conditions, {len(found)} faults", sep="\n")
-    return 1 if found else 0
+        run_one(options.server, CONDITIONS[names[0]])
+    elif why := hosts.obstacle("type nft tc"):
+        servers.skip(why)
+    else:
+        cases.run(options, {name: functools.partial(compare, name) for name in CONDITIONS}, options.server)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
