@@ -1,27 +1,23 @@
 """Tests etchd's own alert rules and dashboard with promtool, and against a live member and a live etchd-backup.
 
-Usage: alert_rules.py --server PATH --backup PATH
-
-alerts.py tests etcd's rules and dashboards.
+etcd_alerts.py tests etcd's rules and dashboards.
 """
 
-import argparse
 import base64
 import json
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import textwrap
 import time
 from pathlib import Path
 from typing import NamedTuple
 
-from harness import servers
+from harness import backups, cases, servers
 from harness.backups import WITHOUT_PROXY, Folder, Run
 from harness.certificates import SERVER, Authority
-from harness.waiting import until
+from harness.waiting import PATIENCE, until
 
 PROMTOOL = os.path.join(servers.ORACLES, "bin", "promtool")
 HELM = os.path.join(servers.ORACLES, "helm", "bin", "helm")
@@ -186,7 +182,7 @@ def queries():
 
 
 def promtool(rules, tests=()):
-    """Runs these unit tests on the rules, or else checks the rules. Returns the failures."""
+    """Runs these unit tests on the rules, or else checks the rules."""
     with tempfile.TemporaryDirectory(prefix="etchd-alert-rules-") as folder:
         Path(folder, "rules").write_text(rules)
         # Each file has one evaluation interval, and evaluating days minute by minute would be slow.
@@ -197,7 +193,7 @@ def promtool(rules, tests=()):
             Path(folder, interval).write_text(json.dumps(content))  # JSON is YAML
         words = ["test", "rules", *intervals] if tests else ["check", "rules", "--lint-fatal", "rules"]
         done = subprocess.run([PROMTOOL, *words], cwd=folder, capture_output=True, text=True, check=False)
-    return [done.stdout + done.stderr] if done.returncode else []
+    assert not done.returncode, done.stdout + done.stderr
 
 
 def unit_test(case, expected, targets=(TARGET,)):
@@ -220,18 +216,21 @@ def unit_test(case, expected, targets=(TARGET,)):
 
 
 def unit_tests(alert):
-    firing, quiet = ([case._replace(name=f"{alert}: {case.name}") for case in cases] for cases in CASES[alert])
+    firing, quiet = ([case._replace(name=f"{alert}: {case.name}") for case in some] for some in CASES[alert])
     assert firing and quiet, alert
     return [unit_test(case, [alert]) for case in firing] + [unit_test(case, []) for case in quiet]
 
 
-def check_rules():
+def check_rules(_options):
     manual = Path(servers.ROOT, "docs", "monitoring.md").read_text()
     names = [name for name, _, _ in alerts()]
     assert names == list(CASES), "each alert needs its cases"
     listed = re.findall(r"^\| `(Etchd\w+)` \| (\w+)", manual, re.MULTILINE)
     assert listed == list(zip(names, re.findall(r"severity: (\w+)", RULES), strict=True)), "the manual's table differs"
-    return promtool(RULES) or promtool(RULES, [test for alert in CASES for test in unit_tests(alert)])
+
+    promtool(RULES)
+    promtool(RULES, [test for alert in CASES for test in unit_tests(alert)])
+    return f"{len(CASES)} alerts"
 
 
 def chart_rules(values=""):
@@ -241,7 +240,7 @@ def chart_rules(values=""):
     return textwrap.dedent(rendered.partition("kind: PrometheusRule")[2].partition("\nspec:\n")[2])
 
 
-def check_chart():
+def check_chart(_options):
     """The chart's rules fire for its own release only, and expect a backup only if one is configured."""
     plain, with_backup = chart_rules(), chart_rules(",backup.to=s3://bucket/path")
     other = TARGET.replace('"one"', '"two"').replace('"a"', '"b"')
@@ -254,12 +253,15 @@ def check_chart():
         unit_test(Case("only another release's backup", current), missing, [other]),
         unit_test(Case("a gap", {**current, "etchd_backup_holes_total": "0+1x30"}), ["EtchdBackupGap"]),
     ]
-    return promtool(with_backup) + promtool(plain, tests) + promtool(with_backup, backup_tests)
+
+    promtool(with_backup)
+    promtool(plain, tests)
+    promtool(with_backup, backup_tests)
 
 
 def scrape(url):
     """Returns the value of each series at a URL."""
-    with WITHOUT_PROXY.open(f"{url}/metrics", timeout=30) as response:
+    with WITHOUT_PROXY.open(f"{url}/metrics", timeout=PATIENCE) as response:
         lines = response.read().decode().splitlines()
     return dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
 
@@ -308,7 +310,7 @@ def live_samples(options, folder):
         fresh = scrape(url)
 
         def post(path, **request):
-            return WITHOUT_PROXY.open(f"{url}/v3/{path}", json.dumps(request).encode(), timeout=30)
+            return WITHOUT_PROXY.open(f"{url}/v3/{path}", json.dumps(request).encode(), timeout=PATIENCE)
 
         def has_usage():
             for path in ("kv/put", "kv/range", "kv/deleterange"):
@@ -333,31 +335,24 @@ def check_live(options):
     shown = {metric for _, expression, _ in queries() for metric, _ in SELECTOR.findall(expression)}
     ranked = {series.partition("{")[0] for series in used if "rank=" in series}
     failures += [f"no panel shows {metric}" for metric in sorted(ranked - shown)]
+    assert not failures, "\n".join(failures)
+
     tests = [unit_test(held("a new, empty member", fresh, *span), []) for span in ((1, "1m"), (30, "1m"), (12, "6h"))]
     tests.append(unit_test(held("both alarms", used, 5, "1m"), ["EtchdCorruptAlarm", "EtchdMemoryOrQuotaExhausted"]))
-    return failures + promtool(RULES, tests)
+    promtool(RULES, tests)
 
 
-def check_dashboard():
+def check_dashboard(_options):
     assert len({panel["id"] for panel in PANELS}) == len(PANELS), "two panels have the same ID"
     rules = [{"record": f"query{number}", "expr": expression} for number, (_, expression, _) in enumerate(queries())]
-    return promtool(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    promtool(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
+    return f"{len(rules)} queries"
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True, type=os.path.abspath)
-    parser.add_argument("--backup", required=True, type=os.path.abspath)
-    options = parser.parse_args()
-    checks = {"rules": check_rules, "chart": check_chart, "dashboard": check_dashboard, "live": lambda: check_live(options)}
-    failed = 0
-    for name, check in checks.items():
-        began = time.monotonic()
-        failures = check()
-        failed += bool(failures)
-        print(f"{'FAILED' if failures else 'ok':7} {name} ({time.monotonic() - began:.0f} s)", *failures, sep="\n", flush=True)
-    print(f"alert rules: {failed} failed" if failed else f"alert rules: {len(CASES)} alerts and {len(queries())} queries ok")
-    sys.exit(bool(failed))
+    options = backups.parser(__doc__).parse_args()
+    named = {"rules": check_rules, "chart": check_chart, "dashboard": check_dashboard, "live": check_live}
+    cases.run(options, named, options)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,13 @@
 """Brings about what etcd's alerts are for, and checks that they fire. Also checks that etcd's dashboards have data.
 
-Usage: alerts.py --server PATH [--only NAME[,NAME]...]
-
 The rules and the dashboards are those of etcd's source (contrib/mixin). A cluster gets into each kind of trouble for
 half a minute while its metrics are scraped. promtool then reads the scraped numbers as if 30 s, the interval that etcd's
 rules are made for, had passed between two scrapes, because most alerts fire only after many minutes.
 """
 
-import argparse
 import concurrent.futures
 import contextlib
+import functools
 import json
 import os
 import re
@@ -20,11 +18,11 @@ import tempfile
 import time
 import urllib.request
 
-from harness import clusters, hosts, servers
+from harness import cases, clusters, hosts, servers
 from harness.waiting import until
 
 sys.path.insert(0, os.path.join(servers.ORACLES, "monitoring"))
-import _jsonnet
+lazy import _jsonnet
 
 MIXIN = os.path.join(servers.ORACLES, "etcd-source", "contrib", "mixin")
 PROMTOOL = os.path.join(servers.ORACLES, "bin", "promtool")
@@ -36,8 +34,7 @@ NEVER = {("etcdDatabaseHighFragmentationRatio", "warning")}
 FLAGS = (
     "--metrics=extensive", f"--quota-backend-bytes={32 << 20}", "--snapshot-count=50", "--snapshot-catchup-entries=10000",
 )  # fmt: skip
-# PutRequest { key: "k", value: "v" }
-PUT = b"\x0a\x01k\x12\x01v"
+PUT = clusters.field(1, b"k") + clusters.field(2, b"v")
 
 
 def jsonnet(text):
@@ -297,36 +294,28 @@ def check(name, scrapes, groups):
     return wrong
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--only", help="only these kinds of trouble: " + ", ".join(CAUSES))
-    options = parser.parse_args()
-    hosts.confine()
-    groups = alert_rules()
-    known = {(rule["alert"], rule["labels"]["severity"]) for group in groups for rule in group["rules"]}
-    tested = {(alert, severity) for alerts in CAUSES.values() for alert, severities in alerts.items() for severity in severities}
-    if known != tested | NEVER:
-        sys.exit(f"the rules have other alerts than this test: {sorted(known ^ (tested | NEVER))}")
-    names = options.only.split(",") if options.only else list(CAUSES)
-    binary, failed = os.path.abspath(options.server), 0
-    grpc = clusters.import_grpc()
+def provoke(name, binary):
     with hosts.Hosts(3) as net, contextlib.ExitStack() as stack:
         group = stack.enter_context(clusters.Cluster(binary, binary, binary, flags=FLAGS, hosts=net.all))
-        channels = {}
+        channel = functools.cache(lambda member: stack.enter_context(member.channel()))
+        wrong = check(name, getattr(Trouble(group, channel), name)(), alert_rules())
+        assert not wrong, wrong
 
-        def channel(member):
-            if member not in channels:
-                channels[member] = stack.enter_context(grpc.insecure_channel(member.endpoint))
-            return channels[member]
 
-        for name in names:
-            began = time.monotonic()
-            wrong = check(name, getattr(Trouble(group, channel), name)(), groups)
-            failed += bool(wrong)
-            print(f"{'FAILED' if wrong else 'ok':7} {name} ({time.monotonic() - began:.0f} s)\n{wrong}".rstrip(), flush=True)
-    print("alerts: ok" if not failed else f"alerts: {failed} failed")
-    sys.exit(bool(failed))
+def coverage(_binary):
+    """Each of etcd's alerts has a case, or is known never to fire."""
+    known = {(rule["alert"], rule["labels"]["severity"]) for group in alert_rules() for rule in group["rules"]}
+    tested = {(alert, level) for alerts in CAUSES.values() for alert, levels in alerts.items() for level in levels}
+    assert known == tested | NEVER, f"the rules have other alerts than this test: {sorted(known ^ (tested | NEVER))}"
+
+
+def main():
+    options = cases.parser(__doc__).parse_args()
+    named = {"coverage": coverage, **{name: functools.partial(provoke, name) for name in CAUSES}}
+    cases.select(options, named)
+
+    hosts.confine()
+    cases.run(options, named, options.server)
 
 
 if __name__ == "__main__":

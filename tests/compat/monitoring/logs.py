@@ -1,22 +1,18 @@
 """Checks what the log tells an operator.
 
-Usage: logs.py --server PATH [--only NAME[,NAME]...]
-
 Changes of the cluster have to be logged as etcd logs them. The other cases have no counterpart in etcd.
 """
 
-import argparse
 import json
 import os
+import pathlib
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
-import urllib.request
 
-from harness import servers
+from harness import cases, servers
 from harness.certificates import SERVER, Authority
 from harness.clusters import EVERYTHING, Cluster
 from harness.waiting import PATIENCE, until
@@ -29,7 +25,8 @@ OTHER_SERVER = re.compile(r"[0-9a-f]{12,16}|:[0-9]{4,5}\b")
 def lines(member):
     """Returns the messages of a member's log with their fields."""
     found = []
-    for line in member.log().splitlines():
+    # The last line may not be complete yet.
+    for line in member.log().split("\n")[:-1]:
         fields = json.loads(line)
         # etcd says of an updated learner that it is none.
         for name in ("ts", "caller", "updated-remote-peer-is-learner"):
@@ -46,27 +43,39 @@ def await_line(member, text, count=1):
     return until(f"the line {text!r}", named)
 
 
-def changes(binary):
-    """Changes the members of a cluster, restarts it, and returns the lines about it without what differs by chance."""
-    with Cluster(binary) as cluster:
-        first = cluster.members[0]
-        cluster.leave(cluster.join(binary, "second"))
-        urls = f"--peer-urls=http://127.0.0.1:{servers.free_port()}"
-        third = cluster.ctl("member", "add", "third", "--learner", urls).split()[1]
-        cluster.ctl("member", "update", third, "--peer-urls=http://127.0.0.1:10001,http://127.0.0.1:10002")
-        cluster.ctl("member", "remove", third)
-        found = [entry for entry in lines(first) if entry[0] in CHANGES]
-        first.kill()
-        before = len(first.log())
-        first.again()
-        cluster.await_leader()
-        again = first.log()[before:]
-    return [OTHER_SERVER.sub("?", json.dumps(entry, sort_keys=True)) for entry in found], again
+def changes(cluster):
+    """Changes the members of a cluster of one, and returns the lines about that without what differs by chance."""
+    (first,) = cluster.members
+
+    def has_version():
+        with first.open("/version") as response:
+            return b"not_decided" not in response.read()
+
+    # Otherwise the line about the version would race with those about the members.
+    until("the cluster version", has_version)
+    cluster.leave(cluster.join(first.binary, "second"))
+    urls = f"--peer-urls=http://127.0.0.1:{servers.free_port()}"
+    third = cluster.ctl("member", "add", "third", "--learner", urls).split()[1]
+    cluster.ctl("member", "update", third, f"{urls},http://127.0.0.1:{servers.free_port()}")
+    cluster.ctl("member", "remove", third)
+
+    until("the last line", lambda: [message for message, _ in lines(first)].count("removed member") > 1)
+    return [OTHER_SERVER.sub("?", json.dumps(entry, sort_keys=True)) for entry in lines(first) if entry[0] in CHANGES]
 
 
 def members(binary):
-    (theirs, _), (ours, again) = changes(servers.ETCD), changes(binary)
-    assert ours == theirs, "\n".join(["etcd:", *theirs, "etchd:", *ours])
+    with Cluster(servers.ETCD) as cluster:
+        theirs = changes(cluster)
+
+    with Cluster(binary) as cluster:
+        ours, (member,) = changes(cluster), cluster.members
+        assert ours == theirs, "\n".join(["etcd:", *theirs, "etchd:", *ours])
+
+        member.kill()
+        before = len(member.log())
+        member.again()
+        until("the restart", lambda: "ready to serve client requests" in member.log()[before:])
+        again = member.log()[before:]
     assert not any(f'"{message}"' in again for message in CHANGES), f"a restart logs old changes again:\n{again}"
     assert "restarting local member" in again
 
@@ -79,7 +88,7 @@ def alarms(binary):
         # AlarmRequest { action: ACTIVATE, memberID, alarm: NOSPACE }
         body = json.dumps({"action": "ACTIVATE", "memberID": str(number), "alarm": "NOSPACE"}).encode()
         for disarms in (True, False):
-            urllib.request.urlopen(f"{member.client}/v3/maintenance/alarm", data=body, timeout=PATIENCE).close()
+            member.open("/v3/maintenance/alarm", body).close()
             await_line(member, "alarm raised", 1 if disarms else 2)
             if disarms:
                 cluster.ctl("alarm", "disarm")
@@ -90,6 +99,28 @@ def alarms(binary):
         await_line(member, "still active")
         told = [message for message, _ in lines(member) if "alarm" in message]
         assert told == ["alarm raised", "alarm disarmed", "alarm raised", "an alarm raised before this member started is still active"], told
+
+
+def try_hints(command, log):
+    """Starts a server, runs the commands that it suggests, and returns their number."""
+    path = os.path.dirname(servers.ETCDCTL) + os.pathsep + os.environ["PATH"]
+    environment = {**os.environ, "PATH": path, "ETCDCTL_COMMAND_TIMEOUT": f"{PATIENCE}s"}
+
+    def has_started():
+        assert server.poll() is None, log.read_text()
+        return "successfully notified init daemon" in log.read_text()
+
+    with log.open("wb") as file, servers.popen(command, stdout=file, stderr=file) as server:
+        try:
+            until(f"the start in {log}", has_started)
+            hints = [json.loads(line)["msg"] for line in log.read_text().splitlines() if "try it: " in line]
+            for message in hints:
+                words = ["sh", "-c", message.partition("try it: ")[2]]
+                done = subprocess.run(words, env=environment, capture_output=True, text=True, check=False)
+                assert done.stdout == "OK\n", f"{message}: {done.stderr}"
+        finally:
+            server.terminate()
+    return len(hints)
 
 
 def hint(binary):
@@ -105,28 +136,11 @@ def hint(binary):
         }
         for name, (security, is_given) in flags.items():
             url = f"{'https' if security else 'http'}://127.0.0.1:{servers.free_port()}"
-            data, log = os.path.join(folder, name, "data"), os.path.join(folder, f"{name}.log")
+            data, log = os.path.join(folder, name, "data"), pathlib.Path(folder, f"{name}.log")
             command = [binary, f"--data-dir={data}", f"--listen-client-urls={url}", f"--advertise-client-urls={url}",
                        f"--listen-peer-urls=http://127.0.0.1:{servers.free_port()}", *security]  # fmt: skip
-            for start in range(2):
-                with open(log, "wb") as file:
-                    server = servers.popen(command, stdout=file, stderr=file)
-                end = time.monotonic() + PATIENCE
-                text = ""
-                while "successfully notified init daemon" not in text:
-                    assert time.monotonic() < end and server.poll() is None, f"{name}: no start:\n{text}"
-                    time.sleep(0.05)
-                    with open(log, encoding="utf-8") as file:
-                        text = file.read()
-                hints = [json.loads(line)["msg"] for line in text.splitlines() if "try it: " in line]
-                assert len(hints) == int(is_given and start == 0), f"{name}, start {start}: {hints}"
-                for told in hints:
-                    path = os.path.dirname(servers.ETCDCTL) + os.pathsep + os.environ["PATH"]
-                    words = ["sh", "-c", told.partition("try it: ")[2]]
-                    done = subprocess.run(words, env={**os.environ, "PATH": path}, capture_output=True, text=True, check=False)
-                    assert done.stdout == "OK\n", f"{name}: {told}: {done.stderr}"
-                server.terminate()
-                server.wait()
+            counts = [try_hints(command, log) for _ in range(2)]
+            assert counts == [int(is_given), 0], f"{name}: the two starts have {counts} hints"
 
 
 def certificates(binary):
@@ -134,7 +148,7 @@ def certificates(binary):
     flag, day = "peer-cert-file", 86_400
 
     def shown():
-        with urllib.request.urlopen(f"{member.client}/metrics", timeout=PATIENCE) as page:
+        with member.open("/metrics") as page:
             found = re.search(rf'etchd_certificate_expiration_timestamp_seconds{{flag="{flag}"}} (\S+)', page.read().decode())
         return (float(found[1]) - time.time()) / day
 
@@ -150,7 +164,7 @@ def certificates(binary):
             for new, old in zip(authority.issue("next", EVERYTHING, days=(-1, 300)), (certificate, key)):
                 shutil.copy(new, old)
             await_line(member, "a renewed certificate is in use")
-            assert 299.9 < shown() < 300.1
+            until("the new expiry in the metrics", lambda: 299.9 < shown() < 300.1)
             assert len(await_line(member, "a certificate expires soon")) == 1
 
 
@@ -163,31 +177,18 @@ def refusals(binary):
         late.command += [f"--peer-cert-file={certificate}", f"--peer-key-file={key}"]
         sizes = [len(lines(member)) for member in cluster.members]
         late.again()
-        time.sleep(10)
+        began = time.monotonic()
+        await_line(late, "a certificate has expired")
+
+        time.sleep(max(0, began + 10 - time.monotonic()))
         for member, before in zip(cluster.members, sizes):
             told = lines(member)[before:]
             assert len(told) < 60, f"{member.name} has logged {len(told)} lines in 10 s:\n{told[-20:]}"
-        assert any("a certificate has expired" in message for message, _ in lines(late))
-
-
-CASES = {case.__name__: case for case in (members, alarms, hint, certificates, refusals)}
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--only", help="only these cases: " + ", ".join(CASES))
-    options = parser.parse_args()
-    failed = 0
-    for name in options.only.split(",") if options.only else CASES:
-        try:
-            CASES[name](os.path.abspath(options.server))
-            print(f"ok      {name}", flush=True)
-        except (AssertionError, RuntimeError) as error:
-            failed += 1
-            print(f"FAILED  {name}: {error}", flush=True)
-    print(f"logs: {failed} failed" if failed else "logs: ok")
-    sys.exit(bool(failed))
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, (members, alarms, hint, certificates, refusals), options.server)
 
 
 if __name__ == "__main__":

@@ -1,24 +1,22 @@
 """Tries `etchd top --cluster` on a cluster with members of every kind, which then fills its quota and loses its leader.
-
-Usage: top.py --server PATH
 """
 
-import argparse
 import json
-import os
 import subprocess
 
-from harness import servers
+from harness import cases, servers
 from harness.clusters import Cluster
 from harness.waiting import PATIENCE, until
 
-FLAGS = ["--quota-backend-bytes=1048576", "--heartbeat-interval=30", "--election-timeout=300", "--strict-reconfig-check=false", "--max-learners=2"]
+# With a shorter election timeout, a stall of the machine would show as a missing leader.
+FLAGS = [
+    "--quota-backend-bytes=1048576", "--election-timeout=3000", "--strict-reconfig-check=false", "--max-learners=2",
+]  # fmt: skip
 KEY = "/größe/東京\u202e/key"
 
 
 def expect(holds, *shown):
-    if not holds:
-        raise SystemExit("top: " + " ".join(map(str, shown)))
+    assert holds, " ".join(map(str, shown))
 
 
 def top(binary, asked, *more):
@@ -33,10 +31,7 @@ def members(binary, *asked):
     return {member["name"]: member for member in json.loads(done.stdout)["members"]}, done.returncode
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    binary = os.path.abspath(parser.parse_args().server)
+def mixed_cluster(binary):
     with Cluster(binary, servers.ETCD, flags=FLAGS) as cluster:
         own, etcd = cluster.members
         learner = cluster.join(binary, "m2", FLAGS, promotes=False)
@@ -48,7 +43,12 @@ def main():
             expect(kinds == [("etchd", False, []), ("etcd", False, []), ("etchd", True, []), (None, None, None)], found)
             expect(code == 0 and found[""]["error"] == "not started yet" and found["m0"]["is_leader"] != found["m1"]["is_leader"], found)
 
-        until("the quota", lambda: not cluster.ctl("put", KEY, text="x" * 400_000, endpoints=[own], check=False))
+        def is_full():
+            is_written = cluster.ctl("put", KEY, text="x" * 400_000, endpoints=[own], check=False)
+            return not is_written and "NOSPACE" in cluster.ctl("alarm", "list", endpoints=[own])
+
+        until("the quota", is_full)
+        cluster.check_rejects("database space exceeded", "put", KEY, text="x" * 400_000, endpoints=[own])
         until("the alarm everywhere", lambda: sum(m.get("troubles") == ["NOSPACE"] for m in members(binary, own)[0].values()) == 3)
         before = until("an error", lambda: (m := members(binary, own)[0]["m0"])["errors_per_second"] > 0 and m)
         expect(400_000 < before["size_bytes"] and before["quota_bytes"] == 1 << 20, before)
@@ -61,7 +61,12 @@ def main():
         expect(code == 1 and found["m1"]["error"] == "connection refused", found)
         done = top(binary, [etcd])
         expect((done.returncode, done.stderr) == (1, f"{etcd.endpoint}: connection refused\n"), done)
-    print("top: it finds all members, and names an alarm and a missing leader")
+    return "it finds all members, and names an alarm and a missing leader"
+
+
+def main():
+    options = cases.parser(__doc__).parse_args()
+    cases.run(options, [mixed_cluster], options.server)
 
 
 if __name__ == "__main__":

@@ -1,23 +1,19 @@
 """Compares the spans that a server sends to a collector with those of etcd, and tries OpenTelemetry's variables and a
 collector that refuses spans.
-
-Usage: traces.py --server PATH [--show]
 """
 
-import argparse
 import concurrent.futures
 import os
 import pathlib
 import queue
 import subprocess
-import sys
 import tempfile
 import time
 from unittest import mock
 
-from harness import servers
+from harness import cases, servers
 from harness.certificates import CLIENT, SERVER, Authority
-from harness.clusters import import_grpc
+from harness.clusters import field, import_grpc
 from harness.waiting import PATIENCE
 
 TRACES = os.path.join(servers.ORACLES, "bin", "traces")
@@ -33,18 +29,13 @@ def traced(binary, address):
 
 
 def expect(holds, *shown):
-    if not holds:
-        raise SystemExit("traces: " + " ".join(map(str, shown)))
+    assert holds, " ".join(map(str, shown))
 
 
-def field(number, content):
-    return bytes([number << 3 | 2, len(content)]) + content
-
-
-def refusals(binary, folder):
+def check_rejections(binary, folder):
     """A collector with TLS wants a key, refuses one batch for good and one for two seconds, and takes a part of the last one."""
     grpc, batches, secret = import_grpc(), queue.Queue(), "s3cr3t-key"
-    in_two_seconds = field(3, field(1, b"type.googleapis.com/google.rpc.RetryInfo") + field(2, field(1, b"\x08\x02")))
+    in_two_seconds = field(3, field(1, b"type.googleapis.com/google.rpc.RetryInfo") + field(2, field(1, field(1, 2))))
     delays = [(("grpc-status-details-bin", in_two_seconds),)]
 
     def export(request, context):
@@ -56,7 +47,7 @@ def refusals(binary, folder):
         if kinds and delays:
             context.set_trailing_metadata(delays.pop())
             context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "later")
-        return field(1, b"\x08\x01" + field(2, b"too old")) if kinds else b""
+        return field(1, field(1, 1) + field(2, b"too old")) if kinds else b""
 
     ca = Authority(folder, "ca")
     certificate, key, authority = (pathlib.Path(file).read_bytes() for file in (*ca.issue("server", SERVER), ca.certificate))
@@ -69,7 +60,7 @@ def refusals(binary, folder):
     values = (f"Authorization=Bearer%20{secret},{secret}", ca.certificate, *ca.issue("client", CLIENT))
     variables = {f"OTEL_EXPORTER_OTLP_{name}": value for name, value in zip(names, values)}
     with mock.patch.dict(os.environ, variables, OTEL_RESOURCE_ATTRIBUTES="pod=p%207"), traced(binary, f"dns:///127.0.0.1:{port}") as server:
-        ctl = [servers.ETCDCTL, "--endpoints", server.endpoint]
+        ctl = [servers.ETCDCTL, "--endpoints", server.endpoint, f"--command-timeout={PATIENCE}s"]
         subprocess.run([*ctl, "put", "k", "v"], stdout=subprocess.DEVNULL, check=True)
         _, _, request, metadata = batches.get(timeout=PATIENCE)
         expect(metadata.get("authorization") == f"Bearer {secret}" and b"p 7" in request, metadata, request)
@@ -84,21 +75,26 @@ def refusals(binary, folder):
     expect(all(text in log for text in wanted) and secret not in log and "too many" not in log, log)
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--show", action="store_true", help="print all spans")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        refusals(options.server, folder)
+def rejections(options):
+    with tempfile.TemporaryDirectory() as directory:
+        check_rejections(options.server, directory)
+
+
+def spans(options):
     collectors = [f"127.0.0.1:{servers.free_port()}" for _ in range(2)]
     with traced(servers.ETCD, collectors[0]) as oracle, traced(options.server, collectors[1]) as server:
-        command = [TRACES, "-a", oracle.endpoint, "-a-spans", collectors[0], "-b", server.endpoint, "-b-spans", collectors[1]]
-        done = subprocess.run(command + ["-show"] * options.show, timeout=120, check=False)
-        if done.returncode:
-            print(server.log())
-        return done.returncode
+        command = [TRACES, "-a", oracle.endpoint, "-a-spans", collectors[0]]
+        command += ["-b", server.endpoint, "-b-spans", collectors[1], *["-show"] * options.show]
+        done = subprocess.run(command, timeout=2 * PATIENCE, check=False)
+        assert not done.returncode, f"the comparison has failed. The server's log:\n{server.log()}"
+
+
+def main():
+    parser = cases.parser(__doc__)
+    parser.add_argument("--show", action="store_true", help="print all spans")
+    options = parser.parse_args()
+    cases.run(options, (rejections, spans), options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,9 +1,5 @@
-"""Tries `etchd top`, `etchd size`, the limits and the pace of clients, and the access log as an operator would.
+"""Tries `etchd top`, `etchd size`, the limits and the pace of clients, and the access log as an operator would."""
 
-Usage: usage.py --server PATH
-"""
-
-import argparse
 import base64
 import concurrent.futures
 import contextlib
@@ -22,27 +18,17 @@ import termios
 import threading
 import time
 
-from harness import servers
+from harness import cases, servers
+from harness.waiting import PATIENCE, until
 
 HOG = "127.0.0.2"
 # This prefix would clear a terminal.
 HOSTILE, ESCAPED = "/hog/\x1b[2J\n/", r"/hog/\x1b[2J\n/"
-PATIENCE = 60
 KEYS = 20_000
 
 
 def expect(holds, *shown):
-    if not holds:
-        raise SystemExit("usage: " + " ".join(map(str, shown)))
-
-
-def until(what, found):
-    """Returns the first true result of `found`."""
-    end = time.monotonic() + PATIENCE
-    while not (result := found()):
-        expect(time.monotonic() < end, "waited in vain for", what)
-        time.sleep(0.1)
-    return result
+    assert holds, " ".join(map(str, shown))
 
 
 def b64(text):
@@ -302,6 +288,8 @@ def pace(binary):
         # Some sandboxes don't tell how long a thread waits.
         if os.path.exists("/proc/thread-self/schedstat"):
             until("a pause of the lister", lambda: pauses_in_lists(lambda: modest))
+        else:
+            servers.skip("the pace of a greedy client needs /proc/thread-self/schedstat")
         expect("at most 100" in program(server, "set", "greedy-client-percent=101", code=2), "101 percent were accepted")
         program(server, "set", "greedy-client-percent=0")
         expect(not pauses_in_lists(lambda: modest), "the lister has paused although that is turned off")
@@ -348,29 +336,23 @@ def pause(binary):
     """A lease that would have ended during a pause of the server outlives it, unless the pause was longer than its TTL."""
     with servers.Server(binary) as server:
         client = Client(server)
-        long = client.call("lease/grant", TTL=8)["ID"]
-        time.sleep(4)
-        short = client.call("lease/grant", TTL=4)["ID"]
+        # The pause ends just after the long TTL, and a stall of several seconds changes neither result.
+        long = client.call("lease/grant", TTL=20)["ID"]
+        time.sleep(10)
+        short = client.call("lease/grant", TTL=5)["ID"]
         server.process.send_signal(signal.SIGSTOP)
-        time.sleep(4.5)
+        time.sleep(11)
         server.process.send_signal(signal.SIGCONT)
-        for lease, ttl in ((long, "8"), (short, None)):
+
+        for lease, ttl in ((long, "20"), (short, None)):
             renewed = client.call("lease/keepalive", ID=lease)["result"].get("TTL")
             expect(renewed == ttl, f"a keepalive after the pause has got {renewed}, and not {ttl}")
 
 
-def left(client, lease):
-    answer = client.call("lease/timetolive", ID=lease)
-    return {} if answer.get("TTL") == "-1" else answer
-
-
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--server", required=True)
-    binary = os.path.abspath(parser.parse_args().server)
-    for scene in (who_does_what, limits_and_log, slow_requests, monitoring_users, pace, expensive_writes, pause):
-        scene(binary)
-    print("usage: top, size, limits, the pace of greedy clients and the access log work, and a lease outlives a pause")
+    options = cases.parser(__doc__).parse_args()
+    every = (who_does_what, limits_and_log, slow_requests, monitoring_users, pace, expensive_writes, pause)
+    cases.run(options, every, options.server)
 
 
 if __name__ == "__main__":
