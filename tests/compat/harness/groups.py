@@ -3,7 +3,8 @@
 import contextlib
 import os
 import secrets
-import time
+
+from harness.waiting import NeverHappened, until
 
 TOP = "/sys/fs/cgroup"
 
@@ -40,9 +41,11 @@ class Group:
         return self
 
     def __exit__(self, *_):
-        # The kernel needs a moment after the last process has ended.
-        for _ in range(100):
+        def is_removed():
             with contextlib.suppress(OSError):
-                return os.rmdir(self.path)
-            time.sleep(0.1)
-        return None
+                os.rmdir(self.path)
+            return not os.path.exists(self.path)
+
+        # The kernel needs a moment after the last process has ended. A leftover must not hide the test's own error.
+        with contextlib.suppress(NeverHappened):
+            until("the removal of the control group", is_removed, 10)

@@ -14,10 +14,11 @@ import socket
 import struct
 from collections.abc import Iterator
 
+from tls_load import frame, literal
+
 from harness import clusters
 from harness.clusters import Member
 from harness.waiting import PATIENCE
-from tls_load import frame, literal
 
 grpc = clusters.import_grpc()
 

@@ -1,11 +1,12 @@
 """Tests a lone member under each kind of limit that control groups of version 2 have.
 
 Many machines that run tests have version 1 or no swap space, so the cases run in an emulated machine without a network.
-That needs qemu-system-x86_64, cpio, mkfs.ext4 and /usr/bin/python3; without them the program says so.
+That needs qemu-system-x86_64, cpio and mkfs.ext4; without them the program says so.
 """
 
 import argparse
 import contextlib
+import functools
 import glob
 import http.client
 import json
@@ -16,17 +17,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 
-from harness import servers
+from harness import cases, servers
 from harness.groups import Group
 from harness.testbed import text
+from harness.waiting import PATIENCE, until
 
 MIB = 1 << 20
 LIMIT = 64 * MIB
-# The seconds that a call or a start may take under emulation.
-PATIENCE = 60
 GUEST = os.path.join(servers.ORACLES, "guest")
+# What the guest sees of the host, at the same paths and read-only. The harness needs a newer Python than /usr may have.
+TESTS = os.path.join(servers.ROOT, "tests", "compat")
+SHARES = {"usr": "/usr", "python": os.path.realpath(sys.base_prefix), "tests": TESTS}
 # The drivers for the disks and the shared folders, in the order in which they can be loaded.
 DRIVERS = (
     "virtio_ring", "virtio", "virtio_pci_legacy_dev", "virtio_pci_modern_dev", "virtio_pci", "virtio_blk", "crc16",
@@ -49,7 +51,7 @@ class Member:
     def start(self):
         with open(f"{self.folder}/log", "ab") as log:
             self.process = servers.popen(self.command, stdout=log, stderr=log)
-        self.until("its start", lambda: self.ask("kv/range", key=text(b"a")) is None)
+        self.await_condition("its start", lambda: self.ask("kv/range", key=text(b"a")) is None)
 
     def kill(self):
         self.process.kill()
@@ -59,12 +61,12 @@ class Member:
         with open(f"{self.folder}/log", encoding="utf-8") as log:
             return log.read()
 
-    def until(self, what, condition):
-        end = time.monotonic() + PATIENCE
-        while not condition():
+    def await_condition(self, what, condition):
+        def holds():
             assert self.process.poll() is None, f"it has ended with {self.process.returncode} before {what}"
-            assert time.monotonic() < end, f"waited in vain for {what}"
-            time.sleep(0.2)
+            return condition()
+
+        until(what, holds, pause=0.2)
 
     def request(self, method, path, body=None):
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)) as connection:
@@ -174,12 +176,12 @@ def changed(binary, group):
     """A limit that is lowered or raised in place counts without a write and without a restart."""
     group.set("memory.max", 8 * LIMIT)
     with Member(binary, group) as member:
-        member.fill("values", LIMIT // 2)
+        assert member.fill("values", LIMIT // 2) == LIMIT // 2
         group.set("memory.max", LIMIT)
-        member.until("the lower limit", lambda: member.budget() <= LIMIT)
+        member.await_condition("the lower limit", lambda: member.budget() <= LIMIT)
         assert member.fill("keys", LIMIT) < LIMIT, "it has taken more than its limit"
         group.set("memory.max", 2 * LIMIT)
-        member.until("a put under the higher limit", lambda: member.ask("kv/put", key=text(b"a")) is None)
+        member.await_condition("a put under the higher limit", lambda: member.ask("kv/put", key=text(b"a")) is None)
 
 
 def cpu_max(binary, group):
@@ -188,56 +190,52 @@ def cpu_max(binary, group):
     with Member(binary, group) as member:
         assert member.fill("values", 4 * MIB) == 4 * MIB
         names = [pathlib.Path(name).read_text("ascii") for name in glob.glob(f"/proc/{member.process.pid}/task/*/comm")]
-        assert "shard-1\n" not in names, "it has more shards than processors"
+        assert names and "shard-1\n" not in names, f"it has more shards than processors: {names}"
+
+
+def in_group(case, binary):
+    with Group() as group:
+        case(binary, group)
 
 
 CASES = {
-    case.__name__: case
+    case.__name__: functools.partial(in_group, case)
     for case in (memory_max, memory_high, parent, namespace, swap, shunned_swap, locked_beside_swap, changed, cpu_max)
 }
 
 
-def run_cases(options):
-    failures = 0
-    for name in options.only or CASES:
-        began = time.monotonic()
-        try:
-            with Group() as group:
-                CASES[name](options.server, group)
-            print(f"{name}: passed in {time.monotonic() - began:.0f} s")
-        except AssertionError as error:
-            print(f"{name}: FAILED: {error}")
-            failures += 1
-    return failures
-
-
 def first_program(words):
-    """Returns the script with which the guest begins. It sees the host's /usr and this folder, and can change neither."""
+    """Returns the script with which the guest begins."""
+    shares = "\n".join(
+        f"mkdir -p {shlex.quote(path)} && mount -t 9p -o ro,trans=virtio,cache=loose {tag} {shlex.quote(path)}"
+        for tag, path in SHARES.items()
+    )
     return f"""#!/tools/busybox sh
 /tools/busybox --install -s /tools
 export PATH=/tools
-mkdir -p /proc /sys /dev /usr /tests /tmp
+mkdir -p /proc /sys /dev /tmp
 mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
 mount -t cgroup2 -o nsdelegate groups /sys/fs/cgroup
 for driver in {" ".join(DRIVERS)}; do insmod /tools/$driver.ko; done
-for share in usr tests; do mount -t 9p -o ro,trans=virtio,cache=loose $share /$share; done
-for folder in bin lib lib64; do ln -s usr/$folder /$folder; done
 mount /dev/vda /tmp && mkswap /dev/vdb > /dev/null && ip link set lo up
-PATH=/usr/bin:/tools /usr/bin/python3 -B -u {shlex.join(words)}
-echo "failures: $?"
+for directory in bin lib lib64; do ln -s usr/$directory /$directory; done
+{shares}
+PATH=/usr/bin:/tools {shlex.join([os.path.realpath(sys.executable), "-B", "-u", *words])}
+echo "exit status: $?"
 poweroff -f
 """
 
 
-def run_guest(options, folder):
+def run_guest(options, names, folder):
     tools = f"{folder}/initramfs/tools"
     os.makedirs(tools)
     shutil.copy(f"{GUEST}/bin/busybox", tools)
     shutil.copy(options.server, f"{tools}/etchd")
     for driver in DRIVERS:
         shutil.copy(glob.glob(f"{GUEST}/lib/modules/*/kernel/**/{driver}.ko", recursive=True)[0], tools)
+    arguments = "--server=/tools/etchd", "--here", f"--only={','.join(names)}"
     with open(f"{folder}/initramfs/init", "w", encoding="utf-8") as script:
-        script.write(first_program(["/tests/limits.py", "--server=/tools/etchd", "--here", *options.only]))
+        script.write(first_program([f"{TESTS}/run", "resources/limits", *arguments]))
     prepare = "chmod +x init && find . | cpio -o -H newc --quiet > ../initrd && cd .. && truncate -s 2G disk swap"
     subprocess.run(f"{prepare} && mkfs.ext4 -q disk", shell=True, cwd=f"{folder}/initramfs", check=True)
     command = [
@@ -247,29 +245,28 @@ def run_guest(options, folder):
     ]  # fmt: skip
     for disk in ("disk", "swap"):
         command += ["-drive", f"file={folder}/{disk},format=raw,if=virtio,cache=unsafe"]
-    for tag, path in (("usr", "/usr"), ("tests", os.path.dirname(os.path.abspath(__file__)))):
+    for tag, path in SHARES.items():
         command += ["-virtfs", f"local,path={path},mount_tag={tag},security_model=none,readonly=on,multidevs=remap"]
     last = ""
     with servers.popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace") as guest:
         for line in guest.stdout:
             print(line, end="", flush=True)
-            last = line.strip() if line.startswith("failures: ") else last
-    return 0 if last == "failures: 0" else 1
+            last = line.strip() if line.startswith("exit status: ") else last
+    return 0 if last == "exit status: 0" else 1
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True)
+    parser = cases.parser(__doc__)
     parser.add_argument("--here", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("only", nargs="*", help=f"some of: {', '.join(CASES)}")
     options = parser.parse_args()
     if options.here:
-        return run_cases(options)
-    programs = ("qemu-system-x86_64", "cpio", "mkfs.ext4", "/usr/bin/python3")
-    if missing := [program for program in programs if not shutil.which(program)]:
+        cases.run(options, CASES, options.server)
+
+    names = cases.select(options, CASES)
+    if missing := [program for program in ("qemu-system-x86_64", "cpio", "mkfs.ext4") if not shutil.which(program)]:
         return servers.skip(f"it needs {', '.join(missing)}")
-    with tempfile.TemporaryDirectory(prefix="etchd-guest-") as folder:
-        return run_guest(options, folder)
+    with tempfile.TemporaryDirectory(prefix="etchd-guest-") as directory:
+        return run_guest(options, names, directory)
 
 
 if __name__ == "__main__":

@@ -4,28 +4,25 @@ It fails if a member is killed or does not start again, if writes are refused wh
 and compactions do not lead back to an empty store. It runs each schedule on etcd, too, and lists the steps with errors
 and whether etcd has served them. Before that, a member has to start with a log that is longer than its new limit,
 a nearly full follower has to install a snapshot, and one snapshot has to be enough under writes.
-It needs root; without it the program says so.
+Each schedule is a case `seed-N`, and --seed is the first N. It needs root; without it the program says so.
 """
 
-import argparse
 import collections
 import contextlib
 import functools
 import itertools
 import pathlib
 import random
+import re
 import signal
-import sys
 import time
 import types
 
-from harness import clusters, servers
+from harness import cases, clusters, servers
 from harness.clusters import field
 from harness.groups import Group
 from harness.testbed import call, text
-from harness.waiting import PATIENCE, until
-
-grpc = clusters.import_grpc()
+from harness.waiting import NeverHappened, until
 
 MIB = 1 << 20
 LIMITS = (64, 96, 128, 192, 256, 384, 512)
@@ -36,6 +33,9 @@ ETCD_SECONDS = 20
 KEY, VERSION = 240, 60
 # The error with which a member of a cluster sends its clients to another one, and the seconds before each further try.
 ELSEWHERE, PAUSES = "there is no connection available", (0, 0, 0, 0.2, 0.2, 0.2, 0.2)
+# The errors that a shortage of memory, a slow member or a restart explains, and those that follow from an earlier one.
+EXPECTED_CODES = {"RESOURCE_EXHAUSTED", "UNAVAILABLE", "DEADLINE_EXCEEDED"}
+EXPECTED_TEXTS = re.compile("too many requests|proposal dropped|has been compacted|lease not found")
 CHANNEL = [
     ("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1), ("grpc.max_reconnect_backoff_ms", 200),
@@ -44,6 +44,13 @@ CHANNEL = [
 
 class Broken(Exception):
     """A member has ended by itself, or has broken another promise."""
+
+
+def expected_error(error):
+    """Returns the text of a request's error, which has to be one of the expected ones."""
+    if error.code().name not in EXPECTED_CODES and not EXPECTED_TEXTS.search(error.details()):
+        raise Broken(f"a request has failed with {error.code().name}: {error.details()}")
+    return error.details()[:90]
 
 
 def key(number):
@@ -64,7 +71,7 @@ class Run:
     def __init__(self, cluster, seed, limit):
         self.cluster, self.members, self.limit = cluster, cluster.members, limit
         self.dice = random.Random(seed)
-        self.channels = {member: grpc.insecure_channel(member.endpoint, CHANNEL) for member in self.members}
+        self.channels = {member: member.channel(CHANNEL) for member in self.members}
         # All keys have a lower number. The bytes are what they would take if nothing was ever refused or deleted.
         self.keys, self.lasting = 1, 0
         self.slow = None
@@ -85,7 +92,7 @@ class Run:
                     if not errors and answer.exception() and answer.exception().details() == ELSEWHERE:
                         time.sleep(pause)
                         answer = begin(sent)
-                errors |= {answer.exception().details()[:90]} if answer.exception() else set()
+                errors |= {expected_error(answer.exception())} if answer.exception() else set()
             elif errors:
                 break
         return errors
@@ -150,7 +157,7 @@ class Run:
         request = interval(*self.some_keys())
         watch = self.channels[self.members[0]].stream_stream("/etcdserverpb.Watch/Watch")
         events = watch(iter([field(1, request + field(6, 1))]), timeout=20)
-        with contextlib.suppress(grpc.RpcError):
+        with contextlib.suppress(clusters.import_grpc().RpcError):
             next(events)
         errors = self.send("KV/DeleteRange", [request])
         events.cancel()
@@ -194,10 +201,7 @@ class Run:
     def await_service(self):
         for member in self.members:
             serves = lambda member=member: self.check_running() or call(member, "kv/range", 2, key=text(b"a"))
-            try:
-                until(f"{member.name} to serve", serves)
-            except RuntimeError as error:
-                raise Broken(error) from None
+            until(f"{member.name} to serve", serves)
 
     def check_running(self):
         for member in self.members:
@@ -221,19 +225,23 @@ class Run:
 
     def empty(self):
         """Deletes all keys as the manual advises."""
-        done, span, until = 0, self.keys, time.monotonic() + 120
-        while done < self.keys:
+        done, span, errors = 0, self.keys, set()
+
+        def delete_more():
+            nonlocal done, span, errors
             errors = self.compaction() or self.send("KV/DeleteRange", [interval(0, done + span)])
             done, span = (done, (span + 1) // 2) if errors else (done + span, span * 2)
             self.check_running()
-            if time.monotonic() > until:
-                raise Broken(f"deletes have come to key {done} of {self.keys}: {errors}")
+            return done >= self.keys
+
+        try:
+            until("an empty store", delete_more, 120, pause=0)
+        except NeverHappened:
+            raise Broken(f"deletes have come to key {done} of {self.keys}: {errors}") from None
+
         self.compaction()
         for member in self.members:
-            try:
-                until("a put", lambda member=member: call(member, "kv/put", 2, key=text(b"a")))
-            except RuntimeError as error:
-                raise Broken(f"{member.name} takes no put in an empty store") from error
+            until(f"a put at the empty {member.name}", lambda member=member: call(member, "kv/put", 2, key=text(b"a")))
 
 
 @contextlib.contextmanager
@@ -254,12 +262,12 @@ def limited(binary, members, limit):
 
 def served_by_etcd(seed, members, limit):
     """Returns the numbers of the steps that etcd has served, and how its run has ended."""
-    served, until = set(), time.monotonic() + ETCD_SECONDS
+    served, deadline = set(), time.monotonic() + ETCD_SECONDS
     with limited(servers.ETCD, members, limit) as cluster:
         try:
             for number, (_, errors) in enumerate(Run(cluster, seed, limit).steps()):
                 served |= set() if errors else {number}
-                if time.monotonic() > until:
+                if time.monotonic() > deadline:
                     return served, f"had no time after step {number}"
         except (Broken, RuntimeError) as error:
             return served, str(error)[:60]
@@ -352,7 +360,7 @@ def try_snapshot_beside_buffers(options):
         try:
             run.await_service()
             # Watchers outlive an install, and each has a copy of its long key.
-            channel = clients.enter_context(grpc.insecure_channel(follower.endpoint, CHANNEL))
+            channel = clients.enter_context(follower.channel(CHANNEL))
             requests = [field(1, field(1, b"/w/%09d" % n + b"w" * 10_000)) for n in range(1600)]
             created = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests), timeout=120)
             for _ in requests:
@@ -381,12 +389,16 @@ def try_one_snapshot(options, leaders):
         small.limit(64 * MIB)
         follower.host = types.SimpleNamespace(within=small.within)
         follower.again()
+
+        def has_caught_up():
+            if call(follower, "kv/range", 0.05, key=text(b"a")):
+                return True
+            run.check_running()
+            errors.update(run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1000)] * 50, 50))
+            return False
+
         try:
-            deadline = time.monotonic() + PATIENCE
-            while not call(follower, "kv/range", 0.05, key=text(b"a")):
-                if time.monotonic() > deadline or not run.all_run():
-                    raise Broken("the follower does not catch up")
-                errors |= run.send("KV/Put", [field(1, key(0)) + field(2, b"v" * 1000)] * 50, 50)
+            until("the follower to catch up", has_caught_up, pause=0)
         finally:
             follower.kill()
         if errors or (count := follower.log().count("installed a snapshot")) != 1:
@@ -394,35 +406,29 @@ def try_one_snapshot(options, leaders):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True)
-    parser.add_argument("--seed", type=int, default=1, help="the first seed")
-    parser.add_argument("--runs", type=int, default=30)
+    parser = cases.parser(__doc__)
+    parser.add_argument("--runs", type=int, default=30, help="the number of seeds")
     options = parser.parse_args()
-    sys.stdout.reconfigure(line_buffering=True)
+    seeds = range(options.seed, options.seed + options.runs)
+    named = {
+        "lower_limit": try_lower_limit,
+        "snapshot_when_full": functools.partial(try_snapshot_when_full, keeps_keys=False),
+        "full_snapshot_when_full": functools.partial(try_snapshot_when_full, keeps_keys=True),
+        "snapshot_beside_buffers": try_snapshot_beside_buffers,
+        "one_snapshot-etchd": functools.partial(try_one_snapshot, leaders=options.server),
+        "one_snapshot-etcd": functools.partial(try_one_snapshot, leaders=servers.ETCD),
+        **{f"seed-{seed}": functools.partial(try_seed, seed=seed) for seed in seeds},
+    }
+    cases.select(options, named)
+
     try:
         with Group() as group:
             group.limit(64 * MIB)
     except OSError as error:
-        return servers.skip(f"no control group can be made here: {error}")
-    seeds = range(options.seed, options.seed + options.runs)
-    trials = {"a lower limit": try_lower_limit}
-    for name, keeps_keys in {"a snapshot when full": False, "a full snapshot when full": True}.items():
-        trials[name] = functools.partial(try_snapshot_when_full, keeps_keys=keeps_keys)
-    trials["a snapshot beside buffers"] = try_snapshot_beside_buffers
-    for name, leaders in {"etchd": options.server, "etcd": servers.ETCD}.items():
-        trials[f"one snapshot from {name}"] = functools.partial(try_one_snapshot, leaders=leaders)
-    trials |= {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}
-    failures = 0
-    for name, trial in trials.items():
-        try:
-            trial(options)
-        except (Broken, RuntimeError) as error:
-            print(f"{name}: FAILED: {error}")
-            failures += 1
-    print(f"{len(trials) - failures} passed, {failures} failed")
-    return 1 if failures else 0
+        servers.skip(f"no control group can be made here: {error}")
+    else:
+        cases.run(options, named, options)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

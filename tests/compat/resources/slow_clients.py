@@ -7,26 +7,25 @@ The manual allows a brief excess of pinned data. So the writer pauses every few 
 bounds, while the clients stay stalled. Both the overall peaks and those at the ends of these pauses are printed.
 """
 
-import argparse
 import collections
 import contextlib
 import dataclasses
+import functools
 import glob
 import hashlib
 import itertools
 import os
 import re
-import sys
 import time
 import types
 
-from clients.grpcio_client import OPTIONS, grpc, pb, services
 from cluster import disk, memory
-from harness import clusters, configs, servers
+from harness import cases, clusters, configs, servers
 from harness.groups import Group
 from harness.scrape import Scrape
-from harness.stalled_calls import TRANSPORTS, Aborted, Method
-from harness.waiting import PATIENCE, until
+from harness.waiting import PATIENCE, NeverHappened, until
+lazy from clients.grpcio_client import OPTIONS, grpc, pb, services
+lazy from harness.stalled_calls import TRANSPORTS, Aborted, Method
 
 KIB, MIB = 1 << 10, 1 << 20
 ROUNDS, ROUNDS_PER_PAUSE = 100, 20
@@ -72,9 +71,8 @@ def as_puts(kvs):
 
 
 class Watch:
-    method = Method("/etcdserverpb.Watch/Watch", "/v3/watch", pb.WatchResponse)
-
     def __init__(self, prefix, revision):
+        self.method = Method("/etcdserverpb.Watch/Watch", "/v3/watch", pb.WatchResponse)
         self.prefix, self.revision = prefix, revision
         self.request = pb.WatchRequest(create_request={**key_range(prefix), "start_revision": revision + 1})
 
@@ -95,9 +93,8 @@ class Watch:
 
 
 class List:
-    method = Method("/etcdserverpb.KV/Range", "/v3/kv/range", pb.RangeResponse)
-
     def __init__(self, prefix, revision):
+        self.method = Method("/etcdserverpb.KV/Range", "/v3/kv/range", pb.RangeResponse)
         self.prefix, self.revision, self.request = prefix, revision, pb.RangeRequest(**key_range(prefix))
 
     def check(self, responses, _newest):
@@ -106,9 +103,8 @@ class List:
 
 
 class Snapshot:
-    method = Method("/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot", pb.SnapshotResponse)
-
     def __init__(self, _prefix, revision):
+        self.method = Method("/etcdserverpb.Maintenance/Snapshot", "/v3/maintenance/snapshot", pb.SnapshotResponse)
         self.revision, self.request = revision, pb.SnapshotRequest()
 
     def check(self, responses, _newest):
@@ -180,7 +176,7 @@ class Usage:
             now = self.measure()
             return self.excess(now) <= self.excess(self.settled)
 
-        with contextlib.suppress(RuntimeError):
+        with contextlib.suppress(NeverHappened):
             until("the bounds", has_settled)
         self.settled |= now
         self.longest_pause = max(self.longest_pause, time.monotonic() - began)
@@ -246,7 +242,7 @@ def exercise(member, usage, kinds):
         workload.advance(1)
 
 
-def run(server, setup, kinds):
+def run(setup, server, kinds):
     flags = [f"--shards={setup.shards}", f"--quota-backend-bytes={setup.quota}"]
     cluster = clusters.Cluster(server, flags=flags, config=configs.Config(configs.selected().io))
     (member,) = cluster.members
@@ -256,7 +252,7 @@ def run(server, setup, kinds):
                 group = stack.enter_context(Group())
             except OSError as error:
                 servers.skip(f"no control group can be made here: {error}")
-                return
+                return "skipped"
             group.limit(setup.memory_limit)
             member.host = types.SimpleNamespace(within=group.within)
         stack.enter_context(cluster)
@@ -269,29 +265,22 @@ def run(server, setup, kinds):
             assert member.process.poll() is None, f"the member has exited with {member.process.returncode}"
         assert not usage.excess(usage.settled), f"above the bound: {', '.join(sorted(usage.excess(usage.settled)))}"
         if Scrape(member).total("etchd_client_bounds_reached_total", 'bound="pinned"'):
-            assert "aborted a response to a slow client" in member.log(), "the aborts were not logged"
+            until("the line about the aborts", lambda: "aborted a response to a slow client" in member.log())
+    return None
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
-    parser.add_argument("--only", nargs="+", choices=SETUPS, default=list(SETUPS))
+    parser = cases.parser(__doc__)
     parser.add_argument("--stall", nargs="+", choices=KINDS, default=list(KINDS), help="only these kinds of client")
     options = parser.parse_args()
-    sys.stdout.reconfigure(line_buffering=True)
+    named = {name: functools.partial(run, setup) for name, setup in SETUPS.items()}
+    cases.select(options, named)
+
     if os.geteuid():
-        return servers.skip("measuring deleted files needs root")
-    failures = 0
-    for name in options.only:
-        print(f"{name}:")
-        try:
-            run(options.server, SETUPS[name], [KINDS[kind] for kind in options.stall])
-        except (Aborted, AssertionError, OSError, RuntimeError) as error:
-            print(f"{name}: FAILED: {error}")
-            failures += 1
-    print(f"{len(options.only) - failures} passed, {failures} failed")
-    return 1 if failures else 0
+        servers.skip("measuring deleted files needs root")
+    else:
+        cases.run(options, named, options.server, [KINDS[kind] for kind in options.stall])
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
