@@ -196,7 +196,8 @@ fn a_full_disk_rejects_writes_until_there_is_space() {
     }
     client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives room back");
     let deadline = Instant::now() + WAIT_MAX;
-    while client.unary(path::PUT, &put(b"room", &value)).is_err_and(|failure| is_full(&failure)) {
+    while let Err(failure) = client.unary(path::PUT, &put(b"room", &value)) {
+        assert!(is_full(&failure), "{failure:?}");
         assert!(Instant::now() < deadline, "writes do not go on:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(20));
     }

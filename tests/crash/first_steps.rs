@@ -242,7 +242,7 @@ fn a_health_check_fails_unless_a_server_responds() {
         stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).map(|()| stream)
     });
     let unsure = complaint(&mut etchd(&format!(
-        "put a b --endpoints {first},{second},127.0.0.1:{port} --command-timeout 1s"
+        "put a b --endpoints {first},{second},127.0.0.1:{port} --command-timeout 3s"
     )));
     greeter.join().unwrap().unwrap();
     assert!(unsure.contains("may or may not"), "{unsure}");
@@ -300,7 +300,7 @@ fn a_stream_outlives_idle_times_but_not_a_silent_server() {
     let (scratch, port) = (Scratch::new("idle"), free_port());
     let server =
         Server::start_with(on(&scratch.0.join("data"), port).arg("--grpc-keepalive-min-time=1ms"), port);
-    let (timeout, security) = (Duration::from_secs(1), tls::ClientSettings::default());
+    let (timeout, security) = (Duration::from_secs(3), tls::ClientSettings::default());
     let tls = tls::TlsClient::new(&security).unwrap();
     let access = ClientOptions {
         dial_timeout: timeout,

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use etchd_state::api::requests::{LeaseTimeToLiveRequest, PutRequest};
+use etchd_state::api::requests::{LeaseTimeToLiveRequest, PutRequest, WatchCreateRequest, WatchRequest};
 
-use super::client::{Client, KeyValue, get, grant, integer, keys, nested, path, put, watch_everything};
+use super::client::{Client, KeyValue, get, grant, integer, keys, nested, path, put};
 use super::server::Server;
 use super::system::{Scratch, free_port};
 
@@ -36,7 +36,14 @@ fn leases_expire_at_once_and_restart_in_full() {
         client.unary(path::PUT, &attached(key.as_bytes(), short)).expect("the put is done");
     }
     let mut watcher = server.connect();
-    let stream = watcher.open(path::WATCH, &watch_everything()).expect("the watch opens");
+    // After a stall of the machine, the lease may have expired already.
+    let watch = WatchCreateRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        start_revision: 6,
+        ..WatchCreateRequest::default()
+    };
+    let stream = watcher.open(path::WATCH, &WatchRequest::Create(watch)).expect("the watch opens");
     watcher.next_message(stream).expect("the watch is created");
     let message = watcher.next_message(stream).expect("the expiry is seen");
     assert!(begun.elapsed() >= Duration::from_secs(SHORT_SECONDS), "never early");
@@ -52,9 +59,12 @@ fn leases_expire_at_once_and_restart_in_full() {
     let left = LONG_SECONDS - SHORT_SECONDS as i64;
     assert!(remaining(&mut client, long) <= left);
     server.kill();
+    let restarted = Instant::now();
     let server = Server::start(&data, port);
     let mut client = server.connect();
-    assert!(remaining(&mut client, long) > left, "the full time again");
+    // Both terms are rounded down.
+    let ttl = remaining(&mut client, long) + restarted.elapsed().as_secs().cast_signed();
+    assert!(ttl >= LONG_SECONDS - 1, "the full time again: {ttl}");
     let found = keys(&client.unary(path::RANGE, &get(b"long")).expect("the server reads"));
     assert_eq!((found.len(), found[0].lease), (1, long));
     assert!(keys(&client.unary(path::RANGE, &get(b"a")).expect("the server reads")).is_empty());

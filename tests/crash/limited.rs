@@ -176,10 +176,14 @@ fn writes_are_rejected_before_the_keys_fill_the_memory() {
     server.stop();
 }
 
-/// Puts 100 new keys of 600 bytes. Returns true on success.
+/// Puts 100 new keys of 600 bytes. Returns false if the server has no space for them, and fails on any other error.
 fn put_long_keys(client: &mut Client, round: usize) -> bool {
     let keys = (0..100).map(|nth| put(format!("{round:04}{nth:0596}").as_bytes(), b"v"));
-    client.unary(path::TXN, &puts(keys)).is_ok()
+    match client.unary(path::TXN, &puts(keys)) {
+        Ok(_) => true,
+        Err(Failure::Status(status)) if status.code == RESOURCE_EXHAUSTED => false,
+        Err(failure) => panic!("round {round}: {failure:?}"),
+    }
 }
 
 #[test]
@@ -194,6 +198,8 @@ fn a_follower_that_stopped_for_lack_of_memory_survives_restarts() {
         let mut command = if is_limited { group.server(&data, port) } else { on(&data, port) };
         command.args([&format!("--name=m{nth}"), &cluster]);
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        // A stall of a busy machine must not cause an election while a transaction is in flight.
+        command.arg("--election-timeout=3000");
         Server::spawn(&mut command, Endpoint::Tcp(port))
     };
     let large = [spawn(0, false), spawn(1, false)];

@@ -47,13 +47,14 @@ impl Count {
         self.more.notify_all();
     }
 
-    /// Waits until this many writes are acknowledged, or until no writer is left.
+    /// Waits until this many writes are acknowledged. Fails if no writer is left before that.
     pub(crate) fn wait_for(&self, writes: u64, is_over: impl Fn() -> bool) {
         let mut count = self.count.lock().expect("not poisoned");
         while *count < writes && !is_over() {
             // Writers that end do not notify this thread, so it wakes now and then.
             count = self.more.wait_timeout(count, Duration::from_millis(50)).expect("not poisoned").0;
         }
+        assert!(*count >= writes, "the server dropped all writers after {} of {writes} writes", *count);
     }
 }
 
@@ -81,7 +82,7 @@ impl Load {
         Load { writers, reader, done }
     }
 
-    /// Waits until this many writes are acknowledged, or until all writers have ended.
+    /// Waits until this many writes are acknowledged. Fails if all writers end before that.
     pub(crate) fn wait_for(&self, writes: u64) {
         self.done.wait_for(writes, || self.writers.iter().all(JoinHandle::is_finished));
     }

@@ -5,14 +5,14 @@ use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use etchd_state::api::requests::{AlarmRequest, EmptyRequest};
+use etchd_state::api::requests::{AlarmRequest, EmptyRequest, RangeRequest};
 use etchd_state::apply::alarms::{action, kind};
 
 use super::client::{
-    Client, Endpoint, Failure, UNIMPLEMENTED, WAIT_MAX, compaction, get, http_get, integer, nested, path,
-    put, revision, watch_everything,
+    Client, Endpoint, Failure, UNIMPLEMENTED, WAIT_MAX, compaction, get, http_get, integer, keys, nested,
+    path, put, revision, watch_everything,
 };
 use super::server::{Init, Server, on, program, rejected};
 use super::system::{Scratch, free_port, signal};
@@ -22,6 +22,13 @@ const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 /// A standard error that fails like a full disk.
 fn full() -> File {
     File::options().write(true).open("/dev/full").expect("Linux has it")
+}
+
+/// Asserts that the server has rejected a write because of its quota.
+#[track_caller]
+fn assert_no_space(response: Result<Vec<u8>, Failure>) {
+    let Err(Failure::Status(status)) = response else { panic!("it is not rejected: {response:?}") };
+    assert_eq!((status.code, status.text.as_str()), (8, "etcdserver: mvcc: database space exceeded"));
 }
 
 /// If the log can't be written, its lines are lost, and the server continues.
@@ -176,9 +183,25 @@ fn history_is_compacted_by_itself() {
     let (scratch, port) = (Scratch::new("retention"), free_port());
     let mut command = on(&scratch.0.join("data"), port);
     let server = Server::start_with(command.arg("--auto-compaction-retention=1s"), port);
-    server.connect().unary(path::PUT, &put(b"key", b"value")).expect("the put is done");
+    let mut client = server.connect();
+    let first = revision(&client.unary(path::PUT, &put(b"key", b"old")).expect("the put is done"));
+    client.unary(path::PUT, &put(b"key", b"new")).expect("the put is done");
+
+    let (old, deadline) = (RangeRequest { revision: first, ..get(b"key") }, Instant::now() + WAIT_MAX);
+    let failure = loop {
+        if let Err(failure) = client.unary(path::RANGE, &old) {
+            break failure;
+        }
+        assert!(Instant::now() < deadline, "revision {first} is never compacted:\n{}", server.log());
+        std::thread::sleep(Duration::from_millis(50));
+    };
+    let Failure::Status(status) = failure else { panic!("{failure:?}") };
+    assert_eq!(status.text, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(keys(&client.unary(path::RANGE, &get(b"key")).expect("the server reads"))[0].value, b"new");
+
     let line = server.wait_line("completed auto periodic compaction");
     assert!(line.contains("\"compact-period\":\"1s\""), "{line}");
+    drop(client);
     server.stop();
 }
 
@@ -203,7 +226,7 @@ fn a_full_quota_is_ended_as_etcd_documents_it() {
     // An alarm persists over a restart.
     let server = start();
     let mut client = server.connect();
-    client.unary(path::PUT, &put(b"small", b"")).expect_err("is refused");
+    assert_no_space(client.unary(path::PUT, &put(b"small", b"")));
     let read = client.unary(path::RANGE, &get(b"key")).expect("reads go on");
     client.unary(path::COMPACT, &compaction(revision(&read))).expect("compacts");
     client.unary("/etcdserverpb.Maintenance/Defragment", &EmptyRequest).expect("defragments");
@@ -280,6 +303,7 @@ fn requests_are_timed_and_their_ends_are_counted() {
     let deadline = Instant::now() + WAIT_MAX;
     while !http_get(port, "/metrics").contains(&ended) {
         assert!(Instant::now() < deadline, "it is never counted");
+        std::thread::sleep(Duration::from_millis(10));
     }
     let labels = "{grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"}";
     assert!(
@@ -310,7 +334,6 @@ fn settings_change_while_the_server_runs() {
     server.wait_line(
         r#""client":"127.0.0.1","remote-addr":"127.0.0.1","changed":"log-level=debug quota-backend-bytes=1""#,
     );
-    let rejected = server.connect().unary(path::PUT, &put(b"key", b"value"));
-    assert!(matches!(rejected, Err(Failure::Status(_))), "{rejected:?}");
+    assert_no_space(server.connect().unary(path::PUT, &put(b"key", b"value")));
     assert_eq!(set(&["log-level=loud"]).0, Some(2));
 }

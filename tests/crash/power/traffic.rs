@@ -81,7 +81,7 @@ impl Traffic {
         Traffic { writers, reader, shared }
     }
 
-    /// Waits until this many changes are acknowledged, or until the server is gone.
+    /// Waits until this many changes are acknowledged. Fails if the server is gone before that.
     pub(crate) fn wait_for(&self, changes: u64) {
         self.shared.done.wait_for(changes, || self.writers.iter().all(JoinHandle::is_finished));
     }
