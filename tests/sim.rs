@@ -145,8 +145,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--marks" => arguments.marks = Some(number()?),
             "--list" => arguments.list = true,
             "--quick" => arguments.quick = true,
-            "--bugs" | "--canaries" => arguments.injected_bugs = true,
-            "--bug" | "--canary" => {
+            "--bugs" => arguments.injected_bugs = true,
+            "--bug" => {
                 let name = words.next().unwrap_or_default();
                 arguments.injected_bug =
                     Some(InjectedBug::by_name(&name).ok_or(format!("no injected bug {name}: see --list"))?);

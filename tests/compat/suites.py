@@ -181,7 +181,7 @@ def run_suite(suite, server, rows):
     """Returns the results of etcd and of the server. Each test has None if it passed, and otherwise its output."""
     binaries = [servers.ETCD, server]
     if suite == "etcd-client":
-        programs = foreign.build_rust()
+        programs = foreign.rust_programs()
         never = {test for test, (where, _) in rows.items() if where == NOT_RUN}
         # These tests need something that etchd does not have yet. Running them on etcd as well would only cost half a
         # minute of waiting for tokens to expire.

@@ -12,7 +12,7 @@ use etchd_state::api::requests::EmptyRequest;
 use etchd_stdx::skip::skip;
 
 use super::client::{Client, Endpoint, get, header, keys, path, put, raft_position};
-use super::server::{Server, bare_program, directed, on, program, rejected};
+use super::server::{Server, bare_program, directed, on, program, program_path, rejected};
 use super::system::{Scratch, free_port, reject_calls};
 
 /// The ids that etcd gives to a cluster with one member named `default` at `http://localhost:2380`.
@@ -96,8 +96,8 @@ fn responses_and_exit_codes_without_a_server() {
     let is_known = commit.len() == 9 && commit.bytes().all(|digit| digit.is_ascii_hexdigit());
     assert!(is_known || commit == "unknown", "{text}");
     if short_hash("HEAD").is_some() {
-        // The release tier reuses its server across commits that leave the sources unchanged.
-        let is_prebuilt = std::env::var_os("ETCHD_TEST_SERVER").is_some();
+        // A release candidate outlives commits that leave the product unchanged.
+        let is_prebuilt = program_path() != Path::new(env!("CARGO_BIN_EXE_etchd"));
         assert_eq!(short_hash(if is_prebuilt { commit } else { "HEAD" }).as_deref(), Some(commit), "{text}");
     }
     assert_eq!(output.status.code(), Some(0));

@@ -5,7 +5,10 @@ that asks for TLS itself gets it in every configuration.
 """
 
 import contextlib
+import ctypes
 import dataclasses
+import errno
+import functools
 import os
 import socket
 import ssl
@@ -35,11 +38,21 @@ class Config:
 CONFIGS = {str(config): config for config in (Config(io, mtls) for io in ("uring", "epoll") for mtls in (False, True))}
 
 
-def selected() -> Config:
-    name = os.environ.get(VARIABLE)
+def selected(name: str | None = None) -> Config:
+    name = name or os.environ.get(VARIABLE)
     if name and name not in CONFIGS:
         raise SystemExit(f"{VARIABLE} is {name}, but must be one of {', '.join(CONFIGS)}")
-    return CONFIGS[name] if name else Config()
+    config = CONFIGS[name] if name else Config()
+    return Config("epoll", config.mtls) if config.io == "uring" and not has_io_uring() else config
+
+
+@functools.cache
+def has_io_uring() -> bool:
+    # Where it is allowed, io_uring_setup(2) gets as far as reading its null parameters.
+    ctypes.CDLL(None, use_errno=True).syscall(425, 1, None)
+    if not (found := ctypes.get_errno() == errno.EFAULT):
+        servers.skip("io_uring is not available, so its share of the tests runs on epoll")
+    return found
 
 
 def mtls_flags(ca: str, certificate: str, key: str) -> list[str]:

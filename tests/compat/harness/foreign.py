@@ -11,6 +11,7 @@ import subprocess
 from harness import servers
 
 COMPAT = os.path.join(servers.ROOT, "tests", "compat")
+RUST = os.path.join(servers.ORACLES, "tonic")
 
 
 def rows_about(suite, columns):
@@ -21,8 +22,7 @@ def rows_about(suite, columns):
 
 
 def build_rust():
-    """Builds the shared client script for tonic and the tests of etcd-client, and returns the paths of the programs by
-    their names.
+    """Builds the shared client script for tonic and the tests of etcd-client, and copies them into RUST.
 
     Both are built together, so that their dependencies are built only once, with the same features.
     """
@@ -43,7 +43,14 @@ def build_rust():
         raise RuntimeError(done.stderr.decode(errors="replace"))
     made = [json.loads(line) for line in done.stdout.splitlines()]
     made = [m for m in made if m.get("executable") and m["profile"]["test"] == ("test" in m["target"]["kind"])]
-    return {m["target"]["name"]: m["executable"] for m in made}
+    os.makedirs(RUST, exist_ok=True)
+    for m in made:
+        shutil.copy(m["executable"], os.path.join(RUST, m["target"]["name"]))
+
+
+def rust_programs():
+    """Returns the paths of the programs that `scripts/fetch-oracles tonic` has built, by their names."""
+    return {name: os.path.join(RUST, name) for name in os.listdir(RUST)}
 
 
 def lay(source, target):
