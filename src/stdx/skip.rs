@@ -17,8 +17,8 @@ pub fn skip(reason: &str) {
     }
 }
 
-/// Whether a test's timing assertion passes. It is `verdict` if `ETCHD_TEST_TIMED` is set, as in `scripts/test
-/// release`. Otherwise it is always true, because such checks fail by chance on a busy machine.
+/// Whether a test's timing assertion passes. It is `verdict` if `ETCHD_TEST_TIMED` is set, as for a job that
+/// runs alone. Otherwise it is always true, because such checks fail by chance on a busy machine.
 pub fn in_time(verdict: bool) -> bool {
     verdict || std::env::var_os("ETCHD_TEST_TIMED").is_none()
 }

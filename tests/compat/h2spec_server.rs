@@ -4,7 +4,7 @@
 //!     cargo run --example h2spec_server codec 9100     # h2spec -S -p 9100
 //!     cargo run --example h2spec_server session 9101   # grpcio, h2load
 //!
-//! `tests/compat/run --only h2spec` builds this program, runs the strict cases of h2spec against `codec`, and
+//! `scripts/test release h2spec` builds this program, runs the strict cases of h2spec against `codec`, and
 //! lists those that contradict RFC 9113.
 //!
 //! `codec` responds to every request with 1 KiB and advertises 100 streams, as h2spec expects. `session` has the

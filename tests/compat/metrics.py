@@ -40,8 +40,6 @@ BY_CHANCE = re.compile(
 )
 # How many entries are slow and how many heartbeats are late depends on the machine.
 COUNTS_BY_CHANCE = ("etcd_server_slow_apply_total", "etcd_server_heartbeat_send_failures_total")
-# etcd has these families only after a connection broke at a certain moment. etchd lacks them: see docs/metrics.md.
-RARE = ("etcd_network_peer_received_failures_total", "etcd_network_server_stream_failures_total")
 # etchd has these, although differences.md lets it lack the families of Go.
 OF_GO = ("go_goroutines", "go_threads")
 
@@ -168,7 +166,7 @@ def fail(cluster, last):
 
 
 def is_compared(family, is_etcd):
-    is_missing = family in RARE or (is_allowed("missing", family) and family not in OF_GO)
+    is_missing = is_allowed("missing", family) and family not in OF_GO
     return not is_allowed("added", family) and not (is_etcd and is_missing)
 
 

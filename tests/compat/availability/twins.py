@@ -1,7 +1,8 @@
 """Runs one schedule of calls on a cluster of etcd and on one of the server under test, under each lasting condition.
 
 It prints the share of answered calls of each kind, the number of elections, and for how many election timeouts the
-lease and the lock of a dead client last. It fails if the server is worse in the same respect in three runs of three.
+lease and the lock of a dead client last. It fails if the server is worse in the same respect in three runs of three:
+it completes 5 % fewer calls of one kind, holds more elections without completing more calls, or keeps a lease or lock 50 % longer.
 A member that exits or a lease that is lost fails at once.
 It needs root; without it the program says so.
 """

@@ -1,4 +1,4 @@
-"""Moves installations of charts 0.5.0 and 0.6.0 and of Bitnami's layout to the current Helm chart, on chart.py's cluster."""
+"""Moves installations of charts 0.5.0 and 0.6.0 and of Bitnami's layout to the current Helm chart, on a real control plane."""
 
 import json
 import os

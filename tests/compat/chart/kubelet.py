@@ -38,7 +38,7 @@ def timeline(pod):
 
 
 def check_pacing(user):
-    """Emulated pods start slowly enough to hide a missing delay from clients. chart_dns.py measures its effect."""
+    """Emulated pods start slowly enough to hide a missing delay from clients. stale_dns.py measures its effect."""
     timelines = [timeline(pod) for pod in reversed(user.pods("member"))]
     delays = [ready - started for _, started, ready in timelines]
     gaps = [created - started for (_, started, _), (created, _, _) in itertools.pairwise(timelines)]

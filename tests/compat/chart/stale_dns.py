@@ -1,4 +1,4 @@
-"""Upgrades the Helm chart while DNS is 30 seconds stale, with and without the readiness delay, on chart.py's cluster."""
+"""Upgrades the Helm chart while DNS is 30 seconds stale, with and without the readiness delay, on a real control plane."""
 
 from harness import servers
 from harness.helm import install_command, run_scenarios

@@ -1,4 +1,4 @@
-"""Tests the Helm chart's customization values, its root password and its use as a subchart, on chart.py's cluster."""
+"""Tests the Helm chart's customization values, its root password and its use as a subchart, on a real control plane."""
 
 import glob
 import json

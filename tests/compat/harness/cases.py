@@ -17,7 +17,8 @@ from harness import retries
 
 def parser(description: str | None, server: bool = True) -> argparse.ArgumentParser:
     """Returns a parser with the common options, to which a script adds its own."""
-    made = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    command = " ".join(sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1])
+    made = argparse.ArgumentParser(command, description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = made.add_argument
     if server:
         add("--server", type=os.path.abspath, required="--list" not in sys.argv, help="the server under test")

@@ -46,7 +46,7 @@ def skip(reason):
 
 def in_time(verdict):
     """Wraps a timing assertion, which can fail by chance on a busy machine. It is always true unless ETCHD_TEST_TIMED is set,
-    as it is by scripts/test release.
+    as it is for a job that runs alone.
     """
     return verdict or "ETCHD_TEST_TIMED" not in os.environ
 

@@ -5,7 +5,7 @@
 //	witness forge FILE            falsifies a good history in many ways, and demands that each is found out
 //
 // While it records, each line of its input is a Phase in JSON, which begins when the program has answered with
-// a line. The end of the input ends the clients. tests/compat/witness.py is the other side of this.
+// a line. The end of the input ends the clients. harness/witness.py is the other side of this.
 //
 // Each kind of client has a file, with the checkers of what it sees.
 package main
