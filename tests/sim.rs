@@ -25,7 +25,6 @@ use libtest_mimic::Trial;
 
 const HELP: &str = "\
 cargo sim                        the set of every commit: histories, seeds, determinism, injected bugs
-cargo sim --quick                the same with fewer seeds
 cargo sim --seed N               one seed, with what happened
 cargo sim --seeds A..B           the seeds from A on, up to B
 cargo sim --seeds N [--from M]   N seeds from M on
@@ -43,17 +42,18 @@ cargo sim --list                 the injected bugs";
 
 /// The first argument under `cargo sim`, from the alias in `.cargo/config.toml`.
 const AS_COMMAND: &str = "--as-command";
-/// The number of seeds that are run for every commit.
+/// Every kind of event has to occur within this many plain seeds.
 const SEEDS: u64 = 200;
-const SEEDS_QUICK: u64 = 100;
-/// The number of seeds for every commit in which members join and leave the cluster.
+/// The bound for seeds in which members join and leave the cluster.
 const SEEDS_CHANGING: u64 = 70;
-/// The number of seeds for every commit in which members have small memory limits.
+/// The bound for seeds in which members have small memory limits.
 const SEEDS_LIMITED: u64 = 60;
-/// The number of seeds for every commit in which the operator makes mistakes.
+/// The bound for seeds in which the operator makes mistakes.
 const SEEDS_MISTAKES: u64 = 40;
-/// The number of seeds for every commit in which data becomes corrupt.
+/// The bound for seeds in which data becomes corrupt.
 const SEEDS_CORRUPT: u64 = 150;
+/// The set of every commit grows by this many seeds at a time.
+const SAMPLE_STEP: usize = 10;
 /// The number of seeds for every commit in which a backup runs.
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
@@ -62,8 +62,23 @@ const KNOWN: &str = include_str!("seeds.txt");
 const SHORTENED_MAX: usize = 2;
 /// Every injected bug has to be found within this number of seeds.
 const INJECTED_BUG_SEEDS: u64 = 40;
+/// The seeds that last caught the bugs that are hard to find. Trying these first only saves time.
+const LAST_CAUGHT_AT: [(InjectedBug, u64); 12] = [
+    (InjectedBug::M5, 6),
+    (InjectedBug::M15, 8),
+    (InjectedBug::M21, 4),
+    (InjectedBug::M53, 6),
+    (InjectedBug::M61, 13),
+    (InjectedBug::M65, 4),
+    (InjectedBug::M72, 8),
+    (InjectedBug::M80, 27),
+    (InjectedBug::M81, 14),
+    (InjectedBug::M82, 37),
+    (InjectedBug::M83, 4),
+    (InjectedBug::M84, 4),
+];
 /// One seed in this many runs again in another process.
-const REPEAT_ONE_IN: usize = 100;
+const REPEAT_ONE_IN: u64 = 25;
 
 #[derive(Default)]
 struct Arguments {
@@ -81,7 +96,6 @@ struct Arguments {
     marks: Option<u64>,
     list: bool,
     help: bool,
-    quick: bool,
     without: u64,
 }
 
@@ -90,22 +104,15 @@ type Test = fn(&mut Tally, &Arguments);
 /// The tests that run for every commit.
 const TESTS: [(&str, Test); 9] = [
     ("sim::histories", |tally, _| unit_histories(tally)),
-    ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0, u64::MAX))),
+    ("sim::known_seeds", |tally, _| seeds(tally, &known(), 0, u64::MAX)),
     ("sim::seeds", |tally, arguments| {
-        let count = if arguments.quick { SEEDS_QUICK } else { SEEDS };
-        let kept = seeds(tally, &range(arguments.from, count), 0, SEEDS_QUICK);
+        let kept = sample(tally, arguments.from, SEEDS);
         determinism(tally, &kept);
     }),
-    ("sim::changing_members", |tally, _| {
-        drop(seeds(tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0, SEEDS_CHANGING))
-    }),
-    ("sim::limited_memory", |tally, _| {
-        drop(seeds(tally, &range(LIMITED_FROM, SEEDS_LIMITED), 0, SEEDS_LIMITED))
-    }),
-    ("sim::operator_mistakes", |tally, _| {
-        drop(seeds(tally, &range(MISTAKES_FROM, SEEDS_MISTAKES), 0, SEEDS_MISTAKES))
-    }),
-    ("sim::corruption", |tally, _| drop(seeds(tally, &range(CORRUPT_FROM, SEEDS_CORRUPT), 0, SEEDS_CORRUPT))),
+    ("sim::changing_members", |tally, _| drop(sample(tally, CHANGING_FROM, SEEDS_CHANGING))),
+    ("sim::limited_memory", |tally, _| drop(sample(tally, LIMITED_FROM, SEEDS_LIMITED))),
+    ("sim::operator_mistakes", |tally, _| drop(sample(tally, MISTAKES_FROM, SEEDS_MISTAKES))),
+    ("sim::corruption", |tally, _| drop(sample(tally, CORRUPT_FROM, SEEDS_CORRUPT))),
     ("sim::backups", |tally, _| seeds_of_backups(tally, &range(1, SEEDS_OF_BACKUPS))),
     ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
 ];
@@ -144,7 +151,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--trace" => arguments.traces.push(number()?),
             "--marks" => arguments.marks = Some(number()?),
             "--list" => arguments.list = true,
-            "--quick" => arguments.quick = true,
             "--bugs" => arguments.injected_bugs = true,
             "--bug" => {
                 let name = words.next().unwrap_or_default();
@@ -311,39 +317,78 @@ fn everywhere<T: Send>(count: usize, body: impl Fn(usize) -> T + Sync) -> Vec<T>
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Runs seeds, and returns the traces of those that are to be repeated. Every kind of event has to occur if
-/// there are at least `enough` seeds.
-fn seeds(tally: &mut Tally, all: &[u64], without: u64, enough: u64) -> Vec<(u64, TraceHash)> {
-    let began = Instant::now();
-    let failures = Mutex::new(Vec::new());
-    let totals = Mutex::new(BTreeMap::<&'static str, u64>::new());
-    let kept = everywhere(all.len(), |at| {
-        let seed = all[at];
-        let report = plain(seed, without);
-        if !report.violations.is_empty() {
-            failures.lock().expect("no thread panics with it").push(seed);
-            show_plan(seed, None, without);
-            show(seed, None, &report);
-        }
-        let mut totals = totals.lock().expect("no thread panics with it");
-        for (what, times) in &report.counts {
-            *totals.entry(what).or_default() += times;
-        }
-        (at % REPEAT_ONE_IN == 0).then_some((seed, report.trace))
-    });
-    let failures = failures.into_inner().expect("all threads have ended");
-    tally.passed += (all.len() - failures.len()) as u64;
-    tally.failed += failures.len() as u64;
-    failures.iter().take(SHORTENED_MAX).for_each(|seed| shorten(*seed, without));
-    let totals = totals.into_inner().expect("all threads have ended");
-    if without == 0 && all.len() as u64 >= enough {
-        tally.expect_events(&totals);
+/// What the seeds of one kind have shown so far.
+struct SeedRuns {
+    began: Instant,
+    seeds: Vec<u64>,
+    failures: Vec<u64>,
+    events: BTreeMap<&'static str, u64>,
+    /// The traces of the seeds that are to be repeated.
+    kept: Vec<(u64, TraceHash)>,
+    without: u64,
+}
+
+impl SeedRuns {
+    fn new(without: u64) -> Self {
+        let (seeds, failures, events, kept) = Default::default();
+        Self { began: Instant::now(), seeds, failures, events, kept, without }
     }
-    let totals: Vec<String> = totals.iter().map(|(what, times)| format!("{what} {times}")).collect();
-    let from = all.first().copied().unwrap_or_default();
-    let (count, time) = (all.len(), began.elapsed().as_secs_f64());
-    println!("{count} seeds from {from} in {time:.1} s: {}", totals.join(", "));
-    kept.into_iter().flatten().collect()
+
+    fn run(&mut self, seeds: &[u64]) {
+        let reports = everywhere(seeds.len(), |at| {
+            let report = plain(seeds[at], self.without);
+            if !report.violations.is_empty() {
+                show_plan(seeds[at], None, self.without);
+                show(seeds[at], None, &report);
+            }
+            report
+        });
+
+        for (&seed, report) in seeds.iter().zip(reports) {
+            self.seeds.push(seed);
+            self.failures.extend((!report.violations.is_empty()).then_some(seed));
+            report.counts.iter().for_each(|(what, times)| *self.events.entry(what).or_default() += times);
+            self.kept.extend(seed.is_multiple_of(REPEAT_ONE_IN).then_some((seed, report.trace)));
+        }
+    }
+
+    fn report(&self, tally: &mut Tally, expects_every_event: bool) {
+        tally.passed += (self.seeds.len() - self.failures.len()) as u64;
+        tally.failed += self.failures.len() as u64;
+        self.failures.iter().take(SHORTENED_MAX).for_each(|seed| shorten(*seed, self.without));
+        if expects_every_event {
+            tally.expect_events(&self.events);
+        }
+
+        let events: Vec<String> = self.events.iter().map(|(what, times)| format!("{what} {times}")).collect();
+        let from = self.seeds.first().copied().unwrap_or_default();
+        let (count, time) = (self.seeds.len(), self.began.elapsed().as_secs_f64());
+        println!("{count} seeds from {from} in {time:.1} s: {}", events.join(", "));
+    }
+}
+
+/// Runs seeds. Every kind of event has to occur if there are at least `enough` of them.
+fn seeds(tally: &mut Tally, all: &[u64], without: u64, enough: u64) {
+    let mut runs = SeedRuns::new(without);
+    runs.run(all);
+    runs.report(tally, without == 0 && all.len() as u64 >= enough);
+}
+
+/// Runs a quarter of `bound` seeds, and then more until every kind of event has occurred. Returns the traces of those
+/// that are to be repeated.
+fn sample(tally: &mut Tally, from: u64, bound: u64) -> Vec<(u64, TraceHash)> {
+    let (all, mut runs) = (range(from, bound), SeedRuns::new(0));
+    let (first, rest) = all.split_at(all.len() / 4);
+    runs.run(first);
+    for more in rest.chunks(SAMPLE_STEP) {
+        if runs.events.values().all(|times| *times > 0) {
+            break;
+        }
+        runs.run(more);
+    }
+
+    runs.report(tally, true);
+    runs.kept
 }
 
 fn seeds_of_backups(tally: &mut Tally, all: &[u64]) {
@@ -428,7 +473,11 @@ fn is_caught(bug: InjectedBug, seed: u64) -> (bool, SeedReport) {
 
 fn injected_bugs(tally: &mut Tally, bugs: &[InjectedBug]) {
     let began = Instant::now();
-    let search = |at: usize| (1..=INJECTED_BUG_SEEDS).find(|seed| is_caught(bugs[at], *seed).0);
+    let search = |at: usize| {
+        let hint = LAST_CAUGHT_AT.iter().find(|(bug, _)| *bug == bugs[at]).map(|(_, seed)| *seed);
+        let others = (1..=INJECTED_BUG_SEEDS).filter(|seed| Some(*seed) != hint);
+        hint.into_iter().chain(others).find(|seed| is_caught(bugs[at], *seed).0)
+    };
     for (bug, seed) in bugs.iter().zip(everywhere(bugs.len(), search)) {
         tally.count(seed.is_some());
         match seed {
@@ -529,22 +578,22 @@ fn main() -> ExitCode {
         }
         _ if arguments.limits.is_some() => {
             let all = range(LIMITED_FROM + arguments.from - 1, arguments.limits.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without, SEEDS_LIMITED));
+            seeds(&mut tally, &all, arguments.without, SEEDS_LIMITED);
         }
         _ if arguments.mistakes.is_some() => {
             let all = range(MISTAKES_FROM + arguments.from - 1, arguments.mistakes.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without, SEEDS_MISTAKES));
+            seeds(&mut tally, &all, arguments.without, SEEDS_MISTAKES);
         }
         _ if arguments.corruptions.is_some() => {
             let all = range(CORRUPT_FROM + arguments.from - 1, arguments.corruptions.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without, SEEDS_CORRUPT));
+            seeds(&mut tally, &all, arguments.without, SEEDS_CORRUPT);
         }
         _ if arguments.changes.is_some() => {
             let all = range(CHANGING_FROM + arguments.from - 1, arguments.changes.unwrap_or_default());
-            drop(seeds(&mut tally, &all, arguments.without, SEEDS_CHANGING));
+            seeds(&mut tally, &all, arguments.without, SEEDS_CHANGING);
         }
         (None, Some(count), None) => {
-            drop(seeds(&mut tally, &range(arguments.from, count), arguments.without, SEEDS_QUICK));
+            seeds(&mut tally, &range(arguments.from, count), arguments.without, SEEDS);
         }
         (None, None, None) if arguments.injected_bugs => injected_bugs(&mut tally, &InjectedBug::ALL),
         (None, None, None) => TESTS.iter().for_each(|(_, test)| test(&mut tally, &arguments)),

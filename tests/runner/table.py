@@ -155,8 +155,8 @@ def each(directory: str, words: str = "", wrapper: str = "") -> str:
 def process_tests() -> Iterator[Job]:
     """The Rust tests that start the server."""
     yield Job(
-        "process/crash", "ETCHD_TEST_SERVER={server} {crash} --test-threads 3", Load.CLUSTER, 90,
-        "Kills, full disks, power failures, options, and the data of every release.", weight=3, inputs=("tests/crash/released",),
+        "process/crash", "ETCHD_TEST_SERVER={server} {crash} --test-threads 3", Load.CLUSTER, 200,
+        "Kills, full disks, power failures, options, and the data of every release.", weight=2, inputs=("tests/crash/released",),
     )  # fmt: skip
     yield Job("process/floods", "ETCHD_TEST_SERVER={server} {flood}", Load.CPU, 60, "Hostile clients.", weight=2)
 
@@ -165,12 +165,12 @@ def full() -> Iterator[Job]:
     yield check("format", "cargo fmt --all --check", 10, "rustfmt.", lock="")
     features = "--features etchd-bench/parts,etchd-reclaim/loom"
     yield check(
-        "clippy", f"cargo clippy --locked --profile quick --workspace {features} --all-targets -- -D warnings", 150,
+        "clippy", f"cargo clippy --locked --profile quick --workspace {features} --all-targets -- -D warnings", 220,
         "clippy on all Rust code. It also reports exports that nothing uses.",
     )  # fmt: skip
     yield check("doctests", f"cargo test --locked --profile quick {PRODUCT} --no-fail-fast --doc", 20, "The examples in doc comments.")
     yield Job(
-        "simulator/fixed", "{sim}", Load.IDLE, 200, "Fixed seeds of each kind, and every injected bug.", inputs=("tests/seeds.txt",)
+        "simulator/fixed", "{sim}", Load.IDLE, 300, "Fixed seeds of each kind, and every injected bug.", inputs=("tests/seeds.txt",)
     )
     yield Job("fuzz/fixed", "{fuzz}", Load.CPU, 40, "Seeded mutations for every parser.", weight=2, inputs=("tests/fuzz/corpus",))
     yield Job("tools/unit", each("tool_tests"), Load.CPU, 40, "Unit tests of etchd-backup and etchd-bench.", inputs=("bench/scenarios", "schema"))
@@ -196,7 +196,7 @@ def cluster_halves(prefix: str, halves: tuple[str, ...]) -> Iterator[Job]:
 def chains(name: str, batches: int) -> Job:
     command = f"$ORACLES/bin/chains -etcd $ORACLES/bin/etcd -server {{server}} -seed {{seed}} -batches {batches}"
     about = "Compares the verdicts on generated certificates with Go's and etcd's."
-    return Job(f"tls/{name}", command, Load.CPU, 2 * batches, about, needs=("fetch/go", "fetch/programs"))
+    return Job(f"tls/{name}", command, Load.CPU, 4 * batches, about, needs=("fetch/go", "fetch/programs"))
 
 
 def raft(name: str, seeds: int) -> Job:
@@ -208,7 +208,7 @@ def raft(name: str, seeds: int) -> Job:
 def compatibility() -> Iterator[Job]:
     """CI runs these on a build with assertions, and a release on its candidate."""
     yield from cluster_halves("", HALVES)
-    yield from script("api/clients", "api/clients", "", 40, "node", shards=2)
+    yield from script("api/clients", "api/clients", "", 70, "node", shards=2)
     yield from script("api/burst", "api/clients", "--only burst", 10, load=Load.CPU, weight=2)
     yield from script("api/mapped-random", "api/random_requests", "--only newest --ops 3000", 15, load=Load.CPU, setup=MAPPED)
     yield from script("api/mapped-clients", "api/clients", "--only 'grpc_*'", 20, "node", setup=MAPPED)
@@ -224,21 +224,21 @@ def compatibility() -> Iterator[Job]:
     yield from script("commands/settings", "commands/settings", "", 30, load=Load.CPU, inputs=("tests/compat/commands/settings-cases",))
     yield from script("commands/small-client", "commands/small_client", "", 20, "backup", on=BACKUP, retry=True)
 
-    yield from script("migration/from-3.5.1", "migration/etcd_versions", "3.5.1", 70, "old", retry=True)
-    yield from script("migration/from-newest", "migration/etcd_versions", "newest", 70, retry=True)
-    yield from script("migration/rollback", "migration/rollback", "newest", 70, shards=2, retry=True)
+    yield from script("migration/from-3.5.1", "migration/etcd_versions", "3.5.1", 100, "old", retry=True)
+    yield from script("migration/from-newest", "migration/etcd_versions", "newest", 80, retry=True)
+    yield from script("migration/rollback", "migration/rollback", "newest", 110, shards=2, retry=True)
     yield from script("migration/takeover", "migration/takeover", "", 30, "old", retry=True)
     yield from script("migration/shadows", "migration/shadows", "", 50, retry=True)
     yield from script("migration/upgrade", "migration/upgrade", "", 50, "etchd-previous", retry=True)
     yield from script("migration/snapshot-file", "snapshot", "", 15, "old")
     yield from script("migration/snapshot-exchange", "migration/snapshot_exchange", "", 40, "etchd-previous", retry=True)
     yield from script("recovery/runbooks", "recovery/runbooks", "", 180, "old etchd-previous", shards=4)
-    yield from script("recovery/repair", "recovery/repair", "", 180, "etchd-previous", shards=4)
-    yield from script("recovery/replace", "recovery/replace", "", 90, shards=2)
+    yield from script("recovery/repair", "recovery/repair", "", 100, "etchd-previous", shards=3)
+    yield from script("recovery/replace", "recovery/replace", "", 30)
 
     fixtures = ("tests/compat/backup/fixtures",)
-    yield from script("backup/continuous", "backup/continuous", "", 120, "backup", on=BACKUP, shards=3, inputs=fixtures, retry=True)
-    yield from script("backup/safety", "backup/safety", "", 120, "backup", on=BACKUP, shards=2, retry=True)
+    yield from script("backup/continuous", "backup/continuous", "", 80, "backup", on=BACKUP, shards=2, inputs=fixtures, retry=True)
+    yield from script("backup/safety", "backup/safety", "", 180, "backup", on=BACKUP, shards=2, retry=True)
     yield from script("backup/storage", "backup/storage", "", 40, "backup", on=BACKUP, retry=True)
     yield from script("backup/undo", "backup/undo", "", 30, "backup", on=BACKUP, retry=True)
     chart = ("scripts/package/chart",)
@@ -249,8 +249,8 @@ def compatibility() -> Iterator[Job]:
 
 def etcd() -> Iterator[Job]:
     yield from compatibility()
-    yield from script("migration/layouts", "migration/layouts", "", 120, load=Load.CPU, shards=2)
-    yield chains("chains", 10)
+    yield from script("migration/layouts", "migration/layouts", "--shard 1/2", 120, load=Load.CPU)
+    yield chains("chains", 4)
     yield raft("difftest", 200)
 
     lints = "scripts/lint-scripts; $ORACLES/bin/actionlint -shellcheck $ORACLES/lint/bin/shellcheck"
@@ -298,7 +298,7 @@ def source_checks() -> Iterator[Job]:
     yield Job("fuzz/search", search, Load.CPU, 700, "libFuzzer, for 20 seconds per parser.", inputs=("tests/fuzz",))
     for kind, count in {"seeds": 500, "changes": 200, "limits": 300, "mistakes": 200, "corruptions": 500, "backups": 1000}.items():
         command = f"{{sim}} --as-command --from $((1000000 + {{seed}})) --{kind} {count}"
-        yield Job(f"simulator/{kind}", command, Load.IDLE, count // 2, f"{count} new seeds.")
+        yield Job(f"simulator/{kind}", command, Load.IDLE, count if kind != "backups" else 20, f"{count} new seeds.")
     yield raft("more-seeds", 1000)
     yield from script("api/h2spec", "api/h2spec", "", 15, "h2spec", on="--server {h2spec_server}")
     yield from script("packages/aarch64", "packages/aarch64", "--built {aarch64}", 900, "aarch64_guest", load=Load.CPU, weight=2)

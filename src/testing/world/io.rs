@@ -135,7 +135,7 @@ impl SocketIo for SimIo {
     }
 
     fn send(&mut self, conn: ConnId, pieces: &mut SendPieces) {
-        let bytes: Vec<u8> = pieces.pieces().iter().flat_map(|piece| piece.iter().copied()).collect();
+        let bytes: Vec<u8> = pieces.pieces().concat();
         pieces.clear();
         self.if_alive(|world, process| world.member_sends(process.member, conn.0, &bytes));
     }
