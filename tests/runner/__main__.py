@@ -159,10 +159,10 @@ def execute(options: argparse.Namespace, plan: Plan) -> bool:
 
 def main() -> None:
     options = parse()
-    plan = table.plan(options.tier)
-    if options.server:
-        plan = dataclasses.replace(plan, artifacts={**plan.artifacts, "server": Artifact(options.server)})
     try:
+        plan = table.plan(options.tier)
+        if options.server:
+            plan = dataclasses.replace(plan, artifacts={**plan.artifacts, "server": Artifact(options.server)})
         sys.exit(not execute(options, plan))
     except (LookupError, candidate.Rejected) as error:
         sys.exit(f"scripts/test: {error}")

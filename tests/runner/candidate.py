@@ -24,7 +24,7 @@ BINARIES, PACKAGES = DIRECTORY / "bin", DIRECTORY / "packages"
 PRODUCT = (
     "Cargo.toml", "Cargo.lock", ".cargo/config.toml", "src", "schema", "bench/Cargo.toml", "bench/src",
     "scripts/commit", "scripts/protobuf-build", "scripts/build-tool", "scripts/build-tuned", "scripts/training",
-    ":!src/testing", ":!*.md", ":!*/tests.rs", ":!*/tests/*",
+    "scripts/processor.sh", ":!src/testing", ":!*.md", ":!*/tests.rs", ":!*/tests/*", ":!*/cases/*",
 )  # fmt: skip
 # What else the packages hold, and what makes them.
 PACKAGED = (

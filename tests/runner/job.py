@@ -74,7 +74,9 @@ class Job:
 
     def matches(self, pattern: str) -> bool:
         """A pattern selects a name with or without its subject, a whole subject, or all variants of a name."""
-        names = self.name, self.name.partition("/")[2]
+        # Scripts have underscores where their jobs have hyphens.
+        whole, pattern = self.name.replace("_", "-"), pattern.replace("_", "-")
+        names = whole, whole.partition("/")[2]
         return any(fnmatch.fnmatchcase(name, pattern + rest) for name in names for rest in ("", "/*", "-*"))
 
 
@@ -99,5 +101,7 @@ class Plan:
         while pending:
             job = pending.pop()
             chosen.add(job.name)
+            if unknown := sorted(job.builds(self.artifacts) - named.keys()):
+                raise LookupError(f"{job.name} needs {', '.join(unknown)}, which is not in the table")
             pending += [named[name] for name in job.builds(self.artifacts) - chosen]
         return [job for job in self.jobs if job.name in chosen]

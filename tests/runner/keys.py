@@ -14,7 +14,7 @@ from job import ORACLES, ROOT, Artifact, Job
 COMPAT = ROOT / "tests" / "compat"
 # How a command names a script, and how a script names a data file and a downloaded or built program.
 SCRIPT = re.compile(r"tests/compat/run (\S+)")
-DATA_FILE = re.compile(r"""([\w-]+\.(?:md|txt|ini|toml|json|yaml|js|java|py))["']""")
+DATA_FILE = re.compile(r"""([\w-]+\.[a-z]+)["']""")
 PROGRAM = re.compile(r"ORACLES\W+bin\W+([\w-]+)")
 # With one of these, the same command is another test.
 VARIABLES = ("ETCHD_EXTRA_ARGUMENTS", "ETCHD_TEST_", "ETCHD_FUZZ_")
@@ -50,19 +50,28 @@ def _file_digest(path: Path, *_version: int) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _imports(text: str) -> Iterator[str]:
-    for node in ast.walk(ast.parse(text)):
+def _imports(module: Path, text: str) -> Iterator[Path]:
+    """Yields the paths that the imported names would have as modules of tests/compat."""
+    for node in ast.walk(ast.parse(text, module)):
         if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            yield from (node.module, *(f"{node.module}.{alias.name}" for alias in node.names))
+            yield from (COMPAT.joinpath(*alias.name.split(".")) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            base = module.parents[node.level - 1] if node.level else COMPAT
+            package = base.joinpath(*(node.module or "").split("."))
+            yield from (package, *(package / alias.name for alias in node.names))
 
 
 @functools.cache
-def _references(module: Path) -> set[Path]:
+def _references(module: Path, _version: str) -> set[Path]:
     text = module.read_text(encoding="utf-8")
-    imported = (COMPAT / f"{name.replace('.', '/')}.py" for name in _imports(text))
-    data = files(*(f":(glob)**/{name}" for name in DATA_FILE.findall(text)))
+    imported = (path.with_suffix(".py") for path in _imports(module, text))
+
+    def is_meant(path: Path) -> bool:
+        # Further away, a name alone is ambiguous.
+        with_directory = rf"{re.escape(path.parent.name)}\W+{re.escape(path.name)}"
+        return path.is_relative_to(COMPAT) or path.parent == ROOT or bool(re.search(with_directory, text))
+
+    data = filter(is_meant, files(*(f":(glob)**/{name}" for name in DATA_FILE.findall(text))))
     return {*filter(Path.is_file, imported), *data, *(ORACLES / "bin" / name for name in PROGRAM.findall(text))}
 
 
@@ -70,11 +79,13 @@ def sources(job: Job) -> set[Path]:
     """Returns a job's declared inputs and its scripts, with all that they import or name."""
     found = {*files(*job.inputs), *(ORACLES / "bin" / name for name in PROGRAM.findall(job.command))}
     pending = [COMPAT / f"{name}.py" for name in SCRIPT.findall(job.command)]
+    if pending:
+        found.add(COMPAT / "run")
     while pending:
         path = pending.pop()
         if path not in found:
             found.add(path)
-            pending += _references(path) if path.suffix == ".py" else ()
+            pending += _references(path, digest(path)) if path.suffix == ".py" else ()
     return found
 
 

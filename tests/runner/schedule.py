@@ -57,12 +57,12 @@ class Run:
     """The jobs that had passed before."""
 
     def build(self, jobs: list[Job]) -> None:
-        self._run_all([job for job in jobs if job.load is Load.BUILD], 0, {})
+        self._run_all([job for job in jobs if job.load is Load.BUILD], 0)
 
     def test(self, jobs: list[Job], seed: int) -> None:
         tests = [job for job in jobs if job.load is not Load.BUILD and self._has_builds(job)]
-        job_keys = {job.name: keys.key(job, self.plan.artifacts, seed) for job in tests}
         if not self.rerun:
+            job_keys = {job.name: keys.key(job, self.plan.artifacts, seed) for job in tests}
             self.resumed = {name for name, key in job_keys.items() if self.results.has_passed(name, key)}
 
         def order(job: Job) -> tuple[Load, bool, int]:
@@ -70,7 +70,7 @@ class Run:
             has_failed = any(result.is_failure for result in self.results.of(job.name))
             return job.load, not has_failed, -job.seconds
 
-        self._run_all(sorted((job for job in tests if job.name not in self.resumed), key=order), seed, job_keys)
+        self._run_all(sorted((job for job in tests if job.name not in self.resumed), key=order), seed)
 
     def _has_builds(self, job: Job) -> bool:
         built = (self.finished.get(name) for name in job.builds(self.plan.artifacts))
@@ -87,7 +87,7 @@ class Run:
         ready = [job for job in ready if job.load in (current, Load.IDLE)]
         return next((job for job in ready if fits(job, running, self.cores)), None)
 
-    def _run_all(self, pending: list[Job], seed: int, job_keys: dict[str, str]) -> None:
+    def _run_all(self, pending: list[Job], seed: int) -> None:
         running: dict[Future[Result], Attempt] = {}
         done: queue.SimpleQueue[Future[Result]] = queue.SimpleQueue()
         tries: collections.Counter[str] = collections.Counter()
@@ -97,7 +97,7 @@ class Run:
                     while not self.stop.is_set() and (job := self._next(pending, [it.job for it in running.values()])):
                         pending.remove(job)
                         tries[job.name] += 1
-                        attempt = Attempt(job, self.plan, seed, job_keys.get(job.name, ""), self.stop)
+                        attempt = Attempt(job, self.plan, seed, self.stop)
                         future = pool.submit(attempt.run)
                         future.add_done_callback(done.put)
                         running[future] = attempt

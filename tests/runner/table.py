@@ -130,8 +130,9 @@ def script(
 
     The shards take turns with the `configs`. `oracles` names parts of scripts/fetch-oracles besides etcd and our Go programs.
     """
-    source = (ROOT / "tests" / "compat" / f"{path}.py").read_text(encoding="utf-8")
-    summary = re.split(r"(?<=\.)\s", " ".join((ast.get_docstring(ast.parse(source)) or "").split()))[0]
+    file = ROOT / "tests" / "compat" / f"{path}.py"
+    docstring = ast.get_docstring(ast.parse(file.read_text(encoding="utf-8"), file)) or ""
+    summary = re.split(r"(?<=\.)\s", " ".join(docstring.split()))[0]
     needs = (*needs, *(f"fetch/{part}" for part in ("go", "programs", "python", *oracles.split())))
 
     for number, config in zip(range(1, shards + 1), itertools.cycle(configs or ("",))):
@@ -173,7 +174,7 @@ def full() -> Iterator[Job]:
         "simulator/fixed", "{sim}", Load.IDLE, 300, "Fixed seeds of each kind, and every injected bug.", inputs=("tests/seeds.txt",)
     )
     yield Job("fuzz/fixed", "{fuzz}", Load.CPU, 40, "Seeded mutations for every parser.", weight=2, inputs=("tests/fuzz/corpus",))
-    yield Job("tools/unit", each("tool_tests"), Load.CPU, 40, "Unit tests of etchd-backup and etchd-bench.", inputs=("bench/scenarios", "schema"))
+    yield Job("tools/unit", each("tool_tests"), Load.CPU, 40, "Unit tests of etchd-backup and etchd-bench.", inputs=("bench/scenarios", "schema", "docs/metrics.md"))
     yield from process_tests()
 
 

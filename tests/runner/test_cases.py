@@ -65,6 +65,9 @@ class Cases(unittest.TestCase):
         for result in (False, iter(())):
             self.assertEqual(run({"a": lambda result=result: result})[0], 1)
 
+    def test_a_case_cannot_end_the_script_successfully(self):
+        self.assertIn("it ended the program", run({"first": sys.exit, "second": violation})[0])
+
     def test_a_wait_looks_again_after_a_stall(self):
         with mock.patch("time.monotonic", side_effect=[0, 0, 100]):
             self.assertEqual(waiting.until("it", mock.Mock(side_effect=[None, 7]), pause=0), 7)

@@ -8,6 +8,7 @@ import os
 import pathlib
 import runpy
 import subprocess
+import sys
 import tempfile
 import threading
 import unittest
@@ -94,6 +95,27 @@ class Running(WithJobs):
         self.assertEqual(self.execute(*jobs), (True, ["server"]))
         self.assertEqual(self.execute(*jobs, seed=2), (True, ["seeded"]))
         self.assertEqual(self.execute(*jobs[:2], self.job("plain", ": fixed")), (True, ["plain"]))
+
+    def test_a_pass_counts_only_for_the_files_that_ran(self):
+        swap, check = self.job("swap", f"echo two > {self.server}"), self.job("check", "grep two {server}", Load.CPU)
+        self.assertTrue(self.execute(swap, check)[0])
+        self.server.write_text("one")
+        self.assertEqual(self.execute(check), (False, ["check"]))
+        self.assertFalse(self.execute(self.job("during", "echo three > {server}"))[0])
+
+    def test_assertions_cannot_be_turned_off(self):
+        with mock.patch.dict(os.environ, PYTHONOPTIMIZE="1"):
+            self.assertFalse(self.execute(self.job("python", '"$PYTHON" -c "assert False"'))[0])
+
+    def test_jobs_die_with_the_runner(self):
+        code = (
+            "import attempt, os, subprocess\n"
+            "with attempt._process_group() as group:\n"
+            "    print(subprocess.Popen(['sleep', '1000'], process_group=group, stdout=-3).pid, flush=True)\n"
+            "    os.kill(os.getpid(), 9)"
+        )
+        child = subprocess.run([sys.executable, "-c", code], cwd=ROOT / "tests/runner", stdout=subprocess.PIPE, check=False)
+        until("the job's exit", lambda: not pathlib.Path(f"/proc/{int(child.stdout)}/cwd").exists())
 
     def test_a_torn_line_costs_only_its_own_job(self):
         jobs = self.job("first"), self.job("second", load=Load.CPU)
@@ -233,6 +255,10 @@ class Table(unittest.TestCase):
             self.assertEqual(len({job.name for job in plan.jobs}), len(plan.jobs))
             commands |= {job.command.format(seed=1, **dict.fromkeys(plan.artifacts, "x")) for job in plan.jobs}
         subprocess.run(["bash", "-n"], input="\n".join(commands), text=True, check=True)
+
+    def test_every_input_exists(self):
+        inputs = {pathspec for plan in self.plans.values() for job in plan.jobs for pathspec in job.inputs}
+        self.assertEqual([pathspec for pathspec in inputs if not keys.files(pathspec)], [])
 
     def test_every_script_has_a_job(self):
         scripts = runpy.run_path(str(keys.COMPAT / "run"))["scripts"]().keys()

@@ -89,6 +89,9 @@ def _attempt(name: str, case: Callable[..., object], arguments: tuple[object, ..
         if not isinstance(summary, str | None):
             raise TypeError(f"a case has to raise an exception or return a summary, not {summary!r}")
         outcome, detail = "ok", f": {summary}" if summary else ""
+    except SystemExit as end:
+        # Exiting successfully would count the remaining cases as passed.
+        sys.exit(end.code or f"FAILED  {name}: it ended the program")
     except Exception as error:  # noqa: BLE001
         outcome, detail = "TIMEOUT" if retries.is_timeout(error) else "FAILED", f"\n{traceback.format_exc()}"
     print(f"{outcome:7} {name} ({time.monotonic() - began:.0f} s){detail}", flush=True)
