@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -27,9 +26,15 @@ import (
 // The time limit until a server accepts clients.
 const patience = 60 * time.Second
 
-// NewTestConfig returns a configuration that the tests may change before a server starts: addresses,
-// certificates, intervals.
-func NewTestConfig(t testing.TB) *embed.Config {
+// T is what this package needs of a test. Not all callers have a testing.TB.
+type T interface {
+	Cleanup(func())
+	Fatal(...any)
+	Helper()
+	TempDir() string
+}
+
+func newConfig(t T) *embed.Config {
 	config := embed.NewConfig()
 	config.Dir = t.TempDir()
 	client, peer := freeURL(t), freeURL(t)
@@ -39,7 +44,7 @@ func NewTestConfig(t testing.TB) *embed.Config {
 	return config
 }
 
-func freeURL(t testing.TB) url.URL {
+func freeURL(t T) url.URL {
 	listener, err := net.Listen("tcp", "localhost:0")
 	if err != nil {
 		t.Fatal(err)
@@ -49,18 +54,15 @@ func freeURL(t testing.TB) url.URL {
 	return url.URL{Scheme: "http", Host: net.JoinHostPort("localhost", port)}
 }
 
-// RunEtcd starts a server that ends with the test, and returns a client for it. Two tests may get the same
-// port. The second one then tries again, unless it has chosen the port itself.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+// RunEtcd starts a server that ends with the test, and returns a client for it. The tweaks change addresses,
+// certificates or intervals. Two tests may get the same port. The second one then tries again.
+func RunEtcd(t T, tweaks ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	tries := 1
-	if config == nil {
-		tries = 5
-	}
+	tries := 5
 	for {
-		chosen := config
-		if chosen == nil {
-			chosen = NewTestConfig(t)
+		chosen := newConfig(t)
+		for _, tweak := range tweaks {
+			tweak(chosen)
 		}
 		err := start(t, chosen)
 		if err == nil {
@@ -72,7 +74,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	}
 }
 
-func start(t testing.TB, config *embed.Config) error {
+func start(t T, config *embed.Config) error {
 	var log bytes.Buffer
 	server := exec.Command(os.Getenv("ETCHD_TEST_SERVER"), arguments(config)...)
 	server.Stdout, server.Stderr = &log, &log
@@ -109,7 +111,7 @@ func start(t testing.TB, config *embed.Config) error {
 
 // isReady reports whether the server responds to a read. It listens before it has elected itself, and tests that
 // count reads have to end before Kubernetes' compactor makes its first one.
-func isReady(t testing.TB, config *embed.Config) bool {
+func isReady(t T, config *embed.Config) bool {
 	client := connect(t, config)
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -133,7 +135,7 @@ func arguments(config *embed.Config) []string {
 	return arguments
 }
 
-func connect(t testing.TB, config *embed.Config) *kubernetes.Client {
+func connect(t T, config *embed.Config) *kubernetes.Client {
 	tls, err := config.ClientTLSInfo.ClientConfig()
 	if err != nil {
 		t.Fatal(err)
