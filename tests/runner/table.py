@@ -50,7 +50,7 @@ BUILDS = (
     Job("build/system", "scripts/install-test-packages release", Load.BUILD, 120, lock="oracles"),
     fetch("profdata"),
     Job(
-        "build/candidate", 'PATH=$ORACLES/bin:$PATH "$PYTHON" tests/runner/candidate.py build', Load.BUILD, 900,
+        "build/candidate", 'PATH=$ORACLES/bin:$PATH "$PYTHON" tests/runner/candidate.py build', Load.BUILD, 1200,
         "the static PGO server and both tools", weight=3, needs=("fetch/profdata",),
     ),
     Job("build/packages", '"$PYTHON" tests/runner/candidate.py pack', Load.BUILD, 120, needs=("build/candidate",)),
@@ -382,7 +382,7 @@ def other_projects() -> Iterator[Job]:
     for name, suite, oracles, seconds, shards in (
         ("etcd-e2e", "etcd", "cases", 900, 2),
         ("etcd-integration", "integration", "integration", 900, 2),
-        ("kubernetes-storage", "kubernetes", "storage", 600, 1),
+        ("kubernetes-storage", "kubernetes", "storage", 100, 1),
         ("vitess", "vitess", "vitess", 60, 1),
     ):
         yield from script(f"suites/{name}", "gosuites", f"--suite {suite}", seconds, oracles, weight=4, shards=shards)
