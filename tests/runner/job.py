@@ -59,8 +59,8 @@ class Job:
 
     @property
     def timeout(self) -> int:
-        # Hosts differ threefold, and may be busy on top of that.
-        return 300 + 8 * self.seconds
+        # Hosts differ threefold, and may be busy on top of that. A build may also have to wait for the others.
+        return (3600 if self.load is Load.BUILD else 300) + 8 * self.seconds
 
     @property
     def placeholders(self) -> set[str]:
