@@ -335,7 +335,7 @@ def more_faults() -> Iterator[Job]:
         ("all", "--seconds 200 --runs 2", 450),
     ):
         yield from script(f"faults/{name}", "faults", words, seconds, load=Load.ALONE)
-    yield from script("faults/checkers", "faults", "--members 3 --try-checkers", 120, weight=2)
+    yield from script("faults/checkers", "faults", "--members 3 --try-checkers", 30, load=Load.ALONE)
     yield from script("cluster/membership", "cluster", "--only replacement,loss,minority,minority-etcd", 120, shards=2)
     yield from script("cluster/timed", "cluster", "--only absence,locks", 90, load=Load.ALONE)
     yield from script("cluster/long-leases", "cluster", "--only checkpoints", 700)
