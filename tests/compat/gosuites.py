@@ -50,7 +50,7 @@ SUITES = {
     "vitess": {"vitess-topology": "vitess/go/vt/topo/etcd2topo"},
 }
 # The fewest cases that have to pass in each suite. Tests that skip themselves, or are not found, fail in no other way.
-MINIMUM = {"etcd": 250, "integration": 280, "kubernetes": 1850, "vitess": 4}
+MINIMUM = {"etcd": 480, "integration": 380, "kubernetes": 1850, "vitess": 5}
 # Tests with these prefixes run one at a time, after the others. The first saturate the CPUs and then allow a watch
 # 150 ms. The second needs five members to keep their leader with an election timeout of 100 ms.
 TIMED = ("TestWatchDelay", "TestNetworkPartition5MembersLeaderInMajority")

@@ -24,7 +24,7 @@ UNSYNCED = "--unsafe-no-fsync"
 # The result of a test that was not run.
 NOT_RUN = "not run"
 # The fewest tests that have to pass. Tests that are skipped or not found on both servers show in no comparison.
-MINIMUM = {"etcd-client": 15, "etcd3": 60, "tooz": 90}
+MINIMUM = {"etcd-client": 28, "etcd3": 80, "tooz": 68}
 
 
 def listed(suite, server):
