@@ -42,7 +42,8 @@ ETCD_VERSIONS = ("3.5.16", "3.5.37", "3.6.18")
 
 BUILDS = (
     cargo("optimized", "build --bin etchd --test sim --test crash --test flood --test fuzz --example raft_difftest", 300, "dev"),
-    cargo("tools", "build --profile quick -p etchd-backup -p etchd-bench --bins --tests", 120, "quick"),
+    # Its many small crates fill the gaps that the other builds leave.
+    cargo("tools", "build --profile quick -p etchd-backup -p etchd-bench --bins --tests", 120, "quick", setup="nice "),
     fetch("go", 90),
     *map(fetch, ("programs", "old", "python", "node", "backup", "monitoring", "helm", "lint", "actionlint")),
     fetch("etchd-previous", 60, lock="dev"),
