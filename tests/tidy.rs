@@ -193,8 +193,13 @@ fn no_circle_between_the_modules_of_a_crate() {
 }
 
 /// Modules whose files must not see each other in circles.
-const MODULES_WITHOUT_CIRCLES: [&str; 3] =
-    ["src/pure/clients/front", "src/pure/consensus/peers", "src/pure/sequencer/node"];
+const MODULES_WITHOUT_CIRCLES: [&str; 5] = [
+    "src/edge/platform/datadir",
+    "src/edge/platform/disk",
+    "src/pure/clients/front",
+    "src/pure/consensus/peers",
+    "src/pure/sequencer/node",
+];
 
 /// The paths of a file's code that begin with `crate::` or `super::`, one for each name in braces.
 fn paths(text: &str) -> Vec<String> {

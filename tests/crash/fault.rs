@@ -12,7 +12,7 @@ use etchd_consensus::wal::{self, WalIdentity};
 use etchd_member::recovery::{self, DataDirContent};
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_member::shard::{EventLoop, LoopExit};
-use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
+use etchd_platform::disk::{DataDirectory, SyncPolicy};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::reactor::epoll::EpollReactor;
@@ -30,8 +30,7 @@ const MEMBER: u64 = 7;
 
 /// A new member in an empty directory, assembled as the server does it.
 fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> EventLoop<I> {
-    let options = DiskOptions { data_dir: data, wal_dir: None, syncs: SyncPolicy::On };
-    let data = DataDirectory::open(&options).expect("opens the data directory");
+    let data = DataDirectory::create(&data, None, SyncPolicy::On).expect("opens the data directory");
     let config = wal::WalConfig::standard();
     let DataDirContent::Nothing(none, restored) =
         recovery::recover(config, &data, 1, &mut |_, _, _| {}).expect("reads nothing")

@@ -21,7 +21,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use etchd_bench::suite::directory::TempDirectory;
 use etchd_bench::system::{process_cpu_seconds, thread_cpu_seconds};
-use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
+use etchd_platform::disk::{DataDirectory, SyncPolicy};
 use etchd_platform::io::{Completion, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::reactor::host::{HostIo, HostOptions};
@@ -99,8 +99,7 @@ fn echo_cost(serve: fn(EchoParameters<'_>), directory: Option<&Path>) -> Variant
 /// Runs the echo server on one of etchd's I/O backends, until all clients have disconnected.
 fn serve_on_etchd_backend<I: HostIo>(make: fn(HostOptions) -> I, job: &EchoParameters<'_>) {
     let data = job.directory.map(|directory| {
-        let options = DiskOptions { data_dir: directory.join("data"), wal_dir: None, syncs: SyncPolicy::On };
-        let data = DataDirectory::open(&options).expect("opens");
+        let data = DataDirectory::create(&directory.join("data"), None, SyncPolicy::On).expect("opens");
         if data.log().segments().expect("lists").is_empty() {
             data.log().create_segment(1, SEGMENT_BYTES).expect("creates");
         }

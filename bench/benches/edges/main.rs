@@ -21,7 +21,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etchd_platform::disk::{DataDirectory, DiskOptions, SyncPolicy};
+use etchd_platform::disk::{DataDirectory, SyncPolicy};
 use etchd_platform::io::{Completion, ConnId, SendPieces};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::reactor::epoll::EpollReactor;
@@ -250,8 +250,7 @@ fn wal_write_cost<I: HostIo + FaultInjection>(
 ) -> VariantCost {
     // Each variant has its own file, because pages in the cache slow down direct writes.
     let name = format!("{}-{}", disk.direct, disk.flag);
-    let options = DiskOptions { data_dir: disk.directory.join(name), wal_dir: None, syncs: SyncPolicy::On };
-    let mut data = DataDirectory::open(&options).expect("opens");
+    let mut data = DataDirectory::create(&disk.directory.join(name), None, SyncPolicy::On).expect("opens");
     if !disk.direct {
         data.simulate_no_direct_io();
     }

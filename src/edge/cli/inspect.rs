@@ -15,7 +15,7 @@ use std::path::Path;
 use crate::rescue::{self, ExportResult, RecoverySafeguards};
 use etchd_member::examine::{DataDirFindings, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
-use etchd_platform::disk::DataDirLayout;
+use etchd_platform::datadir::DataDirLayout;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::{EtcdSource, check_snapshot};

@@ -9,10 +9,10 @@ use crate::import::{self, StartFlags};
 use crate::recovery::{self, RecoverError, RecoveryDirectory, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
-use etchd_platform::disk::{
-    DataDirLayout, DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, has_former_layout,
-    own_directory,
+use etchd_platform::datadir::{
+    DataDirLayout, has_data_of_etcd, has_former_layout, home, own_directory, unlocked,
 };
+use etchd_platform::disk::{DataDirectory, DiskError, ReceivedFiles};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_state::checkpoint::{CheckpointReader, Manifest, RestoredState};
 use etchd_store::files::FileName;
@@ -49,7 +49,7 @@ pub fn examine(
         return Err(problem);
     }
     // Until the install is finished, the checkpoint and the WAL do not match.
-    if ReceivedFiles::new(directory).mark().is_ok_and(|mark| mark.is_some()) {
+    if ReceivedFiles::new(&home(directory)).mark().is_ok_and(|mark| mark.is_some()) {
         return Ok(DataDirFindings::Own(
             "a snapshot from a peer is being installed: startup finishes that".to_owned(),
         ));
@@ -62,7 +62,7 @@ pub fn examine(
                 "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
             );
         }
-        let data = DataDirectory::unlocked(directory, layout.wal_dir.as_deref());
+        let data = unlocked(directory, layout.wal_dir.as_deref());
         return match inspect(layout, &data, flags, report) {
             Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
             Err(problem) if data.evidence().has_marker() => Ok(DataDirFindings::Repairable(problem)),

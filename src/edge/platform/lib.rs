@@ -9,7 +9,8 @@
 //! | `io.rs` | the `Io` trait between an event loop and the kernel or simulator | implementations |
 //! | `tls/` | certificates, handshake threads, and encrypted connections | application protocols |
 //! | `net/` | listeners and their addresses, DNS lookups, and peer connections | HTTP |
-//! | `disk/` | the data directory and its lock, WAL and checkpoint files, and write durability | file formats |
+//! | `disk/` | WAL and checkpoint files, their lock, and write durability | file formats |
+//! | `datadir/` | the layout of a data directory, and its conversions from and to etcd | the files' contents |
 //! | `log/` | log formatting, log outputs (each with a queue and a thread), and progress display | log messages |
 //! | `profile/` | CPU profiling: `sampler` samples the threads, and `format` writes the profile | HTTP |
 //! | `grpc_client.rs` | a blocking gRPC client for subcommands and startup | the requests |
@@ -52,11 +53,11 @@
 //! | Prioritizing the WAL over other file writes, and which of those bypass the page cache | `disk/bulk.rs` and `disk/throttle.rs`, with the policy in `pure/store/pacing.rs`; `is_short_lived` in `pure/store/mvcc/segments.rs` chooses the segments |
 //! | When the store uses huge pages | `os/huge_pages.rs` |
 //! | WAL write and fsync failures | `disk/writes.rs` detects them, and `edge/member/server/program.rs` terminates the process |
-//! | Data directory layout | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves data from earlier releases under `member` |
-//! | Moving etcd's files away at a takeover, and what replaces them | `disk/imported.rs`, `disk/placeholder.rs` (decision 0035) |
-//! | Detecting an older copy that was unpacked over the data | `disk/generation.rs` |
-//! | The crash-safe steps of a rollback to etcd | `disk/rollback.rs` |
-//! | Locking the data directory against a second server | `disk/lock.rs` |
+//! | Data directory layout | `datadir/layout.rs`, `disk/names.rs`; `datadir/relocate.rs` moves data from earlier releases under `member` |
+//! | Moving etcd's files away at a takeover, and what replaces them | `datadir/imported.rs`, `datadir/placeholder.rs` (decision 0035) |
+//! | Detecting an older copy that was unpacked over the data | `datadir/generation.rs` |
+//! | The crash-safe steps of a rollback to etcd | `datadir/rollback.rs` |
+//! | Locking the data directory against a second server | `disk/lock.rs`, `datadir/lock.rs` |
 //! | Creating and opening WAL files, and when O_DIRECT is used | `disk/segments.rs` |
 //! | Log line format | `log/mod.rs` |
 //! | Resolving `--log-outputs` names to files | `log/sink.rs` |
@@ -66,6 +67,7 @@
 //! | Signal handling and systemd notifications | `os/signals.rs`, `os/systemd.rs` |
 //! | Handshake time and size limits | `tls/shard.rs` |
 
+pub mod datadir;
 pub mod disk;
 pub mod grpc_client;
 pub mod io;

@@ -1,6 +1,6 @@
 //! Power cuts during `etchd rollback`. A takeover reads the result here; `compat/migration/rollback.py` uses real etcd.
 
-use etchd_platform::disk::has_placeholder;
+use etchd_platform::datadir::has_placeholder;
 use etchd_stdx::prng::Prng;
 
 use super::super::client::{Endpoint, everything, keys, path, put};

@@ -22,10 +22,10 @@ pub use self::safeguards::RecoverySafeguards;
 use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
-use etchd_platform::disk::{
-    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, has_two_states, is_rolling_back,
-    own_directory, take_shared_lock,
+use etchd_platform::datadir::{
+    has_data_of_etcd, has_two_states, home, is_rolling_back, own_directory, unlocked,
 };
+use etchd_platform::disk::{DataDirectory, DiskError, LOCK, ReceivedFiles, take_shared_lock};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node;
@@ -60,14 +60,14 @@ impl OfflineDataDir {
         if has_two_states(directory) {
             return Err(DiskError::TwoStates(directory.to_owned()).to_string());
         }
-        let received = ReceivedFiles::new(directory);
+        let received = ReceivedFiles::new(&home(directory));
         if received.mark().is_ok_and(|mark| mark.is_some()) {
             return Err(format!(
                 "{shown} has just received a snapshot from another member, which is installed at the next \
                  startup: start the member once, then stop it"
             ));
         }
-        let data = DataDirectory::unlocked(directory, log);
+        let data = unlocked(directory, log);
         let is_empty = data.log().segments().is_ok_and(|segments| segments.is_empty());
         if log.is_none()
             && (is_empty || !data.log().path().exists())
@@ -89,7 +89,7 @@ impl OfflineDataDir {
 /// Takes a shared lock on `directory`, so that no server can start on it. Returns `None` if it has no lock file, and
 /// so cannot be in use. `shown` is the path to name in errors.
 fn keep_servers_out(directory: &Path, shown: &Path) -> Result<Option<File>, String> {
-    let Ok(lock) = File::open(directory.join("LOCK")) else { return Ok(None) };
+    let Ok(lock) = File::open(directory.join(LOCK)) else { return Ok(None) };
     match take_shared_lock(&lock) {
         Ok(true) => Ok(Some(lock)),
         Ok(false) => Err(format!("a running server is using {}", shown.display())),

@@ -12,9 +12,8 @@ use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
 use etchd_member::recovery::{self, DataDirContent, recover_error, replace_state};
-use etchd_platform::disk::{
-    DataDirectory, DiskOptions, MEMBER, OWN, Relocation, SyncPolicy, is_inside, own_directory,
-};
+use etchd_platform::datadir::{DataDirLayout, Relocation, open, own_directory};
+use etchd_platform::disk::{MEMBER, NoteKind, OWN, SyncPolicy, is_inside};
 use etchd_platform::os::clock::Clock;
 use etchd_state::apply::Applier;
 use etchd_state::auth::AuthState;
@@ -254,8 +253,8 @@ fn remove_other_members(
             Relocation::begin(directory).and_then(|found| found.map(Relocation::move_data).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
-    let options = DiskOptions { data_dir: directory.to_owned(), wal_dir, syncs: SyncPolicy::On };
-    let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
+    let layout = DataDirLayout { wal_dir, ..DataDirLayout::resolve(directory, None) };
+    let data = open(&layout, SyncPolicy::On).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
         recovery::recover(wal::WalConfig::standard(), &data, Clock.entropy_u64(), on_progress)
     });
@@ -279,7 +278,7 @@ fn remove_other_members(
         }
         plan.apply(state);
     };
-    data.mark_restored().map_err(|error| error.to_string())?;
+    data.write_note(NoteKind::Restored, "").map_err(|error| error.to_string())?;
     replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 

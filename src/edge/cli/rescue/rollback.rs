@@ -13,10 +13,11 @@ use etchd_member::housekeeping::quota;
 use etchd_member::import::{StartFlags, etcd_cluster_version, rejection_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
-use etchd_platform::disk::{
-    DataDirLayout, DataDirectory, DiskError, EtcdFiles, RollbackDirectory, has_data_of_etcd,
-    has_former_layout, has_placeholder, is_in_use, is_mirrored, is_rolling_back, own_directory,
+use etchd_platform::datadir::{
+    DataDirLayout, EtcdFiles, RollbackDirectory, has_data_of_etcd, has_former_layout, has_placeholder,
+    is_in_use, is_rolling_back, own_directory,
 };
+use etchd_platform::disk::{DataDirectory, DiskError, is_mirrored};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::etcd::rollback::{MinorVersion, RollbackData, RollbackError};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use super::options::{ConfigNotice, FlagOptions};
-use etchd_platform::disk::{DataDirLayout, DiskOptions, PlaceholderKind, SyncPolicy};
+use etchd_platform::datadir::{DataDirLayout, PlaceholderKind};
+use etchd_platform::disk::SyncPolicy;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
 /// The storage settings.
@@ -58,10 +59,8 @@ impl StorageConfig {
         }
     }
 
-    /// The options for opening the data directory: its paths and the fsync policy.
-    pub fn disk(&self) -> DiskOptions {
-        let syncs = if self.no_fsync { SyncPolicy::Off } else { SyncPolicy::On };
-        let DataDirLayout { data_dir, wal_dir, .. } = self.layout.clone();
-        DiskOptions { data_dir, wal_dir, syncs }
+    /// Whether writes wait for the disk.
+    pub fn syncs(&self) -> SyncPolicy {
+        if self.no_fsync { SyncPolicy::Off } else { SyncPolicy::On }
     }
 }

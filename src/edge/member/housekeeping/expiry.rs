@@ -9,9 +9,8 @@ use std::time::Duration;
 use super::parse_two_numbers;
 use crate::config::ServerConfig;
 use crate::import::has_v2_keys;
-use etchd_platform::disk::{
-    DataDirLayout, NoteKind, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, is_mirrored,
-};
+use etchd_platform::datadir::{DataDirLayout, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, home};
+use etchd_platform::disk::{NoteKind, is_mirrored};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
@@ -40,7 +39,7 @@ impl CopyExpiry {
     /// there are no copies.
     pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
-        let note = NoteKind::Expiry.file(&layout.data_dir);
+        let note = NoteKind::Expiry.file(&home(&layout.data_dir));
         if OldCopy::find(&layout).is_empty() {
             // A takeover removes the note, too.
             drop(note.remove());
@@ -58,7 +57,7 @@ impl CopyExpiry {
 
     /// Persists the revision and the due time in the data directory. A failure is only logged.
     fn record(&self) {
-        let note = NoteKind::Expiry.file(&self.layout.data_dir);
+        let note = NoteKind::Expiry.file(&home(&self.layout.data_dir));
         if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
             tracing::warn!(%error, file = %note.path().display(), "failed to record when imported data expires");
         }

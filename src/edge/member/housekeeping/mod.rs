@@ -3,7 +3,7 @@
 //! Owns: the note files for the quota, a restore and old copies of the data; the expiry of quarantined corrupt
 //! data; and the thread that handles them.
 //! Always true: the event loop never waits for it. A failure is logged, and the member keeps serving.
-//! Not here: which directories are old copies (`platform::disk`).
+//! Not here: which directories are old copies (`platform::datadir`).
 
 mod expiry;
 pub mod quota;
@@ -15,7 +15,8 @@ use std::time::Duration;
 use self::expiry::CopyExpiry;
 use self::quota::QuotaNote;
 use crate::config::ServerConfig;
-use etchd_platform::disk::{CorruptionEvidence, DataDirectory, NoteFile};
+use etchd_platform::datadir::unlocked;
+use etchd_platform::disk::{CorruptionEvidence, NoteFile, NoteKind};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
@@ -59,11 +60,11 @@ impl Housekeeping {
     pub(crate) fn new(config: &ServerConfig, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
         let layout = &config.storage.layout;
-        let data = DataDirectory::unlocked(&layout.data_dir, layout.wal_dir.as_deref());
+        let data = unlocked(&layout.data_dir, layout.wal_dir.as_deref());
         let worker = HousekeepingWorker {
             events,
             quota: QuotaNote::new(config),
-            restored: data.restored_note(),
+            restored: data.note(NoteKind::Restored),
             evidence: data.evidence(),
             expiry: CopyExpiry::find(config, revision),
         };

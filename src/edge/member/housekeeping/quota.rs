@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::parse_two_numbers;
 use crate::config::ServerConfig;
+use etchd_platform::datadir::home;
 use etchd_platform::disk::{NoteFile, NoteKind};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
@@ -30,12 +31,12 @@ fn decode_quota(bytes: u64) -> Option<u64> {
 
 /// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
 pub fn of_last_start(data_dir: &Path) -> Option<u64> {
-    decode_quota(read_recorded_quotas(&NoteKind::Quota.file(data_dir)).0)
+    decode_quota(read_recorded_quotas(&NoteKind::Quota.file(&home(data_dir))).0)
 }
 
 impl QuotaNote {
     pub(crate) fn new(config: &ServerConfig) -> QuotaNote {
-        let file = NoteKind::Quota.file(&config.storage.layout.data_dir);
+        let file = NoteKind::Quota.file(&home(&config.storage.layout.data_dir));
         QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
     }
 
@@ -85,7 +86,7 @@ mod tests {
     fn a_raised_quota_lasts_while_the_flag_is_unchanged_and_the_data_needs_it() {
         let scratch = ScratchDir::new("quota");
         std::fs::create_dir(scratch.0.join("member")).expect("creates");
-        let with_flag = |of_flag| QuotaNote { file: NoteKind::Quota.file(&scratch.0), of_flag };
+        let with_flag = |of_flag| QuotaNote { file: NoteKind::Quota.file(&home(&scratch.0)), of_flag };
         assert_eq!(of_last_start(&scratch.0), Some(QUOTA_BYTES_DEFAULT));
         for (set, flag, data_bytes, expected) in [
             (Some(200), 100, 120, Some(200)),

@@ -39,10 +39,11 @@ use crate::config::ServerConfig;
 use crate::listeners::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
-use etchd_platform::disk::{
-    DataDirLayout, DiskError, PlaceholderKind, Relocation, RelocationOutcome, advice_on,
-    has_data_without_member_dir, is_inside, write_placeholder,
+use etchd_platform::datadir::{
+    DataDirLayout, PlaceholderKind, Relocation, RelocationOutcome, has_data_without_member_dir,
+    write_placeholder,
 };
+use etchd_platform::disk::{DiskError, advice_on, is_inside};
 use etchd_platform::log;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, EtcdImport};
@@ -57,7 +58,11 @@ use etchd_tool::output::quoted;
 /// # Errors
 /// The problem, with advice for the operator.
 pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(), StartError> {
-    received::finish_snapshot_install(&config.storage.disk(), config.sequencer.self_repair)?;
+    received::finish_snapshot_install(
+        &config.storage.layout,
+        config.storage.syncs(),
+        config.sequencer.self_repair,
+    )?;
     let data_dir = &config.storage.layout.data_dir;
     if has_data_without_member_dir(data_dir) {
         tracing::warn!(

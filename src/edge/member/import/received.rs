@@ -25,9 +25,8 @@ use crate::config::ServerConfig;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_consensus::wal;
-use etchd_platform::disk::{
-    DataDirectory, DiskOptions, JobThrottle, ReceivedFiles, SyncPolicy, is_in_use, sync_directory,
-};
+use etchd_platform::datadir::{DataDirLayout, home, is_in_use, open};
+use etchd_platform::disk::{DataDirectory, JobThrottle, NoteKind, ReceivedFiles, SyncPolicy, sync_directory};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::EtcdImport;
@@ -46,17 +45,21 @@ const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// The problem, with advice for the operator.
-pub(super) fn finish_snapshot_install(options: &DiskOptions, may_repair: bool) -> Result<(), StartError> {
-    let received = ReceivedFiles::new(&options.data_dir);
+pub(super) fn finish_snapshot_install(
+    layout: &DataDirLayout,
+    syncs: SyncPolicy,
+    may_repair: bool,
+) -> Result<(), StartError> {
+    let received = ReceivedFiles::new(&home(&layout.data_dir));
     let finished = match read_mark(&received) {
         // A running server may be receiving into it. This startup will fail on the lock shortly.
-        Ok(None) if received.directory().exists() && is_in_use(&options.data_dir) => Ok(()),
+        Ok(None) if received.directory().exists() && is_in_use(&layout.data_dir) => Ok(()),
         Ok(None) => received.clear().map_err(failed("remove", received.directory())),
         Ok(Some(_)) => {
             received
                 .recover_interrupted_swap()
                 .map_err(failed("resume the install in", received.directory()))?;
-            let data = DataDirectory::open(options).map_err(data_error)?;
+            let data = open(layout, syncs).map_err(data_error)?;
             install_received(&LockedFiles { data: &data, throttle: JobThrottle::default() })
         }
         Err(failure) => Err(failure),
@@ -73,7 +76,7 @@ pub(super) fn finish_snapshot_install(options: &DiskOptions, may_repair: bool) -
 
 /// Returns why startup would reject a snapshot received from a peer.
 pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
-    let received = ReceivedFiles::new(data_dir);
+    let received = ReceivedFiles::new(&home(data_dir));
     let mark = read_mark(&received).transpose()?;
     mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
 }
@@ -81,7 +84,7 @@ pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
 /// True if the next startup will install a snapshot received from a peer.
 pub fn has_pending_snapshot(config: &ServerConfig) -> bool {
     // Startup itself fails on an unreadable marker, and reports why.
-    matches!(read_mark(&ReceivedFiles::new(&config.storage.layout.data_dir)), Ok(Some(_)))
+    matches!(read_mark(&ReceivedFiles::new(&home(&config.storage.layout.data_dir))), Ok(Some(_)))
 }
 
 /// Reads the marker file that says Raft has accepted a received snapshot. `None` if there is no such file.
@@ -148,12 +151,7 @@ impl LockedFiles<'_> {
 
     /// Opens the directory of the converted checkpoint, and creates it if necessary.
     pub(super) fn open_converted(&self) -> Result<DataDirectory, ImportFailure> {
-        let options = DiskOptions {
-            data_dir: self.received().directory().to_owned(),
-            wal_dir: None,
-            syncs: SyncPolicy::On,
-        };
-        DataDirectory::open_unfinished(&options).map_err(disk_failed)
+        DataDirectory::create(self.received().directory(), None, SyncPolicy::On).map_err(disk_failed)
     }
 
     /// Deletes the records of the old state if the conversion needs their disk space. It then waits up to a minute
@@ -240,11 +238,12 @@ impl StateReplacer for LockedFiles<'_> {
     fn replace_checkpoint(&self, mark: &InstallMark) -> Result<(), ImportFailure> {
         // Without the Raft message, the members come from the database, where etcd 3.5 can list voters as
         // learners.
-        match (mark.message.is_some(), self.data.has_checked_members()) {
-            (true, false) => self.data.note_checked_members().map_err(disk_failed)?,
-            (false, true) => self.data.forget_checked_members().map_err(disk_failed)?,
-            _ => {}
-        }
+        let noted = match mark.message {
+            Some(_) => self.data.update_note(NoteKind::CheckedMembers, ""),
+            None => self.data.remove_note(NoteKind::CheckedMembers),
+        };
+        noted.map_err(disk_failed)?;
+
         let replaced = self.received().replace_checkpoints(steps::MANIFEST);
         replaced.map_err(failed("replace", self.data.files().path()))?;
         tracing::info!(index = mark.position().map(|(_, index)| index.0), "installed a snapshot from a peer");

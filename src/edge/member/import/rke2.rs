@@ -6,7 +6,7 @@
 use std::path::{Path, absolute};
 
 use super::ImportFailure;
-use etchd_platform::disk::own_directory;
+use etchd_platform::datadir::own_directory;
 
 /// True if RKE2 or k3s manages this data directory. Their root directory is configurable, but the path below it and
 /// the file `name` are not.

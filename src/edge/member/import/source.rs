@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{CORRUPTION_ADVICE, ImportFailure, failed};
-use etchd_platform::disk::{default_wal_dir, has_placeholder, own_directory, snap_dir};
+use etchd_platform::datadir::{default_wal_dir, has_placeholder, own_directory, snap_dir};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};

@@ -27,12 +27,14 @@ use crate::config::ServerConfig;
 use crate::listeners::{self, while_unready};
 use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
+use etchd_platform::datadir::{
+    DataDirLayout, files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_former_layout, has_placeholder,
+    has_two_states, home, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over,
+    outdated_wal, overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, wals_of_etcd,
+};
 use etchd_platform::disk::{
-    DataDirLayout, DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, files_of_etcd, has_data_of_etcd,
-    has_database_of_etcd, has_former_layout, has_placeholder, has_segments, has_two_states, home,
-    is_mirrored, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over, move_directory,
-    outdated_wal, overwritten_by_older_copy, own_directory, remove_if_there, retire_etcd_files, snap_dir,
-    sync_parent, wals_of_etcd,
+    DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, has_segments, is_mirrored, move_directory, remove_if_there,
+    sync_parent,
 };
 use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A killed import leaves the first two, and the next import of the same source resumes after the segments in the
-//! manifest. These paths are relative to `disk::home`, or for a takeover to `unfinished-takeover` below it.
+//! manifest. These paths are relative to `datadir::home`, or for a takeover to `unfinished-takeover` below it.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,10 +18,11 @@ use super::steps::{self, StepError};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
+use etchd_platform::datadir::{DataDirLayout, home, is_legacy_etchd_symlink};
 use etchd_platform::disk::{
-    DataDirLayout, DataDirectory, DiskError, DiskOptions, IMPORTED, MEMBER, OWN, SyncPolicy,
-    UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, create_directory, has_segments, home, is_inside,
-    is_legacy_etchd_symlink, is_there, move_directory, sync_directory, sync_parent,
+    DataDirectory, DiskError, IMPORTED, MEMBER, NoteKind, OWN, SyncPolicy, UNFINISHED_IMPORT,
+    UNFINISHED_TAKEOVER, create_directory, has_segments, is_inside, is_there, move_directory, sync_directory,
+    sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
@@ -103,9 +104,8 @@ impl ImportTarget {
             ));
         }
         create_directory(&self.path).map_err(failed("create", &self.path))?;
-        let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
         // Another import may be running there. Its files are not touched.
-        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: SyncPolicy::On })
+        let data = DataDirectory::create(&self.unfinished, self.wal_dir.as_deref(), SyncPolicy::On)
             .map_err(disk_failed)?;
         let filled = self.fill_locked(import, origin, &data);
         if filled.is_err() && !self.path.join(OWN).exists() {
@@ -128,15 +128,15 @@ impl ImportTarget {
         let is_restore = import.is_restore();
         let imported = self.copy(import, origin, data)?;
         if is_restore {
-            data.mark_restored().map_err(disk_failed)?;
+            data.write_note(NoteKind::Restored, "").map_err(disk_failed)?;
         }
         let filled = steps::create_log(wal::WalConfig::standard(), &imported, data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
         steps::write_checkpoint(&ImportWriter::unthrottled(data), &imported).map_err(disk_failed)?;
         if self.wal_dir.is_some() {
-            data.record_imported_wal_path().map_err(disk_failed)?;
+            data.record_wal_path(NoteKind::ImportedWalPath).map_err(disk_failed)?;
         }
-        data.note_checked_members().map_err(disk_failed)?;
+        data.write_note(NoteKind::CheckedMembers, "").map_err(disk_failed)?;
         self.rename_into_place()?;
         Ok(format!("{} is {filled}", self.shown.display()))
     }

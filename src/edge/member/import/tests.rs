@@ -11,9 +11,10 @@ use super::*;
 use crate::recovery::{self, DataDirContent};
 use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
+use etchd_platform::datadir::{has_placeholder, own_directory, retire_etcd_files, unlocked};
 use etchd_platform::disk::{
-    DataDirectory, DiskError, DiskOptions, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir,
-    SnapshotInstall, SyncPolicy, UNFINISHED_IMPORT, has_placeholder, retire_etcd_files,
+    DataDirectory, DiskError, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir, SnapshotInstall,
+    SyncPolicy, UNFINISHED_IMPORT,
 };
 use etchd_protocol::wire::grpc::gzip;
 use etchd_sequencer::etcd::bolt::BoltDatabase;
@@ -65,7 +66,11 @@ fn failure(request: &ImportRequest) -> String {
 }
 
 fn open(path: &Path) -> Result<DataDirectory, DiskError> {
-    DataDirectory::open(&DiskOptions { data_dir: path.to_owned(), wal_dir: None, syncs: SyncPolicy::On })
+    open_with(path, None)
+}
+
+fn open_with(path: &Path, wal_dir: Option<&Path>) -> Result<DataDirectory, DiskError> {
+    etchd_platform::datadir::open(&DataDirLayout::resolve(path, wal_dir), SyncPolicy::On)
 }
 
 #[test]
@@ -107,7 +112,7 @@ fn names(path: &Path) -> Vec<String> {
 
 /// Returns the record files in a finished or unfinished data directory, with their modification times.
 fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
-    let files = fs::read_dir(etchd_platform::disk::own_directory(data).join("data")).expect("lists");
+    let files = fs::read_dir(own_directory(data).join("data")).expect("lists");
     let files = files.map(|file| file.expect("lists").path());
     let mut records: Vec<_> = files
         .filter(|path| path.extension().is_some_and(|extension| extension == "records"))
@@ -278,7 +283,7 @@ fn install_mark() -> InstallMark {
 
 /// A member that has received a snapshot, which Raft has not seen yet.
 struct Receiving {
-    options: DiskOptions,
+    layout: DataDirLayout,
     data: DataDirectory,
     incoming: ReceiveRunner,
     outputs: SharedOutputs,
@@ -287,11 +292,13 @@ struct Receiving {
 impl Receiving {
     fn new(scratch: &ScratchDir, has_wal_dir: bool, is_in_memory: bool) -> Receiving {
         let (data_dir, wal_dir) = (scratch.0.join("data"), has_wal_dir.then(|| scratch.0.join("wal")));
-        let options = DiskOptions { data_dir, wal_dir, syncs: SyncPolicy::On };
-        let (data, outputs) = (DataDirectory::open(&options).expect("opens"), SharedOutputs::default());
+        let layout = DataDirLayout::resolve(&data_dir, wal_dir.as_deref());
+        let (mut data, outputs) =
+            (open_with(&data_dir, wal_dir.as_deref()).expect("opens"), SharedOutputs::default());
         data.log().create_segment(5, 4_096).expect("creates");
-        let incoming = ReceiveRunner::new(&data, Arc::new(SnapshotInstaller::new(&data, outputs.clone())));
-        let mut receiving = Receiving { options, data, incoming, outputs };
+        data.set_installer(Arc::new(SnapshotInstaller::new(&data, outputs.clone())));
+        let incoming = data.receive_runner().expect("it has an installer");
+        let mut receiving = Receiving { layout, data, incoming, outputs };
         // A database that is longer than announced is written to a file.
         let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
         receiving.run(ReceiveJob::Begin { follows_failure: false });
@@ -325,15 +332,15 @@ impl Receiving {
 
     /// Kills the member and starts it. Returns its term and vote.
     fn restart(self) -> (u64, u64) {
-        let Receiving { options, data, .. } = self;
+        let Receiving { layout, data, .. } = self;
         drop(data);
-        assert!(received::rejection(&options.data_dir).is_none());
-        received::finish_snapshot_install(&options, false).expect("installs");
-        let home = options.data_dir.join(MEMBER);
+        assert!(received::rejection(&layout.data_dir).is_none());
+        received::finish_snapshot_install(&layout, SyncPolicy::On, false).expect("installs");
+        let home = layout.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {
             thread::yield_now();
         }
-        let data = DataDirectory::open(&options).expect("opens");
+        let data = open_with(&layout.data_dir, layout.wal_dir.as_deref()).expect("opens");
         assert_eq!(names(&home), ["etchd"]);
         let (restored, log) =
             recovery::read(wal::WalConfig::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
@@ -353,7 +360,7 @@ fn a_running_member_installs_a_snapshot_and_keeps_its_later_vote() {
         member.accept_and_vote();
         member.run(ReceiveJob::Install { has_old_state: true });
         assert_eq!(member.outputs.lock().state.take().expect("it fits").applied, POSITION);
-        assert!(written.is_none_or(|written| written == records(&member.options.data_dir)), "written once");
+        assert!(written.is_none_or(|written| written == records(&member.layout.data_dir)), "written once");
         assert_eq!(member.restart(), (10, 4));
     }
 }
@@ -385,7 +392,7 @@ fn a_start_finishes_an_install_in_which_0_6_0_had_moved_the_old_directory() {
     let scratch = ScratchDir::new("former");
     let member = Receiving::new(&scratch, false, false);
     member.data.received().set_mark(&install_mark().to_string()).expect("marks");
-    let home = member.options.data_dir.join(MEMBER);
+    let home = member.layout.data_dir.join(MEMBER);
     fs::create_dir(home.join(UNFINISHED_IMPORT)).expect("makes a folder");
     fs::rename(home.join(OWN), home.join(UNFINISHED_IMPORT).join("former")).expect("moves it");
     assert_eq!(member.restart(), (9, 3));
@@ -441,21 +448,14 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
             data.log().read_segment(number).ok()
         };
         let data_dir = &request.data_dir;
-        let start = |wal_dir: &Path| {
-            let options = DiskOptions {
-                data_dir: data_dir.clone(),
-                wal_dir: Some(wal_dir.to_owned()),
-                syncs: SyncPolicy::On,
-            };
-            first(DataDirectory::open(&options).expect("opens"))
-        };
-        let checked = first(DataDirectory::unlocked(data_dir, Some(&wal_dir)));
+        let start = |wal_dir: &Path| first(open_with(data_dir, Some(wal_dir)).expect("opens"));
+        let checked = first(unlocked(data_dir, Some(&wal_dir)));
         assert!(
             is_given || start(&data_dir.join("member/etchd/log")) == checked,
             "it is not moved onto itself"
         );
         assert!(checked.is_some() && start(&wal_dir) == checked);
-        assert!(first(DataDirectory::unlocked(data_dir, None)).is_none(), "no outdated log stays");
+        assert!(first(unlocked(data_dir, None)).is_none(), "no outdated log stays");
     }
 }
 
@@ -464,14 +464,9 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     let scratch = ScratchDir::new("import");
     let wal_dir = scratch.0.join("wal");
     let request = request(&scratch, &[]);
-    let options = DiskOptions {
-        data_dir: request.data_dir.clone(),
-        wal_dir: Some(wal_dir.clone()),
-        syncs: SyncPolicy::On,
-    };
     let import_and_start = || {
         run_import(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
-        DataDirectory::open(&options)
+        open_with(&request.data_dir, Some(&wal_dir))
     };
     import_and_start().expect("the first log moves");
     fs::remove_dir_all(&request.data_dir).expect("removes");
@@ -483,8 +478,15 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
         ..self::request(&scratch, &[])
     };
     run_import(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
-    let rejection = DataDirectory::open(&DiskOptions { data_dir: elsewhere.data_dir, ..options.clone() });
+    let rejection = open_with(&elsewhere.data_dir, Some(&wal_dir));
     assert!(matches!(rejection, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
     fs::remove_dir_all(&wal_dir).expect("removes");
-    assert!(!DataDirectory::open(&options).expect("opens").log().segments().expect("lists").is_empty());
+    assert!(
+        !open_with(&request.data_dir, Some(&wal_dir))
+            .expect("opens")
+            .log()
+            .segments()
+            .expect("lists")
+            .is_empty()
+    );
 }

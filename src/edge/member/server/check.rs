@@ -19,7 +19,8 @@ use crate::examine::{DataDirFindings, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::listeners;
 use crate::tls_preflight::{self, ProblemScope, TlsProblem};
-use etchd_platform::disk::{DataDirectory, MEMBER, bytes_below, has_former_layout, is_in_use};
+use etchd_platform::datadir::{bytes_below, has_former_layout, is_in_use, unlocked};
+use etchd_platform::disk::MEMBER;
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
 use etchd_platform::os::{mapped, memory};
@@ -182,7 +183,7 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
 /// Checks the data directory, the disks and the peers of a takeover, and returns what startup would do.
 fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
-    let data = DataDirectory::unlocked(directory, log);
+    let data = unlocked(directory, log);
     let (text, needed, data) =
         match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
             Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &data) => {

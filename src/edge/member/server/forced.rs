@@ -7,13 +7,14 @@ use crate::config::ServerConfig;
 use crate::mixing::{check_forced_start, responds};
 use crate::recovery::RecoveredData;
 use crate::start::StartError;
-use etchd_platform::disk::{DataDirectory, NoteKind, has_generation, is_there};
+use etchd_platform::datadir::{has_generation, home};
+use etchd_platform::disk::{DataDirectory, NoteKind, is_there};
 use etchd_platform::tls::PeerTls;
 
 /// True if `--force-new-cluster` is set, and was also set at the previous startup.
 pub(super) fn is_repeated(config: &ServerConfig) -> bool {
     config.cluster.force_new_cluster
-        && is_there(NoteKind::ForcedStart.file(&config.storage.layout.data_dir).path())
+        && is_there(NoteKind::ForcedStart.file(&home(&config.storage.layout.data_dir)).path())
 }
 
 /// Fails if `--force-new-cluster` would split a running cluster. Checks only data last served by a release that did not
@@ -33,7 +34,7 @@ pub(super) fn check_upgrade(
 /// Removes the file that records a start with `--force-new-cluster`. A start without the flag calls this early, so the
 /// file goes even if the member never becomes ready.
 pub(super) fn clear_record(config: &ServerConfig) -> Result<(), StartError> {
-    let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
+    let note = NoteKind::ForcedStart.file(&home(&config.storage.layout.data_dir));
     note.remove().map_err(|error| StartError::Data { doing: "remove", path: note.path().to_owned(), error })
 }
 
@@ -46,11 +47,11 @@ pub(super) fn skips_listening(config: &ServerConfig, log: &RecoveredData) -> boo
 /// With `--force-new-cluster`, marks the data as restored, because old members with the same cluster ID may still be
 /// running. Returns true if the data counts as restored, by this start or an earlier restore.
 pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirectory) -> bool {
-    let is_recorded = is_there(data.restored_note().path());
+    let is_recorded = is_there(data.note(NoteKind::Restored).path());
     // A member on a full disk has to start, so that data can be deleted.
     if config.cluster.force_new_cluster
         && !is_recorded
-        && let Err(error) = data.mark_restored()
+        && let Err(error) = data.write_note(NoteKind::Restored, "")
     {
         let what_to_do = "stop the old members before you start this one without --force-new-cluster";
         tracing::error!(%error, what_to_do, "failed to record that the data comes from a forced start");
@@ -61,7 +62,7 @@ pub(super) fn mark_restored_if_forced(config: &ServerConfig, data: &DataDirector
 /// Records that this start used `--force-new-cluster`. Call it after the other members are removed, and before a client
 /// can add a member.
 pub(super) fn record(config: &ServerConfig) {
-    let note = NoteKind::ForcedStart.file(&config.storage.layout.data_dir);
+    let note = NoteKind::ForcedStart.file(&home(&config.storage.layout.data_dir));
     // A member on a full disk has to start, so that data can be deleted.
     if !is_there(note.path())
         && let Err(error) = note.write("")

@@ -18,7 +18,7 @@ use crate::start::StartError;
 use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::cluster::joining::{JoinError, MemberVersions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
-use etchd_platform::disk::may_have_data;
+use etchd_platform::datadir::may_have_data;
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::{PeerTls, TlsFailure};

@@ -51,7 +51,8 @@ use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::WalIdentity;
-use etchd_platform::disk::{DataDirectory, WalMirror, advance_generation, is_in_use, write_placeholder};
+use etchd_platform::datadir::{advance_generation, is_in_use, open, unlocked, write_placeholder};
+use etchd_platform::disk::{DataDirectory, NoteKind, WalMirror};
 use etchd_platform::io::Waker;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit, StartupNotifier};
 use etchd_platform::net::{ListenAddress, Listener};
@@ -214,7 +215,7 @@ fn serve_with_backend<I: HostIo>(
         // An earlier startup stopped right after creating the WAL, and its discovery result was lost.
         discover_members(&mut config, opened)?;
     }
-    match data.record_wal_path() {
+    match data.record_wal_path(NoteKind::WalPath) {
         // The note only helps later startups to detect a missing WAL. On a full disk the server must still start,
         // so that data can be deleted.
         Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
@@ -269,7 +270,7 @@ fn pin_error(error: std::io::Error) -> StartError {
 /// Opens and locks the data directory, and writes the placeholder `member/snap/db`, which keeps etcd from starting
 /// there. A failure to write the placeholder is an error only for a new member.
 fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
-    let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
+    let data = open(&config.storage.layout, config.storage.syncs()).map_err(data_error)?;
     let data_dir = &config.storage.layout.data_dir;
     if !config.storage.mirror_wal
         && let Err(error) = write_placeholder(data_dir, config.storage.placeholder)
@@ -299,13 +300,13 @@ fn leaves_others(config: &ServerConfig, log: &RecoveredData) -> bool {
 
 /// An unlocked handle to the data directory, for use after the first core has taken the locked one.
 fn unlocked_data_dir(config: &ServerConfig) -> DataDirectory {
-    DataDirectory::unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
+    unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
 /// Records on disk that the stored member list is correct, so that later startups need not have the peers confirm it. A
 /// failure is only logged, because the check would just be repeated.
 fn note_checked_members(data: &DataDirectory) {
-    if let Err(error) = data.note_checked_members() {
+    if let Err(error) = data.write_note(NoteKind::CheckedMembers, "") {
         tracing::warn!(%error, "failed to record that the member list is confirmed");
     }
 }

@@ -11,7 +11,7 @@ use crate::config::{self, HostFacts, ServerConfig, commands};
 use crate::listeners;
 use crate::start::{StartError, StopReason};
 use etchd_consensus::cluster::ETCD_VERSION;
-use etchd_platform::disk::may_have_data;
+use etchd_platform::datadir::may_have_data;
 use etchd_platform::log::{self, FATAL, REJECTION};
 use etchd_platform::os::signals;
 use etchd_platform::os::{system, systemd};

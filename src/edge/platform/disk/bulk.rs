@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::SyncPolicy;
+use super::durable::SyncPolicy;
 use super::file_systems::HAS_RANGE_WRITEBACK;
 use super::throttle::JobThrottle;
 use crate::os::system::{self, WritebackMode};

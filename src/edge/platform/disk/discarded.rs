@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use super::layout::DISCARDED;
+use super::names::DISCARDED;
 use super::paths::remove_if_there;
 
 /// The trash directory.

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::time::UNIX_EPOCH;
 
-use super::directory::{SyncPolicy, sync_directory};
+use super::durable::{SyncPolicy, sync_directory};
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
@@ -58,13 +58,13 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::disk::{DataDirectory, ScratchDir};
+    use crate::disk::ScratchDir;
     use etchd_consensus::wal::{NoLog, WalConfig, WalIdentity, WalWriter};
 
     #[test]
     fn a_copy_is_recognized_unless_the_member_had_stopped() {
         let scratch = ScratchDir::new("end-mark");
-        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        let data = scratch.open();
         let (log, identity) = (data.log(), WalIdentity { cluster_id: 1, member_id: 2 });
         let (_, resume) = NoLog::EMPTY.create(&WalConfig::standard(), 77, identity);
         let mark = WalWriter::resume(WalConfig::standard(), resume).end_mark();

@@ -16,8 +16,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
-use super::directory::{is_unreadable, sync_directory, sync_parent, write_file};
-use super::layout::{CHECKPOINTS, MEMBER, OWN, RECEIVED};
+use super::durable::{sync_directory, sync_parent, write_file};
+use super::error::is_unreadable;
+use super::names::{CHECKPOINTS, MEMBER, OWN, RECEIVED, WAL};
 use super::paths::{create_directory, entries, is_stored_separately, is_there, remove_if_there};
 use super::segments::segment_number;
 use crate::os::system;
@@ -50,7 +51,7 @@ fn is_data(name: &str) -> bool {
 
 /// The checkpoint directory and WAL directory inside one `corrupt.N`.
 fn checkpoint_and_wal_dirs(evidence: &Path) -> [PathBuf; 2] {
-    [CHECKPOINTS, "log"].map(|name| evidence.join(MEMBER).join(OWN).join(name))
+    [CHECKPOINTS, WAL].map(|name| evidence.join(MEMBER).join(OWN).join(name))
 }
 
 /// The `keep:` values in a `corrupt.N` directory's report, which name the files to preserve after the repair.
@@ -242,7 +243,7 @@ impl CorruptionEvidence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{DataDirectory, ScratchDir};
+    use crate::disk::{DataDirectory, ScratchDir, SyncPolicy};
     use crate::os::clock::Clock;
     use etchd_consensus::repair::RepairStage;
     use etchd_consensus::wal::WalIdentity;
@@ -258,9 +259,9 @@ mod tests {
     fn evidence_is_whole_during_a_repair_and_bounded_afterwards() {
         for has_wal_dir in [false, true] {
             let scratch = ScratchDir::new("evidence");
-            let mut options = scratch.options();
-            options.wal_dir = has_wal_dir.then(|| scratch.0.join("wal"));
-            let data = DataDirectory::open(&options).expect("opens");
+            let wal_dir = has_wal_dir.then(|| scratch.0.join("wal"));
+            let data = DataDirectory::create(&scratch.0.join(MEMBER), wal_dir.as_deref(), SyncPolicy::On)
+                .expect("opens");
             let evidence = data.evidence();
             let repair = |is_mismatch| {
                 for file in FILES {

@@ -10,9 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{classify_file_error, ignore_failed_cleanup, sync_directory};
+use super::durable::{SyncPolicy, sync_directory};
+use super::error::{DiskError, classify_file_error, ignore_failed_cleanup};
+use super::loading::load_workers;
 use super::throttle::JobThrottle;
-use super::{DiskError, SyncPolicy, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;

@@ -13,9 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::directory::{classify_file_error, ignore_failed_cleanup, sync_directory, sync_parent};
-use super::{CorruptionEvidence, DataDirectory};
-use super::{JobThrottle, ReceivedFiles, SyncPolicy};
+use super::durable::{SyncPolicy, sync_directory, sync_parent};
+use super::error::{classify_file_error, ignore_failed_cleanup};
+use super::evidence::CorruptionEvidence;
+use super::received::ReceivedFiles;
+use super::throttle::JobThrottle;
 use crate::io::FileError;
 use crate::os::shrinking::ShrinkingBuffer;
 use crate::os::system::{self, MappedFile};
@@ -123,9 +125,11 @@ pub struct ReceiveRunner {
 }
 
 impl ReceiveRunner {
-    /// Creates a runner that stores snapshots in [`DataDirectory::received`].
-    pub fn new(data: &DataDirectory, installer: Arc<dyn SnapshotInstall>) -> ReceiveRunner {
-        let (files, evidence) = (data.received().clone(), data.evidence());
+    pub(super) fn new(
+        files: ReceivedFiles,
+        evidence: CorruptionEvidence,
+        installer: Arc<dyn SnapshotInstall>,
+    ) -> ReceiveRunner {
         ReceiveRunner {
             files,
             evidence,
@@ -300,7 +304,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::disk::{MEMBER, ScratchDir};
+    use crate::disk::{DataDirectory, MEMBER, ScratchDir};
     use etchd_sequencer::etcd::samples::long_database;
 
     /// Stores the database instead of converting it.
@@ -330,8 +334,8 @@ mod tests {
     fn incoming(converted: Arc<Mutex<Vec<u8>>>) -> (ScratchDir, ReceiveRunner) {
         let scratch = ScratchDir::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
-        let data = DataDirectory::unlocked(&scratch.0, None);
-        (scratch, ReceiveRunner::new(&data, converted))
+        let data = DataDirectory::at(&scratch.0.join(MEMBER), None, SyncPolicy::On);
+        (scratch, ReceiveRunner::new(data.received().clone(), data.evidence(), converted))
     }
 
     fn receive(incoming: &mut ReceiveRunner, database: &[u8]) -> Result<(), FileError> {

@@ -13,10 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::directory::{classify_file_error, is_unreadable};
+use super::directory::DataDirectory;
+use super::error::{classify_file_error, is_unreadable};
+use super::incoming::ReceiveRunner;
+use super::notes::NoteKind;
 use super::throttle::{JobThrottle, WalPacer};
 use super::verify::verify;
-use super::{DataDirectory, ReceiveRunner};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, RESERVE_BYTES, THREADS};
@@ -158,7 +160,7 @@ fn run_job(
                 .ok_or(FileError::Failed(io::ErrorKind::Unsupported.into()))?
                 .run_job(job, throttle)
         }
-        FileJob::WriteVerdict(text) => data.verdict.write(&text).map_err(classify_file_error),
+        FileJob::WriteVerdict(text) => data.note(NoteKind::Verdict).write(&text).map_err(classify_file_error),
     }
 }
 

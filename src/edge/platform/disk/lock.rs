@@ -8,24 +8,15 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::DiskError;
-use super::layout::{MEMBER, own_directory};
+use super::error::DiskError;
 use crate::os::system;
+use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
+
+/// How long a lock is retried, because a killed process may still hold it.
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_millis(LOCK_RETRY_MILLISECONDS);
 
 /// How long read-only tools retry the lock before they report that a server is using the directory.
 const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
-
-/// Name of the file that a server locks.
-pub(super) const LOCK: &str = "LOCK";
-
-/// Returns true if etchd or etcd is running with this data directory.
-pub fn is_in_use(data_dir: &Path) -> bool {
-    let is_locked = |path: PathBuf| {
-        let lock = File::open(path);
-        lock.is_ok_and(|lock| take_shared_lock(&lock).is_ok_and(|is_free| !is_free))
-    };
-    is_locked(own_directory(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
-}
 
 /// Takes a shared lock, or returns false if a server holds the lock. Retries briefly, because the lock of a server that
 /// has just exited is released a moment later.
@@ -47,13 +38,11 @@ fn retry(timeout: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Resul
     Ok(true)
 }
 
-/// Locks the directory `member` against conversions from and to etcd, which move the usual lock file. Returns `None` if
-/// the directory does not exist, or if its file system cannot lock directories.
-pub(super) fn lock_member(data_dir: &Path, timeout: Duration) -> Result<Option<File>, DiskError> {
-    let path = data_dir.join(MEMBER);
-    let Ok(member) = File::open(&path) else { return Ok(None) };
-    match retry(timeout, || system::try_lock(member.as_fd())) {
-        Ok(true) => Ok(Some(member)),
+/// Locks a directory itself. Returns `None` if it does not exist, or if its file system cannot lock directories.
+pub(crate) fn lock_directory(path: PathBuf, timeout: Duration) -> Result<Option<File>, DiskError> {
+    let Ok(directory) = File::open(&path) else { return Ok(None) };
+    match retry(timeout, || system::try_lock(directory.as_fd())) {
+        Ok(true) => Ok(Some(directory)),
         Ok(false) => Err(DiskError::Locked { path, holder: "another etchd process".to_owned() }),
         Err(_) => Ok(None),
     }
@@ -61,7 +50,7 @@ pub(super) fn lock_member(data_dir: &Path, timeout: Duration) -> Result<Option<F
 
 /// Creates and exclusively locks the file, waiting up to `timeout`, and writes this process's id into it. If the
 /// lock stays taken, the error names its holder.
-pub(super) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskError> {
+pub(crate) fn take_lock(path: &Path, timeout: Duration) -> Result<File, DiskError> {
     const PROCESS_ID_BYTES_MAX: u64 = 16;
     let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
     let mut options = OpenOptions::new();

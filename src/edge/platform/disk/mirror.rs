@@ -17,16 +17,16 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::DiskError;
-use super::directory::read_text_if_exists;
+use super::error::DiskError;
+use super::names::MIRROR_NOTE;
+use super::paths::read_text_if_exists;
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal::{WalIdentity, batch_contents};
 use etchd_sequencer::etcd::wal::{EtcdWal, EtcdWalSegment, SegmentName};
 use etchd_sequencer::etcd::wal_writer::EtcdWalWriter;
 use etchd_stdx::types::LogIndex;
 
-/// The note's file name. `placeholder` writes the same file with a different text.
-pub(super) const MIRROR_NOTE: &str = "etchd-mirror";
+/// `datadir::placeholder` writes the same file with a different text.
 const NOTE_TEXT: &str = "\
 wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
 ";

@@ -1,12 +1,11 @@
-//! Small text files about a member. They are stored beside etchd's own directory, which a snapshot from the leader
-//! replaces.
+//! Small text files about a member.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_text_if_exists, sync_parent, write_file};
-use super::layout::home;
-use super::paths::{is_there, remove_if_there};
+use super::durable::{sync_parent, write_file};
+use super::names::OWN;
+use super::paths::{is_there, read_text_if_exists, remove_if_there};
 
 /// The kinds of note. `schema/disk/directory.md` has the formats.
 #[derive(Clone, Copy, Debug)]
@@ -21,33 +20,40 @@ pub enum NoteKind {
     Expiry,
     /// When the member was last repaired from its peers.
     Repairs,
+    /// The WAL directory of the last start. Before the first checkpoint, nothing else reveals a missing WAL.
+    WalPath,
+    /// The separate WAL directory to which an import wrote.
+    ImportedWalPath,
+    /// The member list is known to have the correct voters.
+    CheckedMembers,
+    /// The data comes from a restore, a recovery or a forced start, and has had a single voter since.
+    Restored,
 }
 
 impl NoteKind {
-    /// The notes that are valid only until the next rollback or takeover.
-    pub(super) const ALL: [NoteKind; 5] =
+    /// The notes beside etchd's directory. They do not move with the data, so a rollback or takeover removes them.
+    pub(crate) const BESIDE_DATA: [NoteKind; 5] =
         [NoteKind::Verdict, NoteKind::ForcedStart, NoteKind::Quota, NoteKind::Expiry, NoteKind::Repairs];
 
-    /// The note's file name.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            NoteKind::Verdict => "shadow.json",
-            NoteKind::ForcedStart => "forced-new-cluster",
-            NoteKind::Quota => "quota",
-            NoteKind::Expiry => "imported-expiry",
-            NoteKind::Repairs => "recent-repairs",
-        }
-    }
-
-    /// The file of this note in a data directory. It need not exist.
-    pub fn file(self, data_dir: &Path) -> NoteFile {
-        NoteFile(home(data_dir).join(self.name()))
+    /// The file of this note. `home` is the parent of etchd's directory.
+    pub fn file(self, home: &Path) -> NoteFile {
+        NoteFile(match self {
+            NoteKind::Verdict => home.join("shadow.json"),
+            NoteKind::ForcedStart => home.join("forced-new-cluster"),
+            NoteKind::Quota => home.join("quota"),
+            NoteKind::Expiry => home.join("imported-expiry"),
+            NoteKind::Repairs => home.join("recent-repairs"),
+            NoteKind::WalPath => home.join(OWN).join("log-path"),
+            NoteKind::ImportedWalPath => home.join(OWN).join("imported-log-path"),
+            NoteKind::CheckedMembers => home.join(OWN).join("members-checked"),
+            NoteKind::Restored => home.join(OWN).join("restored"),
+        })
     }
 }
 
 /// The file of a note. Clones refer to the same one.
 #[derive(Clone, Debug)]
-pub struct NoteFile(pub(super) PathBuf);
+pub struct NoteFile(PathBuf);
 
 impl NoteFile {
     /// Returns the path of the file.

@@ -3,10 +3,11 @@
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::directory::{sync_directory, sync_parent};
+use super::durable::{sync_directory, sync_parent};
+use super::error::DiskError;
 use crate::os::system;
 
 /// Returns true if the path exists, even as a dangling symlink.
@@ -39,7 +40,7 @@ fn mount_of(path: &Path) -> Option<(u64, Option<u64>)> {
 
 /// True if `path` is a dangling symlink, resolves to somewhere outside `directory`, or is on another mount. One of the
 /// two may then outlive the other, and a rename between them may fail.
-pub(super) fn is_stored_separately(path: &Path, directory: &Path) -> bool {
+pub(crate) fn is_stored_separately(path: &Path, directory: &Path) -> bool {
     path.is_symlink() && !path.exists()
         || !is_inside(path, directory)
         || mount_of(path) != mount_of(directory)
@@ -47,12 +48,12 @@ pub(super) fn is_stored_separately(path: &Path, directory: &Path) -> bool {
 
 /// True if `file`, an entry of `directory`, is a mount point. Only mount IDs are compared, because on overlayfs a
 /// file reports the device of its layer.
-pub(super) fn is_mount_point(file: &Path, directory: &Path) -> bool {
+pub(crate) fn is_mount_point(file: &Path, directory: &Path) -> bool {
     mount_of(file).map(|(_, id)| id) != mount_of(directory).map(|(_, id)| id)
 }
 
 /// The sorted paths of the directory's entries whose names match. Empty if the directory cannot be read.
-pub(super) fn entries(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+pub(crate) fn entries(directory: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut found: Vec<PathBuf> =
         all.filter(|entry| matches(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect();
@@ -68,6 +69,54 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), create_directory)?;
     DirBuilder::new().mode(0o700).create(path)?;
     sync_parent(path)
+}
+
+/// Creates a directory with mode 0700. If it exists with other permissions, returns etcd's warning about that.
+pub(crate) fn make_private_directory(path: &Path) -> Result<Option<String>, DiskError> {
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.is_dir() => {
+            let mode = metadata.permissions().mode() & 0o777;
+            return Ok((mode != 0o700).then(|| {
+                format!(
+                    "directory {path:?} exist, but the permission is {:?}. The recommended permission is \
+                     \"-rwx------\" to prevent possible unprivileged access to the data",
+                    mode_text(mode)
+                )
+            }));
+        }
+        Ok(_) => return Err(DiskError::on("use as a directory", path)(ErrorKind::NotADirectory.into())),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(DiskError::on("stat", path)(error)),
+    }
+
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(DiskError::on("create directory", path))?;
+    // Nothing in the directory is durable until its own name is.
+    sync_parent(path).map_err(DiskError::on("sync the parent directory of", path))?;
+    Ok(None)
+}
+
+/// Formats the permissions of a directory as Go does.
+fn mode_text(mode: u32) -> String {
+    let bits = (0..9).rev().zip("rwxrwxrwx".chars());
+    let letters = bits.map(|(bit, letter)| if mode >> bit & 1 == 1 { letter } else { '-' });
+    std::iter::once('d').chain(letters).collect()
+}
+
+/// True if an error only means that there is no such file.
+pub(crate) fn is_absence(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// Reads a text file, or returns `None` if it does not exist.
+pub(crate) fn read_text_if_exists(path: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Err(error) if is_absence(&error) => Ok(None),
+        text => text.map(Some),
+    }
 }
 
 /// Removes a file, a link or a directory tree, if it exists.
@@ -87,7 +136,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Where [`move_directory`] collects the files until it has them all.
-pub(super) fn partial_path(target: &Path) -> PathBuf {
+pub(crate) fn partial_path(target: &Path) -> PathBuf {
     with_suffix(target, ".part")
 }
 
@@ -127,7 +176,7 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Renames a directory to the first free name of `NAME.1`, `NAME.2` and so on, and returns the new path.
-pub(super) fn rename_to_numbered(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn rename_to_numbered(path: &Path) -> io::Result<PathBuf> {
     let mut names = (1_u64..).map(|number| with_suffix(path, &format!(".{number}")));
     let aside = names.find(|name| !is_there(name)).expect("numbers do not end");
     move_directory(path, &aside).map(|()| aside)
@@ -135,7 +184,7 @@ pub(super) fn rename_to_numbered(path: &Path) -> io::Result<PathBuf> {
 
 /// Replaces `path` with `new`, even if one is a file and the other a directory. `path` is briefly missing only if
 /// the file system cannot swap the two atomically.
-pub(super) fn replace(new: &Path, path: &Path) -> io::Result<()> {
+pub(crate) fn replace(new: &Path, path: &Path) -> io::Result<()> {
     if is_there(path) && new.is_dir() != path.is_dir() {
         if system::exchange(new, path)? {
             sync_parent(path)?;

@@ -6,10 +6,11 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::directory::{read_text_if_exists, sync_directory, sync_parent, write_file};
-use super::layout::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT, home};
-use super::paths::{entries, is_stored_separately, is_there};
-use super::{CorruptionEvidence, TrashDir};
+use super::discarded::TrashDir;
+use super::durable::{sync_directory, sync_parent, write_file};
+use super::evidence::CorruptionEvidence;
+use super::names::{CHECKPOINTS, OWN, RECEIVED, RECEIVED_MARK as MARK, REPLACED, UNFINISHED_IMPORT};
+use super::paths::{entries, is_stored_separately, is_there, read_text_if_exists};
 use crate::os::system;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;
@@ -29,9 +30,9 @@ fn revision_files_in(own: &Path) -> Vec<PathBuf> {
 }
 
 impl ReceivedFiles {
-    /// Locates the directory within `data_dir`. It need not exist.
-    pub fn new(data_dir: &Path) -> ReceivedFiles {
-        ReceivedFiles { directory: home(data_dir).join(RECEIVED) }
+    /// The directory beside etchd's own in `home`. It need not exist.
+    pub fn new(home: &Path) -> ReceivedFiles {
+        ReceivedFiles { directory: home.join(RECEIVED) }
     }
 
     /// Returns the path of the directory.

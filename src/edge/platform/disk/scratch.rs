@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{DiskOptions, SyncPolicy};
+use super::directory::DataDirectory;
+use super::durable::SyncPolicy;
 use crate::os::clock::Clock;
 
 /// A directory that is removed with its content when it is dropped.
@@ -22,9 +23,9 @@ impl ScratchDir {
         ScratchDir(path)
     }
 
-    /// The options for a data directory called `data` inside this directory.
-    pub fn options(&self) -> DiskOptions {
-        DiskOptions { data_dir: self.0.join("data"), wal_dir: None, syncs: SyncPolicy::On }
+    /// Creates and locks a member's directories inside this one.
+    pub fn open(&self) -> DataDirectory {
+        DataDirectory::create(&self.0, None, SyncPolicy::On).expect("opens the scratch directory")
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
-use super::directory::{DiskError, SyncPolicy, classify_file_error, ignore_failed_cleanup};
+use super::durable::SyncPolicy;
+use super::error::{DiskError, classify_file_error, ignore_failed_cleanup};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
 use super::paths::{entries, remove_if_there};
 use super::throttle::JobThrottle;
@@ -54,6 +55,10 @@ fn fill_with_zeros(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -
 }
 
 impl LogFiles {
+    pub(crate) fn new(path: PathBuf, syncs: SyncPolicy) -> LogFiles {
+        LogFiles { path, syncs, rejects_direct: false, assumed_kind: None }
+    }
+
     /// Returns the WAL directory.
     pub fn path(&self) -> &Path {
         &self.path
@@ -307,7 +312,7 @@ impl LogFiles {
 
 /// Disables copy-on-write for an empty WAL file on btrfs. Otherwise each write would need new space, despite the
 /// preallocation.
-pub(super) fn disable_copy_on_write(file: &File) -> io::Result<()> {
+pub(crate) fn disable_copy_on_write(file: &File) -> io::Result<()> {
     if system::file_system_kind(file.as_fd())? == BTRFS
         && let Err(error) = system::set_no_copy_on_write(file.as_fd())
     {
@@ -322,7 +327,7 @@ pub fn has_segments(directory: &Path) -> bool {
 }
 
 /// Parses the number in a name of the form `%016x.log`.
-pub(super) fn segment_number(name: &str) -> Option<u64> {
+pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?

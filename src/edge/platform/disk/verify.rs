@@ -9,7 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::bulk::rejects_direct;
-use super::{DataDirectory, JobThrottle};
+use super::directory::DataDirectory;
+use super::throttle::JobThrottle;
 use crate::os::buffer::AlignedBuffer;
 use crate::os::system;
 use etchd_consensus::wal;

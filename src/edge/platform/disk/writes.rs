@@ -19,9 +19,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::flush::FlushSelector;
+use super::directory::DataDirectory;
+use super::durable::SyncPolicy;
+use super::flush::{DurabilityMethod, FlushSelector};
 use super::inline_writes::InlineWrites;
-use super::{DataDirectory, DurabilityMethod, FileThreads, SegmentFile, SyncPolicy};
+use super::jobs::FileThreads;
+use super::segments::SegmentFile;
 use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::{AlignedBuffer, BufferPool};
 use crate::os::clock::Clock;
@@ -472,7 +475,7 @@ mod tests {
     }
 
     fn writes(scratch: &ScratchDir, depth: usize, direct: bool) -> LogWrites {
-        let mut data = DataDirectory::open(&scratch.options()).expect("opens");
+        let mut data = scratch.open();
         if !direct {
             data.simulate_no_direct_io();
         }
@@ -505,7 +508,7 @@ mod tests {
     }
 
     fn has_direct(scratch: &ScratchDir) -> bool {
-        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        let data = scratch.open();
         data.log().create_segment(9, BLOCK_BYTES as u64).expect("creates");
         data.log().open_segment(9).expect("opens").direct
     }
@@ -582,7 +585,7 @@ mod tests {
             (VIRTUAL_9P, DurabilityMethod::Sync),
         ] {
             let scratch = ScratchDir::new("kind");
-            let mut data = DataDirectory::open(&scratch.options()).expect("opens");
+            let mut data = scratch.open();
             data.assume_file_system(kind);
             data.log().create_segment(1, 1 << 20).expect("creates");
             let mut writes = LogWrites::new(data, Waker::new(Arc::new(Nobody)), 1).expect("has a thread");

@@ -18,7 +18,7 @@ use etchd_stdx::skip::in_time;
 use super::epoll::EpollReactor;
 use super::host::{FaultInjection, HostIo, HostOptions, IoOperation};
 use super::ring::{RingFeatures, RingReactor};
-use crate::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, ScratchDir, SyncPolicy};
+use crate::disk::{DataDirectory, LogFiles, LogWrites, ScratchDir, SyncPolicy};
 use crate::io::{
     CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, SendPieces,
     SetupError, SocketIo as _, Waker, WalIo as _,
@@ -120,8 +120,7 @@ impl<K: Kind> World<K> {
         syncs: SyncPolicy,
         change: impl FnOnce(&mut DataDirectory),
     ) -> (World<K>, LogFiles) {
-        let options = DiskOptions { syncs, ..scratch.options() };
-        let mut data = DataDirectory::open(&options).expect("opens the data directory");
+        let mut data = DataDirectory::create(&scratch.0, None, syncs).expect("opens the data directory");
         change(&mut data);
         let log = data.log().clone();
         (World::new(HostOptions::new(Vec::new(), Some(data))), log)
@@ -683,7 +682,7 @@ fn it_can_be_dropped_with_everything_in_flight<K: Kind>() {
     let scratch = ScratchDir::new("drop");
     let listener = loopback();
     let address = tcp_address(&listener);
-    let data = DataDirectory::open(&scratch.options()).expect("opens");
+    let data = scratch.open();
     data.log().create_segment(1, 1 << 20).expect("creates");
     let mut world = World::<K>::new(HostOptions::new(vec![listener], Some(data)));
     let (mut client, conn) = world.connect(address);
@@ -924,7 +923,7 @@ fn where_direct_is_rejected_writes_go_through_the_cache<K: Kind>() {
     write_ten(&mut world, &log);
     assert!(!direct(&world));
     drop(world);
-    let data = DataDirectory::open(&scratch.options()).expect("opens");
+    let data = scratch.open();
     let can = data.log().opens_direct().expect("has a segment");
     let world = World::<K>::new(HostOptions::new(Vec::new(), Some(data)));
     assert_eq!(direct(&world), can, "as the file system has it");
@@ -1046,8 +1045,7 @@ fn segments_that_cannot_be_made_are_reported<K: Kind>() {
 fn a_killed_process_can_be_started_again<K: Kind>() {
     const CHILD: &str = "ETCHD_TEST_KILLED_CHILD";
     if let Some(path) = std::env::var_os(CHILD) {
-        let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: SyncPolicy::On };
-        let data = DataDirectory::open(&options).expect("opens");
+        let data = DataDirectory::create(path.as_ref(), None, SyncPolicy::On).expect("opens");
         data.log().create_segment(1, 1 << 20).expect("creates");
         let listener = loopback();
         let address = tcp_address(&listener);
@@ -1059,11 +1057,10 @@ fn a_killed_process_can_be_started_again<K: Kind>() {
         }
     }
     let scratch = ScratchDir::new("killed");
-    let options = scratch.options();
     let mut child = Command::new(std::env::current_exe().expect("this test"))
         .arg(format!("reactor::tests::{}::a_killed_process_can_be_started_again", K::NAME))
         .args(["--exact", "--nocapture"])
-        .env(CHILD, &options.data_dir)
+        .env(CHILD, &scratch.0)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -1075,7 +1072,7 @@ fn a_killed_process_can_be_started_again<K: Kind>() {
     child.kill().expect("kills");
     child.wait().expect("waits");
     let listener = Listener::bind(&ListenAddress::Tcp(address)).expect("the address comes free");
-    let data = DataDirectory::open(&options).expect("the lock comes free");
+    let data = scratch.open();
     World::<K>::new(HostOptions::new(vec![listener], Some(data)));
     match connected.read(&mut [0; 1]) {
         Ok(0) => {}

@@ -2,7 +2,7 @@
 //!
 //! Owns: which entries go into the database, and whether an etcd version can start with the result.
 //! Always true: the IDs, term, vote and last entry stay the same. The database has only committed entries.
-//! Not here: files and the order in which they are replaced (`platform::disk::rollback`).
+//! Not here: files and the order in which they are replaced (`platform::datadir::rollback`).
 
 use std::fmt;
 

@@ -22,6 +22,7 @@ use crate::start::{CORRUPTION_ADVICE, StartError};
 use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::repair::{RepairBlocker, RepairMarker, RepairStage};
+use etchd_platform::datadir::home;
 use etchd_platform::disk::{DataDirectory, NoteKind};
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
@@ -83,7 +84,7 @@ pub(super) fn open(
 /// True if self-repair may replace corrupt data from the peers. It may not after a restore, when peers with the
 /// same cluster ID may be the rest of the old cluster. A repair that has already begun may always continue.
 pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
-    let is_restored = config.cluster.force_new_cluster || data.restored_note().path().exists();
+    let is_restored = config.cluster.force_new_cluster || data.note(NoteKind::Restored).path().exists();
     data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
 }
 
@@ -124,8 +125,12 @@ fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker
 
 /// The Unix times of the repairs within the last day.
 fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
-    let text =
-        NoteKind::Repairs.file(&config.storage.layout.data_dir).read().ok().flatten().unwrap_or_default();
+    let text = NoteKind::Repairs
+        .file(&home(&config.storage.layout.data_dir))
+        .read()
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let now = Clock.unix_time().as_secs();
     text.lines()
         .filter_map(|line| line.parse().ok())
@@ -137,7 +142,7 @@ fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
 fn record_repair(config: &ServerConfig) {
     let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
     let text: String = times.map(|at| format!("{at}\n")).collect();
-    if let Err(error) = NoteKind::Repairs.file(&config.storage.layout.data_dir).write(&text) {
+    if let Err(error) = NoteKind::Repairs.file(&home(&config.storage.layout.data_dir)).write(&text) {
         tracing::warn!(%error, "failed to record the repair");
     }
 }
@@ -155,7 +160,7 @@ pub(super) fn check_disk_health(config: &ServerConfig, data: &DataDirectory) -> 
         ),
         advice: format!(
             "replace the disk and this member. To allow further repairs on this disk instead, delete {}",
-            NoteKind::Repairs.file(&config.storage.layout.data_dir).path().display()
+            NoteKind::Repairs.file(&home(&config.storage.layout.data_dir)).path().display()
         ),
     })
 }

@@ -147,8 +147,10 @@ fn the_lock_lasts_as_long_as_the_ring() {
     let (mut world, _) = World::with_log(&scratch, SyncPolicy::On);
     drop(world.io.log.take());
     let waiting = {
-        let options = scratch.options();
-        thread::spawn(move || crate::disk::DataDirectory::open(&options).map(|_| Clock.now()))
+        let home = scratch.0.clone();
+        thread::spawn(move || {
+            crate::disk::DataDirectory::create(&home, None, SyncPolicy::On).map(|_| Clock.now())
+        })
     };
     thread::sleep(Duration::from_millis(50));
     let dropped = Clock.now();

@@ -15,10 +15,10 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use super::directory::write_file;
-use super::layout::{DATABASE, MEMBER, default_wal_dir, snap_dir};
-use super::mirror::{MIRROR_NOTE, is_mirrored};
-use super::paths::{create_directory, entries, is_there, remove_if_there, replace};
+use super::layout::{default_wal_dir, snap_dir};
+use crate::disk::names::{DATABASE, MEMBER, MIRROR_NOTE};
+use crate::disk::paths::{create_directory, entries, is_there, remove_if_there, replace};
+use crate::disk::{is_mirrored, write_file};
 
 /// The prefix of every note, including those of older releases.
 const BELONGS: &str = "The data here belongs to etchd";
@@ -169,7 +169,8 @@ pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{ScratchDir, has_data_of_etcd};
+    use crate::datadir::has_data_of_etcd;
+    use crate::disk::ScratchDir;
 
     fn names(directory: &Path) -> Vec<String> {
         let name = |path: PathBuf| path.file_name().expect("has one").to_string_lossy().into_owned();

@@ -16,24 +16,26 @@ use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::directory::{ignore_failed_cleanup, sync_directory, sync_parent};
 use super::generation;
 use super::layout::{
-    DATABASE, DISCARDED, DataDirLayout, MEMBER, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
-    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, default_wal_dir, home, home_candidates,
-    is_legacy_etchd_symlink, own_directory, snap_dir,
+    DataDirLayout, default_wal_dir, home, home_candidates, is_legacy_etchd_symlink, own_directory, snap_dir,
 };
-use super::lock::{LOCK, lock_member};
-use super::mirror::MIRROR_NOTE;
-use super::paths::{is_there, move_directory, partial_path, remove_if_there, rename_to_numbered, replace};
+use super::lock::lock_member;
 use super::placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
-use super::segments::segment_number;
-use super::{DiskError, NoteKind};
+use crate::disk::error::ignore_failed_cleanup;
+use crate::disk::lock::LOCK_TIMEOUT;
+use crate::disk::names::{
+    DATABASE, DISCARDED, LOCK, MEMBER, MIRROR_NOTE, OWN, RECEIVED, ROLLED_BACK, UNFINISHED_IMPORT,
+    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER,
+};
+use crate::disk::paths::{
+    is_there, move_directory, partial_path, remove_if_there, rename_to_numbered, replace,
+};
+use crate::disk::segments::segment_number;
+use crate::disk::{DiskError, NoteKind, sync_directory, sync_parent};
 use crate::os::system;
 use etchd_sequencer::etcd::wal::SegmentName;
-use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
 /// The space that etcd needs to start: one 64 MB WAL file, and the next one, which it preallocates.
 const WAL_SPACE_BYTES: u64 = 128 << 20;
@@ -91,7 +93,7 @@ impl RollbackDirectory {
     pub fn lock(layout: &DataDirLayout) -> Result<RollbackDirectory, DiskError> {
         let data_dir = &layout.data_dir;
         Ok(RollbackDirectory {
-            _lock: lock_member(data_dir, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?,
+            _lock: lock_member(data_dir, LOCK_TIMEOUT)?,
             data_dir: data_dir.to_owned(),
             member: data_dir.join(MEMBER),
             snap: snap_dir(data_dir),
@@ -115,8 +117,8 @@ impl RollbackDirectory {
     pub fn prepare(&self, files: EtcdFiles<'_>) -> Result<(), DiskError> {
         let home = home(&self.data_dir);
         self.clean_up()?;
-        self.check_space(&files).map_err(failed("write etcd's files to", &self.data_dir))?;
-        let staged = self.stage(files).map_err(failed("write etcd's files to", &self.data_dir));
+        self.check_space(&files).map_err(DiskError::on("write etcd's files to", &self.data_dir))?;
+        let staged = self.stage(files).map_err(DiskError::on("write etcd's files to", &self.data_dir));
         let done = staged.and_then(|()| move_to_rolled_back(&home));
         if done.is_err() && !is_rolling_back(&self.data_dir) {
             ignore_failed_cleanup(discard_staged(&self.data_dir, Some(&self.wal)));
@@ -176,11 +178,11 @@ impl RollbackDirectory {
     pub fn finish(&self) -> Result<(), DiskError> {
         for home in home_candidates(&self.data_dir) {
             move_to_rolled_back(&home)?;
-            sync_directory(&home).map_err(failed("sync", &home))?;
+            sync_directory(&home).map_err(DiskError::on("sync", &home))?;
         }
-        self.install_wal().map_err(failed("install the WAL in", &self.wal))?;
-        self.remove_markers().map_err(failed("clean up", &self.data_dir))?;
-        self.install_database().map_err(failed("install the database in", &self.snap))?;
+        self.install_wal().map_err(DiskError::on("install the WAL in", &self.wal))?;
+        self.remove_markers().map_err(DiskError::on("clean up", &self.data_dir))?;
+        self.install_database().map_err(DiskError::on("install the database in", &self.snap))?;
         self.clean_up()
     }
 
@@ -189,7 +191,7 @@ impl RollbackDirectory {
     /// # Errors
     /// The disk has failed.
     pub fn clean_up(&self) -> Result<(), DiskError> {
-        discard_staged(&self.data_dir, Some(&self.wal)).map_err(failed("clean up", &self.data_dir))
+        discard_staged(&self.data_dir, Some(&self.wal)).map_err(DiskError::on("clean up", &self.data_dir))
     }
 
     /// Moves the old WAL files to the backup directory, and the staged WAL into their place. It can be repeated.
@@ -213,9 +215,8 @@ impl RollbackDirectory {
         let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
         for home in home_candidates(&self.data_dir) {
             let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
-            paths.extend(
-                directories.into_iter().chain(NoteKind::ALL.map(NoteKind::name)).map(|name| home.join(name)),
-            );
+            paths.extend(directories.map(|name| home.join(name)));
+            paths.extend(NoteKind::BESIDE_DATA.map(|kind| kind.file(&home).path().to_owned()));
         }
         paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_legacy_etchd_symlink(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;
@@ -234,7 +235,7 @@ impl RollbackDirectory {
 /// Moves `etchd` to `rolled-back` inside `home`, where no server finds it, or finishes such a move.
 fn move_to_rolled_back(home: &Path) -> Result<(), DiskError> {
     let own = home.join(OWN);
-    move_directory(&own, &home.join(ROLLED_BACK)).map_err(failed("move", &own))
+    move_directory(&own, &home.join(ROLLED_BACK)).map_err(DiskError::on("move", &own))
 }
 
 /// The server's user, group and directory mode. New files get them even if root runs the rollback.
@@ -294,10 +295,4 @@ fn move_files(from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> io::R
     names(from, is_wanted)?.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
     sync_directory(to)?;
     sync_directory(from)
-}
-
-/// Returns a `map_err` closure that reports a failure to do `action` on `path`.
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
-    let path = path.to_owned();
-    move |error| DiskError::Failed { action, path, error }
 }

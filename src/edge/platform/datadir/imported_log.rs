@@ -7,9 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::directory::{sync_directory, sync_parent};
-use super::paths::{is_inside, move_directory};
-use super::segments::LogFiles;
+use crate::disk::{LogFiles, is_inside, move_directory, sync_directory, sync_parent};
 
 /// True if `source` has a WAL, and `target` is a different directory whose segments, if any, are copies of it.
 pub(super) fn needs_move(source: &LogFiles, target: &LogFiles) -> bool {
@@ -20,13 +18,15 @@ pub(super) fn needs_move(source: &LogFiles, target: &LogFiles) -> bool {
     let has_only_copies =
         |segments: Vec<(u64, u64)>| segments.iter().all(|(number, _)| is_copy(*number).unwrap_or(false));
     has_segments(source)
-        && !is_inside(&target.path, &source.path)
-        && (!target.path.exists() || target.segments().is_ok_and(has_only_copies))
+        && !is_inside(target.path(), source.path())
+        && (!target.path().exists() || target.segments().is_ok_and(has_only_copies))
 }
 
 /// True if these are different directories, and each has a WAL.
 pub(super) fn are_distinct_wals(source: &LogFiles, target: &LogFiles) -> bool {
-    has_segments(source) && has_segments(target) && identity(&source.path).ok() != identity(&target.path).ok()
+    has_segments(source)
+        && has_segments(target)
+        && identity(source.path()).ok() != identity(target.path()).ok()
 }
 
 pub(super) fn has_segments(log: &LogFiles) -> bool {
@@ -40,15 +40,15 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 /// Moves all segments. The two directories may be on different file systems.
 pub(super) fn move_segments(source: &LogFiles, target: &LogFiles) -> io::Result<()> {
-    let unfinished = target.path.join("moving");
+    let unfinished = target.path().join("moving");
     for (number, _) in source.segments().map_err(io::Error::other)? {
         fs::copy(source.segment_path(number), &unfinished)?;
         File::open(&unfinished)?.sync_all()?;
         fs::rename(&unfinished, target.segment_path(number))?;
     }
-    sync_directory(&target.path)?;
-    let moved = source.path.with_extension("moved");
-    move_directory(&source.path, &moved)?;
+    sync_directory(target.path())?;
+    let moved = source.path().with_extension("moved");
+    move_directory(source.path(), &moved)?;
     sync_parent(&moved)?;
     fs::remove_dir_all(moved)
 }

@@ -2,12 +2,14 @@
 
 use std::os::unix::fs::symlink;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
 
 use etchd_stdx::skip::skip;
 
 use super::*;
-use crate::disk::layout::{RECEIVED_MARK, own_directory};
-use crate::disk::{DataDirectory, DiskOptions, ScratchDir, SyncPolicy};
+use crate::datadir::{DataDirLayout, open, own_directory};
+use crate::disk::names::RECEIVED_MARK;
+use crate::disk::{ScratchDir, SyncPolicy};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
 const SEGMENT: &str = "log/0000000000000001.log";
@@ -39,11 +41,7 @@ fn whole() -> Option<[String; 2]> {
 /// Runs the startup steps on the directory.
 fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, DiskError> {
     let relocated = Relocation::begin(data_dir)?.map(Relocation::move_data).transpose()?;
-    DataDirectory::open(&DiskOptions {
-        data_dir: data_dir.to_owned(),
-        wal_dir: None,
-        syncs: SyncPolicy::On,
-    })?;
+    open(&DataDirLayout::resolve(data_dir, None), SyncPolicy::On)?;
     write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
     Ok(relocated)
 }

@@ -21,35 +21,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use super::paths::{is_mount_point, is_stored_separately, is_there};
-use super::segments::has_segments;
-
-/// etcd's subdirectory of its data directory.
-pub const MEMBER: &str = "member";
-/// The name of etcd's database in `member/snap`.
-pub(super) const DATABASE: &str = "db";
-/// The directory with the lock, the WAL and the checkpoints.
-pub const OWN: &str = "etchd";
-/// The checkpoint directory inside [`OWN`].
-pub(super) const CHECKPOINTS: &str = "data";
-/// The directory that preserves etcd's unchanged data.
-pub const IMPORTED: &str = "imported";
-/// A directory that an import creates inside its target, and that exists until the import is complete.
-pub const UNFINISHED_IMPORT: &str = "unfinished-import";
-/// The directory in which a takeover stages the imported data until etcd's files have been moved away.
-pub const UNFINISHED_TAKEOVER: &str = "unfinished-takeover";
-/// Where releases up to 0.6 keep the data that a snapshot replaces, inside [`UNFINISHED_IMPORT`].
-pub(super) const REPLACED: &str = "former";
-/// The directory for a snapshot from another member.
-pub(super) const RECEIVED: &str = "received-snapshot";
-/// The file in [`RECEIVED`] that marks the snapshot as complete and valid, and names the member it is for.
-pub(super) const RECEIVED_MARK: &str = "ready";
-/// The trash directory for obsolete directories.
-pub(super) const DISCARDED: &str = "to-be-removed";
-/// The directory in `member/snap` and in the WAL directory where a rollback stages etcd's files.
-pub(super) const UNFINISHED_ROLLBACK: &str = "unfinished-rollback";
-/// The directory in `member` and in a separate WAL directory that keeps the files which a rollback replaced.
-pub(super) const ROLLED_BACK: &str = "rolled-back";
+use crate::disk::has_segments;
+use crate::disk::names::{DATABASE, MEMBER, OWN, RECEIVED, RECEIVED_MARK, REPLACED, UNFINISHED_IMPORT, WAL};
+use crate::disk::paths::{is_mount_point, is_stored_separately, is_there};
 
 /// A data directory with its WAL directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +46,7 @@ impl DataDirLayout {
         let is_named_outside =
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
-        let is_separate = if has_segments(&own_directory(data_dir).join("log")) {
+        let is_separate = if has_segments(&own_directory(data_dir).join(WAL)) {
             is_named_outside && is_stored_separately(&wal, &member)
                 || wal_dir_flag.is_some() && has_segments(&wal)
         } else {

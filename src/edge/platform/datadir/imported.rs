@@ -14,14 +14,14 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{sync_directory, sync_parent};
 use super::foreign::{has_database_of_etcd, is_etcd_file_name};
-use super::layout::{DATABASE, DataDirLayout, IMPORTED, MEMBER, ROLLED_BACK, snap_dir};
-use super::notes::NoteKind;
-use super::paths::{
+use super::layout::{DataDirLayout, home, snap_dir};
+use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
+use crate::disk::names::{DATABASE, IMPORTED, MEMBER, ROLLED_BACK};
+use crate::disk::paths::{
     create_directory, entries, is_stored_separately, is_there, remove_if_there, rename_to_numbered,
 };
-use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
+use crate::disk::{NoteKind, sync_directory, sync_parent};
 use crate::os::system;
 
 /// An empty file that allows the deletion of its directory.
@@ -79,7 +79,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
             rename_to_numbered(earlier)?;
             sync_parent(earlier)?;
         }
-        NoteKind::ALL.iter().try_for_each(|note| note.file(&layout.data_dir).remove())?;
+        NoteKind::BESIDE_DATA.iter().try_for_each(|note| note.file(&home(&layout.data_dir)).remove())?;
         placeholder::create(&kept)?;
         if !system::exchange(&database, &kept)? {
             remove_if_there(&kept)?;
@@ -192,7 +192,8 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::disk::{ScratchDir, has_data_of_etcd, has_placeholder};
+    use crate::datadir::{has_data_of_etcd, has_placeholder};
+    use crate::disk::ScratchDir;
 
     fn write(path: &Path) {
         create_directory(path.parent().expect("has one"))

@@ -1,14 +1,13 @@
 //! Recognizes etcd's own files in a data directory.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::layout::{DATABASE, DataDirLayout, default_wal_dir, snap_dir};
-use super::lock::lock_member;
-use super::paths::{entries, is_there};
+use super::layout::{DataDirLayout, default_wal_dir, snap_dir};
 use super::placeholder::{added_files, is_placeholder};
+use crate::disk::names::DATABASE;
+use crate::disk::paths::{entries, is_there};
 
 /// True for the name of a Raft snapshot, a received database or a WAL file.
 fn is_data(name: &str) -> bool {
@@ -60,29 +59,11 @@ pub fn wals_of_etcd(layout: &DataDirLayout) -> Vec<PathBuf> {
     layout.etcd_wal_dirs().into_iter().filter(|directory| has_wal_of_etcd(directory)).collect()
 }
 
-/// Waits for the lock that keeps other processes from converting this directory's etcd data, and holds it until the
-/// result is dropped. The lock files in etchd's own directories can't serve, because the conversion moves them. Returns
-/// `None` if the directory can't be locked.
-pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
-    lock_member(data_dir, Duration::MAX).ok()?
-}
-
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsFd;
-
     use super::*;
-    use crate::disk::{MEMBER, PlaceholderKind, ScratchDir, write_placeholder};
-    use crate::os::system;
-
-    #[test]
-    fn one_process_at_a_time_takes_over() {
-        let scratch = ScratchDir::new("take-over");
-        fs::create_dir(scratch.0.join(MEMBER)).expect("creates");
-        let other = File::open(scratch.0.join(MEMBER)).expect("opens");
-        let lock = lock_for_take_over(&scratch.0);
-        assert!(lock.is_some() && !system::try_lock(other.as_fd()).expect("can be locked"));
-    }
+    use crate::datadir::{PlaceholderKind, write_placeholder};
+    use crate::disk::{MEMBER, ScratchDir};
 
     #[test]
     fn only_the_files_of_etcd_count() {

@@ -22,18 +22,19 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::DiskError;
-use super::directory::sync_directory;
-use super::layout::{DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout};
-use super::lock::{LOCK, take_lock};
-use super::paths::{is_stored_separately, is_there, move_directory, remove_if_there, rename_to_numbered};
+use super::layout::has_former_layout;
 use super::placeholder::{PlaceholderKind, has_legacy_placeholder, has_placeholder, write_placeholder};
+use crate::disk::lock::{LOCK_TIMEOUT, take_lock};
+use crate::disk::names::{CHECKPOINTS, DISCARDED, IMPORTED, LOCK, MEMBER, OWN, RECEIVED, WAL};
+use crate::disk::paths::{
+    is_stored_separately, is_there, move_directory, remove_if_there, rename_to_numbered,
+};
+use crate::disk::segments::disable_copy_on_write;
+use crate::disk::{DiskError, sync_directory};
 use crate::os::system;
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
-use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
 /// A symlink that releases up to 0.6 leave behind if they are killed during the move.
 const NEW_LINK: &str = "etchd.link";
@@ -74,7 +75,7 @@ impl Relocation {
         if !has_former_layout(data_dir) {
             return Ok(None);
         }
-        let lock = take_lock(&from.join(LOCK), Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
+        let lock = take_lock(&from.join(LOCK), LOCK_TIMEOUT)?;
         // The previous holder of the lock may have moved the data.
         if !has_former_layout(data_dir) {
             return Ok(None);
@@ -102,12 +103,12 @@ impl Relocation {
     fn move_data_in_steps(self, on_step: OnStep<'_>) -> Result<RelocationOutcome, DiskError> {
         if let Err(error) = self.prepare(on_step).and_then(|()| self.leave_old_location(on_step)) {
             // A copy must not stay, because the original is going to change.
-            self.discard_copy().map_err(|error| failed("remove", &self.to, error))?;
+            self.discard_copy().map_err(DiskError::on("remove", &self.to))?;
             return Ok(RelocationOutcome::Stays(error.to_string()));
         }
         on_step("the data has left its former place");
         for directory in [&self.member, &self.data_dir] {
-            sync_directory(directory).map_err(|error| failed("sync", directory, error))?;
+            sync_directory(directory).map_err(DiskError::on("sync", directory))?;
         }
         if is_there(&self.data_dir.join(COPIED)) {
             // Never release the original's lock: a process waiting for it would go on to use the copy.
@@ -123,17 +124,15 @@ impl Relocation {
         if !is_there(&self.to) {
             return Ok(());
         }
-        if are_equal(&self.from, &self.to)
-            .map_err(|error| failed("compare the data with", &self.to, error))?
-        {
-            return self.discard_copy().map_err(|error| failed("remove", &self.to, error));
+        if are_equal(&self.from, &self.to).map_err(DiskError::on("compare the data with", &self.to))? {
+            return self.discard_copy().map_err(DiskError::on("remove", &self.to));
         }
         if !has_legacy_placeholder(&self.data_dir) {
             return Err(DiskError::TwoStates(self.data_dir.clone()));
         }
         let aside =
             rename_to_numbered(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
-        let aside = aside.map_err(|error| failed("move", &self.to, error))?;
+        let aside = aside.map_err(DiskError::on("move", &self.to))?;
         tracing::warn!(
             data = %self.from.display(),
             outdated = %aside.display(),
@@ -162,7 +161,7 @@ impl Relocation {
     /// Fails without a change if the data is behind a symlink or a mount point.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
-        for directory in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
+        for directory in [self.from.clone(), self.from.join(WAL), self.from.join(CHECKPOINTS)] {
             if directory.is_symlink() || is_stored_separately(&directory, &self.data_dir) {
                 return Err(io::Error::other(format!(
                     "{} is a symlink or a mount point",
@@ -258,10 +257,6 @@ fn device(path: &Path) -> io::Result<u64> {
     Ok(fs::metadata(path)?.dev())
 }
 
-fn failed(action: &'static str, path: &Path, error: io::Error) -> DiskError {
-    DiskError::Failed { action, path: path.to_owned(), error }
-}
-
 /// Returns the sorted names in a directory, except the lock file, which only names its last holder.
 fn names(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let names = fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
@@ -293,7 +288,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
     if from.extension().is_some_and(|extension| extension == "log") {
-        super::segments::disable_copy_on_write(&target)?;
+        disable_copy_on_write(&target)?;
     }
     while read_part(&source, &mut part)? {
         target.write_all(&part)?;

@@ -11,10 +11,10 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::directory::{sync_directory, write_file};
 use super::layout::{DataDirLayout, own_directory};
-use super::paths::entries;
 use super::placeholder::has_legacy_marker;
+use crate::disk::paths::entries;
+use crate::disk::{sync_directory, write_file};
 
 pub(super) const FILE: &str = "generation";
 
