@@ -1,4 +1,4 @@
-//! Terminal output: line wrapping, and escaping of bytes that could act as terminal commands.
+//! Terminal output: line wrapping, shell quoting, and escaping of bytes that could act as terminal commands.
 
 /// The columns of the narrowest usual terminal.
 pub const COLUMNS: usize = 80;
@@ -49,9 +49,37 @@ pub fn visible(bytes: impl AsRef<[u8]>) -> String {
     text
 }
 
+/// Quotes text as one shell word that neither a shell nor a terminal interprets.
+pub fn quoted(text: &str) -> String {
+    quoted_bytes(text.as_bytes())
+}
+
+/// Works like [`quoted`] for bytes that need not be UTF-8.
+pub fn quoted_bytes(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@%+".contains(&byte);
+    if !text.is_empty() && bytes.iter().copied().all(is_plain) {
+        text.into_owned()
+    } else if bytes.iter().copied().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'\'') {
+        format!("'{text}'")
+    } else {
+        let escaped =
+            |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
+        format!("$'{}'", bytes.iter().copied().map(escaped).collect::<String>())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_stays_one_shell_word() {
+        assert_eq!(quoted("node1"), "node1");
+        assert_eq!(quoted("http://node1:2380,http://[::1]:2380"), "'http://node1:2380,http://[::1]:2380'");
+        assert_eq!(quoted("a; '$b'\n"), r"$'a\073\040\047\044b\047\012'");
+        assert_eq!(quoted(""), "''");
+    }
 
     #[test]
     fn long_lines_are_broken_between_words() {

@@ -13,10 +13,10 @@ use etchd_backup_core::users::StaleUsers;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
-use etchd_stdx::text::wrapped;
+use etchd_stdx::text::{quoted, wrapped};
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::{print, quoted};
+use etchd_tool::output::print;
 use etchd_tool::units;
 
 /// The default bump assumes that clients may have seen `UNSEEN_MIN` revisions beyond the backup's highest, plus

@@ -15,7 +15,7 @@ use std::path::Path;
 use crate::rescue::{self, ExportResult, RecoverySafeguards};
 use etchd_member::examine::{DataDirFindings, UNCHECKED, examine};
 use etchd_member::import::StartFlags;
-use etchd_platform::datadir::DataDirLayout;
+use etchd_platform::datadir::{DataDirLayout, survey};
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::{EtcdSource, check_snapshot};
@@ -55,7 +55,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(export_snapshot(directory, log, file, &safeguards));
     }
     let mut report = String::new();
-    let found = examine(&DataDirLayout::resolve(directory, log), StartFlags::default(), &mut report);
+    let layout = DataDirLayout::resolve(directory, log);
+    let found = examine(&layout, &survey(&layout), StartFlags::default(), &mut report);
     let (verdict, code) = match found {
         Ok(DataDirFindings::Own(verdict)) => (verdict, 0),
         Ok(DataDirFindings::Unchecked) => (UNCHECKED.to_owned(), 3),

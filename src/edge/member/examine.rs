@@ -9,11 +9,10 @@ use crate::import::{self, StartFlags};
 use crate::recovery::{self, RecoverError, RecoveryDirectory, raft_error, recover_error};
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
-use etchd_platform::datadir::{
-    DataDirLayout, has_data_of_etcd, has_former_layout, home, own_directory, unlocked,
-};
-use etchd_platform::disk::{DataDirectory, DiskError, ReceivedFiles};
+use etchd_platform::datadir::{DataDirLayout, read_only};
+use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
+use etchd_sequencer::boot::{DataDirState, Survey, classify};
 use etchd_state::checkpoint::{CheckpointReader, Manifest, RestoredState};
 use etchd_store::files::FileName;
 
@@ -35,60 +34,72 @@ pub enum DataDirFindings {
     Nothing,
 }
 
-/// Reads a data directory, and appends a description of any etchd data to `report`.
+/// Reads a surveyed data directory, and appends a description of any etchd data to `report`.
 ///
 /// # Errors
 /// Returns why startup would reject the directory.
 pub fn examine(
     layout: &DataDirLayout,
+    survey: &Survey,
     flags: StartFlags,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
-    let directory = &layout.data_dir;
-    if let Some(problem) = import::rejection_in(layout, flags) {
-        return Err(problem);
+    let state = classify(survey).map_err(|conflict| {
+        push_line(report, "what to do", &conflict.advice());
+        conflict.to_string()
+    })?;
+    if state == DataDirState::FormerLayout {
+        push_line(
+            report,
+            "layout",
+            "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
+        );
     }
-    // Until the install is finished, the checkpoint and the WAL do not match.
-    if ReceivedFiles::new(&home(directory)).mark().is_ok_and(|mark| mark.is_some()) {
-        return Ok(DataDirFindings::Own(
+
+    let data = read_only(survey);
+    let found = match state {
+        DataDirState::Empty => Ok(DataDirFindings::Nothing),
+        DataDirState::Etcd => import::rehearse_takeover(layout, flags).map(|()| DataDirFindings::OfEtcd),
+        DataDirState::TakeoverStaged => Ok(DataDirFindings::OfEtcd),
+        DataDirState::Installing => inspect_install(&data),
+        DataDirState::FormerLayout
+        | DataDirState::Repairing
+        | DataDirState::Imported
+        | DataDirState::Member => inspect(survey, &data, flags, report),
+    };
+
+    match found {
+        Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
+        Err(problem) if survey.has_repair_marker => Ok(DataDirFindings::Repairable(problem)),
+        found => found,
+    }
+}
+
+/// Checks only the received snapshot, because the checkpoint and the WAL do not match until it is installed.
+fn inspect_install(data: &DataDirectory) -> Result<DataDirFindings, String> {
+    match import::rehearse_install(data.received()) {
+        Ok(()) => Ok(DataDirFindings::Own(
             "a snapshot from a peer is being installed: startup finishes that".to_owned(),
-        ));
-    }
-    if own_directory(directory).exists() {
-        if has_former_layout(directory) {
-            push_line(
-                report,
-                "layout",
-                "the data is in the etchd subdirectory: startup moves it to member/etchd if possible",
-            );
+        )),
+        Err(failure)
+            if failure.is_corrupt_snapshot
+                && recovery::is_repairable(data, &RecoverError::CorruptInstall) =>
+        {
+            Ok(DataDirFindings::Repairable(failure.what))
         }
-        let data = unlocked(directory, layout.wal_dir.as_deref());
-        return match inspect(layout, &data, flags, report) {
-            Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
-            Err(problem) if data.evidence().has_marker() => Ok(DataDirFindings::Repairable(problem)),
-            found => found,
-        };
+        Err(failure) => Err(failure.what),
     }
-    Ok(if has_data_of_etcd(directory) || import::is_interrupted(directory) {
-        DataDirFindings::OfEtcd
-    } else {
-        DataDirFindings::Nothing
-    })
 }
 
 /// Reads etchd data as startup would, appends a description of it to `report`, and returns the predicted outcome. An
 /// error says why startup would fail.
 fn inspect(
-    layout: &DataDirLayout,
+    survey: &Survey,
     data: &DataDirectory,
     flags: StartFlags,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let reported = |error: DiskError| error.to_string();
-    let rejection = |is_repairable, problem| {
-        if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) }
-    };
-    data.reject_outdated_log().map_err(reported)?;
     let mut names = data.names().map_err(reported)?;
     names.sort_unstable();
     match CheckpointReader::newest(&names) {
@@ -100,19 +111,7 @@ fn inspect(
             }
         }
     }
-    let segments = if data.log().path().exists() { data.segments().map_err(reported)? } else { Vec::new() };
-    if let Some(former) = data.recorded_wal_path().map_err(reported)?
-        && segments.is_empty()
-    {
-        push_line(report, "what to do", &recovery::missing_log_advice());
-        let problem = format!(
-            "the WAL was in {}, and {} contains no WAL",
-            former.display(),
-            data.log().path().display()
-        );
-        let is_lost = recovery::may_replace_log(layout, data, &former);
-        return rejection(is_lost && recovery::is_repairable(data, &RecoverError::LogMissing), problem);
-    }
+    let segments = data.segments().map_err(reported)?;
     let sizes: Vec<String> =
         segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
     push_line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
@@ -129,7 +128,8 @@ fn inspect(
             let is_repairable = recovery::is_repairable(data, &error);
             let error = recover_error(error, data);
             push_line(report, "what to do", &error.advice());
-            return rejection(is_repairable, error.to_string());
+            let problem = error.to_string();
+            return if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) };
         }
     };
     if restored.identity.is_some() {
@@ -151,7 +151,7 @@ fn inspect(
     }
     let start = recovery::take_start(&restored, &mut log);
     let is_doubtful = recovery::may_have_wrong_members(&restored, start.as_ref())
-        && !data.has_checked_members()
+        && !survey.has_checked_members
         && !flags.leaves_others;
     let check = || {
         if let Some(learners_max) = flags.learners_max

@@ -22,7 +22,7 @@ pub const CLIENT_ADDRESS: &str = "--listen-client-urls and --advertise-client-ur
 /// The flag that sets where other members reach it.
 pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
-pub use etchd_platform::os::mapped::CORRUPTION_ADVICE;
+pub use etchd_sequencer::boot::CORRUPTION_ADVICE;
 
 /// The advice for a member list that lacks a voter. The member may have committed entries alone, so its data can't
 /// be trusted.

@@ -9,10 +9,9 @@ use etchd_backup_core::catalogue::{BackupPosition, CoverageGap, RestorePoint};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::replay::ReplayedState;
-use etchd_stdx::text::wrapped;
+use etchd_stdx::text::{quoted_bytes, wrapped};
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::quoted_bytes;
 
 pub(super) struct BackedUpState {
     pub start: RevisionKeys,

@@ -15,9 +15,9 @@ use super::live::LiveCluster;
 use super::past::BackedUpState;
 use crate::commands::{CommandFailure, PROGRAM};
 use crate::reading::chain_name;
+use etchd_stdx::text::{quoted, quoted_bytes};
 use etchd_stdx::types::Revision;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::{quoted, quoted_bytes};
 use etchd_tool::remote::RemoteServers;
 
 /// The flags for both ends of the range to undo.

@@ -2,8 +2,7 @@
 
 use super::facts::{ClusterSurvey, SurveyedMember};
 use super::releases;
-use etchd_stdx::text::visible;
-use etchd_tool::output::quoted;
+use etchd_stdx::text::{quoted, visible};
 
 /// One step of a migration.
 pub(super) struct MigrationStep {

@@ -6,8 +6,8 @@ use super::*;
 use etchd_member::config::commands::line_of;
 use etchd_state::shadow::{ShadowReport, ShadowVerdict};
 use etchd_state::usage::messages::ListedMember;
+use etchd_stdx::text::quoted;
 use etchd_tool::messages::StatusResponse;
-use etchd_tool::output::quoted;
 
 const NOW: u64 = 1_000_000;
 const PROVEN: ShadowVerdict = ShadowVerdict {

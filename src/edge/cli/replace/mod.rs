@@ -28,10 +28,10 @@ use etchd_state::api::requests::{
 };
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code};
-use etchd_stdx::text::visible;
+use etchd_stdx::text::{quoted, visible};
 use etchd_stdx::time::Monotonic;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::{complain, print, quoted};
+use etchd_tool::output::{complain, print};
 use etchd_tool::remote::{CallError, RemoteServers, call};
 
 /// How long a step is retried. Members reject changes until they have been connected for five seconds.

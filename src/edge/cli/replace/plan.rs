@@ -2,8 +2,7 @@
 
 use super::state::MemberReplacement;
 use crate::migrate::facts::{ClusterSurvey, SurveyedMember};
-use etchd_stdx::text::visible;
-use etchd_tool::output::quoted;
+use etchd_stdx::text::{quoted, visible};
 
 /// The command's arguments.
 pub(super) struct ReplaceOptions {

@@ -17,10 +17,11 @@ use etchd_platform::disk::{MEMBER, NoteKind, OWN, SyncPolicy, is_inside};
 use etchd_platform::os::clock::Clock;
 use etchd_state::apply::Applier;
 use etchd_state::auth::AuthState;
+use etchd_stdx::text::quoted;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::{print, quoted};
+use etchd_tool::output::print;
 
 /// A data directory, and its WAL directory if that is separate.
 type DataLocation = (PathBuf, Option<PathBuf>);

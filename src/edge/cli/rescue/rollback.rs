@@ -10,7 +10,7 @@ use etchd_consensus::raft;
 use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
-use etchd_member::import::{StartFlags, etcd_cluster_version, rejection_in};
+use etchd_member::import::{etcd_cluster_version, rejection_in};
 use etchd_member::recovery::{self, data_error, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::datadir::{
@@ -158,7 +158,7 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
              directory is a copy, that would convert the original's WAL: convert copies on another machine."
         ));
     }
-    match rejection_in(layout, StartFlags::default()) {
+    match rejection_in(layout) {
         Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
         None => Ok(offline),
     }

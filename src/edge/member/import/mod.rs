@@ -30,10 +30,11 @@ use std::path::Path;
 pub use self::installer::SnapshotInstaller;
 use self::options::ImportRequest;
 pub use self::received::has_pending_snapshot;
+pub(crate) use self::received::rehearse_install;
 use self::source::OpenedSource;
 pub use self::take_over::{StartFlags, etcd_cluster_version, rejection_by_peers};
 pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
-pub(crate) use self::take_over::{has_v2_keys, is_interrupted};
+pub(crate) use self::take_over::{has_v2_keys, rehearse_takeover};
 use self::target::ImportOrigin;
 use crate::config::ServerConfig;
 use crate::listeners::while_unready;
@@ -48,8 +49,8 @@ use etchd_platform::log;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, EtcdImport};
 use etchd_sequencer::etcd::source::{EtcdSource, SourceError, check_snapshot};
+use etchd_stdx::text::quoted;
 use etchd_tool::command_line::CommandLine;
-use etchd_tool::output::quoted;
 
 /// Prepares the data directory for startup: finishes installing a peer's snapshot, imports etcd's data, and moves
 /// data in the old layout to `member/etchd`. `is_listening` is true if the listeners already give clients not-ready
@@ -113,21 +114,17 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 
 /// Predicts why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
 /// `None` if there is no such reason.
-pub fn rejection_in(layout: &DataDirLayout, flags: StartFlags) -> Option<String> {
-    let data_dir = &layout.data_dir;
-    rke2::rejection(data_dir)
-        .or_else(|| take_over::rejection(layout, flags))
-        .or_else(|| received::rejection(data_dir))
-        .map(|failure| failure.what)
+pub fn rejection_in(layout: &DataDirLayout) -> Option<String> {
+    rke2::rejection(&layout.data_dir).or_else(|| take_over::rejection(layout)).map(|failure| failure.what)
 }
 
 /// Why nothing was imported.
-struct ImportFailure {
-    what: String,
+pub(crate) struct ImportFailure {
+    pub(crate) what: String,
     /// What the operator can do, as a sentence. It may be empty.
     advice: String,
     /// True if a snapshot from a peer is corrupt, which a repair can overcome.
-    is_corrupt_snapshot: bool,
+    pub(crate) is_corrupt_snapshot: bool,
 }
 
 impl ImportFailure {

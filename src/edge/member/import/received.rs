@@ -13,7 +13,6 @@
 //! A snapshot that is converted on arrival has `etchd/data` instead of `db` from the beginning.
 
 use std::fs;
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -74,11 +73,12 @@ pub(super) fn finish_snapshot_install(
     }
 }
 
-/// Returns why startup would reject a snapshot received from a peer.
-pub(super) fn rejection(data_dir: &Path) -> Option<ImportFailure> {
-    let received = ReceivedFiles::new(&home(data_dir));
-    let mark = read_mark(&received).transpose()?;
-    mark.and_then(|mark| with_import(&received, mark, |_| Ok(()))).err()
+/// Opens an accepted snapshot as its install would, but writes nothing.
+///
+/// # Errors
+/// Why the install would fail.
+pub(crate) fn rehearse_install(received: &ReceivedFiles) -> Result<(), ImportFailure> {
+    read_mark(received)?.map_or(Ok(()), |mark| with_import(received, mark, |_| Ok(())))
 }
 
 /// True if the next startup will install a snapshot received from a peer.

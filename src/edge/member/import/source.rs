@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -14,8 +13,8 @@ use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
 use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, parse_hex16};
+use etchd_stdx::text::quoted;
 use etchd_stdx::types::LogIndex;
-use etchd_tool::output::quoted;
 
 /// What was found at the source's path.
 pub(super) enum OpenedSource {
@@ -60,13 +59,7 @@ impl MemberFiles {
 /// Returns a fingerprint of the source's state, which differs whenever the content does.
 pub(super) fn fingerprint(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
     let file = if path.is_file() { path.to_owned() } else { database_path(path) };
-    let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
-    let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
-    let TransactionId { transaction, checksum } = transaction_id;
-    Ok(format!(
-        "database of etcd: {bytes} bytes, written at {seconds}.{nanoseconds:09}, transaction {transaction}, checksum \
-         {checksum:016x}\n"
-    ))
+    etchd_platform::datadir::fingerprint(&file, transaction_id).map_err(failed("read", &file))
 }
 
 /// Returns the current [`fingerprint`] of a data directory.

@@ -41,7 +41,7 @@ use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
-use etchd_tool::output::quoted;
+use etchd_stdx::text::quoted;
 
 /// Where a takeover stages the data once it is complete.
 fn staged_data_path(data_dir: &Path) -> PathBuf {
@@ -179,19 +179,27 @@ impl StartFlags {
 }
 
 /// Returns why startup would reject this directory instead of taking it over or loading it.
-pub(super) fn rejection(layout: &DataDirLayout, flags: StartFlags) -> Option<ImportFailure> {
+pub(super) fn rejection(layout: &DataDirLayout) -> Option<ImportFailure> {
     let data_dir = &layout.data_dir;
     if has_two_states(data_dir) {
         return Some(ImportFailure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
     }
+    detect_conflicting_files(layout)
+}
+
+/// Converts etcd's data as a takeover would, but writes nothing.
+///
+/// # Errors
+/// Why the takeover would fail.
+pub(crate) fn rehearse_takeover(layout: &DataDirLayout, flags: StartFlags) -> Result<(), String> {
     let read_all = || {
         let opened = open(layout)?;
         check_memory_and_flags(&opened, flags)?;
-        let mut import = begin_import(&flags.import_request(data_dir), &opened)?;
-        while import.next_segment().map_err(rejected(data_dir))?.is_some() {}
+        let mut import = begin_import(&flags.import_request(&layout.data_dir), &opened)?;
+        while import.next_segment().map_err(rejected(&layout.data_dir))?.is_some() {}
         Ok(())
     };
-    detect_conflicting_files(layout).or_else(|| is_takeover_due(data_dir).then(read_all)?.err())
+    read_all().map_err(|failure: ImportFailure| failure.what)
 }
 
 /// Reads a stopped etcd's files, and returns their cluster version if it is decided.

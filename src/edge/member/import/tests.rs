@@ -11,12 +11,15 @@ use super::*;
 use crate::recovery::{self, DataDirContent};
 use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
-use etchd_platform::datadir::{has_placeholder, own_directory, retire_etcd_files, unlocked};
+use etchd_platform::datadir::{
+    has_placeholder, own_directory, read_only, retire_etcd_files, survey, unlocked,
+};
 use etchd_platform::disk::{
     DataDirectory, DiskError, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir, SnapshotInstall,
     SyncPolicy, UNFINISHED_IMPORT,
 };
 use etchd_protocol::wire::grpc::gzip;
+use etchd_sequencer::boot::classify;
 use etchd_sequencer::etcd::bolt::BoltDatabase;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, StateReplacer};
@@ -207,7 +210,7 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let data_dir = PathBuf::from(member(&scratch));
     let member = data_dir.join(MEMBER);
     let layout = DataDirLayout::resolve(&data_dir, None);
-    let rejection = || take_over::rejection(&layout, StartFlags::default()).map(|failure| failure.what);
+    let rejection = || classify(&survey(&layout)).err().map(|conflict| conflict.to_string());
     assert_eq!(rejection(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let request = ImportRequest {
@@ -334,7 +337,7 @@ impl Receiving {
     fn restart(self) -> (u64, u64) {
         let Receiving { layout, data, .. } = self;
         drop(data);
-        assert!(received::rejection(&layout.data_dir).is_none());
+        assert!(rehearse_install(read_only(&survey(&layout)).received()).is_ok());
         received::finish_snapshot_install(&layout, SyncPolicy::On, false).expect("installs");
         let home = layout.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {

@@ -11,8 +11,8 @@ use etchd_platform::log::{self, ROUTINE, SUMMARY};
 use etchd_platform::os::signals::StopSignal;
 use etchd_platform::reactor::pick::ReactorKind;
 use etchd_platform::tls;
+use etchd_stdx::text::quoted;
 use etchd_stdx::types::LogIndex;
-use etchd_tool::output::quoted;
 
 /// Logs the version and the main settings, before the disk or the network is used.
 pub(crate) fn start(config: &ServerConfig) {

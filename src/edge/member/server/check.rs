@@ -19,8 +19,7 @@ use crate::examine::{DataDirFindings, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::listeners;
 use crate::tls_preflight::{self, ProblemScope, TlsProblem};
-use etchd_platform::datadir::{bytes_below, has_former_layout, is_in_use, unlocked};
-use etchd_platform::disk::MEMBER;
+use etchd_platform::datadir::{bytes_below, is_in_use, read_only, survey};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
 use etchd_platform::os::{mapped, memory};
@@ -183,12 +182,13 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
 /// Checks the data directory, the disks and the peers of a takeover, and returns what startup would do.
 fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
-    let data = unlocked(directory, log);
+    let survey = survey(&config.storage.layout);
+    let data = read_only(&survey);
     let (text, needed, data) =
-        match examine(&config.storage.layout, StartFlags::of(config), &mut String::new()) {
+        match examine(&config.storage.layout, &survey, StartFlags::of(config), &mut String::new()) {
             Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &data) => {
                 if let Err(error) = repair::check_disk_health(config, &data)
-                    && !data.evidence().has_marker()
+                    && !survey.has_repair_marker
                 {
                     report.problems.push(format!("{problem}; {error}"));
                     return StartupAction::Other;
@@ -206,7 +206,7 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
                 ("not checked".to_owned(), 0, StartupAction::Other)
             }
             Ok(DataDirFindings::OfEtcd) => {
-                let bytes = bytes_below(&directory.join(MEMBER));
+                let bytes = bytes_below(&survey.paths.member);
                 let text =
                     format!("etcd data, {} MiB: startup imports it and keeps the original", bytes >> 20);
                 (text, bytes, StartupAction::Takeover)
@@ -217,7 +217,7 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
         };
     let is_new = data == StartupAction::New;
     report.add("data", format!("{}: {text}", directory.display()));
-    if has_former_layout(directory) {
+    if survey.former_layout.is_some() {
         report.add(
             WARNING,
             "startup moves the data from etchd to member/etchd if possible: update backups that refer \

@@ -1,26 +1,49 @@
 //! Recognizes etcd's own files in a data directory.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::layout::{DataDirLayout, default_wal_dir, snap_dir};
 use super::placeholder::{added_files, is_placeholder};
 use crate::disk::names::DATABASE;
 use crate::disk::paths::{entries, is_there};
+use crate::os::system::MappedFile;
+use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 
 /// True for the name of a Raft snapshot, a received database or a WAL file.
-fn is_data(name: &str) -> bool {
+pub(super) fn is_etcd_data(name: &str) -> bool {
     [".snap", ".snap.db", ".wal"].iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// True for the names of etcd's files, except its database. Temporary files count, because they can contain
 /// values.
 pub(super) fn is_etcd_file_name(name: &str) -> bool {
-    is_data(name.strip_suffix(".broken").unwrap_or(name))
+    is_etcd_data(name.strip_suffix(".broken").unwrap_or(name))
         || name.starts_with("db.tmp")
         || name.strip_prefix("tmp").is_some_and(|number| number.parse::<u64>().is_ok())
         || ["0.tmp", "1.tmp"].contains(&name)
+}
+
+/// Returns a fingerprint of the state of a database or snapshot file, which differs whenever the content does.
+pub fn fingerprint(
+    file: &Path,
+    TransactionId { transaction, checksum }: TransactionId,
+) -> io::Result<String> {
+    let metadata = fs::metadata(file)?;
+    let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
+    Ok(format!(
+        "database of etcd: {bytes} bytes, written at {seconds}.{nanoseconds:09}, transaction {transaction}, checksum \
+         {checksum:016x}\n"
+    ))
+}
+
+/// The current [`fingerprint`] of a database, if it can be read.
+pub(super) fn fingerprint_of_database(file: &Path) -> Option<String> {
+    let mapped = MappedFile::new(File::open(file).ok()?.as_fd()).ok()?;
+    fingerprint(file, BoltDatabase::open(&mapped).ok()?.transaction_id()).ok()
 }
 
 /// True if `member/snap/db` exists and is not the placeholder that etchd puts there to stop etcd from starting.
@@ -35,7 +58,7 @@ pub fn files_of_etcd(data_dir: &Path) -> Vec<PathBuf> {
     let (snap, wal) = (snap_dir(data_dir), default_wal_dir(data_dir));
     let database = snap.join(DATABASE);
     let mut files = if has_database_of_etcd(data_dir) { vec![database] } else { added_files(&database) };
-    files.extend([snap, wal].iter().flat_map(|directory| entries(directory, is_data)));
+    files.extend([snap, wal].iter().flat_map(|directory| entries(directory, is_etcd_data)));
     files
 }
 

@@ -18,9 +18,14 @@ use crate::disk::{sync_directory, write_file};
 
 pub(super) const FILE: &str = "generation";
 
+/// The number in a name of the form `generation-NUMBER`.
+pub(super) fn number_in_name(name: &str) -> Option<u64> {
+    name.strip_prefix("generation-")?.parse().ok()
+}
+
 /// The `generation-NUMBER` files in `own` (etchd's own directory), each with its number.
 fn numbered_files(own: &Path) -> Vec<(u64, PathBuf)> {
-    let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok();
+    let number = |path: &Path| number_in_name(path.file_name()?.to_str()?);
     entries(own, |_| true).into_iter().filter_map(|path| Some((number(&path)?, path))).collect()
 }
 

@@ -19,7 +19,7 @@ pub(super) fn needs_move(source: &LogFiles, target: &LogFiles) -> bool {
         |segments: Vec<(u64, u64)>| segments.iter().all(|(number, _)| is_copy(*number).unwrap_or(false));
     has_segments(source)
         && !is_inside(target.path(), source.path())
-        && (!target.path().exists() || target.segments().is_ok_and(has_only_copies))
+        && target.segments().is_ok_and(has_only_copies)
 }
 
 /// True if these are different directories, and each has a WAL.

@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf, absolute};
 use crate::disk::has_segments;
 use crate::disk::names::{DATABASE, MEMBER, OWN, RECEIVED, RECEIVED_MARK, REPLACED, UNFINISHED_IMPORT, WAL};
 use crate::disk::paths::{is_mount_point, is_stored_separately, is_there};
+use etchd_sequencer::boot::DataDirPaths;
 
 /// A data directory with its WAL directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +57,21 @@ impl DataDirLayout {
             data_dir: data_dir.to_owned(),
             wal_dir: is_separate.then(|| wal.clone()),
             etcd_wal_dir: wal,
+        }
+    }
+
+    /// Works out where the parts of the directory are now. A relocation changes that.
+    pub fn paths(&self) -> DataDirPaths {
+        let home = home(&self.data_dir);
+        let own = home.join(OWN);
+        DataDirPaths {
+            data_dir: self.data_dir.clone(),
+            member: self.data_dir.join(MEMBER),
+            database: snap_dir(&self.data_dir).join(DATABASE),
+            wal: self.wal_dir.clone().unwrap_or_else(|| own.join(WAL)),
+            has_separate_wal: self.wal_dir.is_some(),
+            home,
+            own,
         }
     }
 
@@ -111,16 +127,21 @@ pub fn own_directory(data_dir: &Path) -> PathBuf {
 /// `member`.
 pub fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
-    let is_data = is_there(&former)
-        && !is_legacy_etchd_symlink(&former)
-        && !is_same_file(&former, &data_dir.join(link_target()));
     // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {
         let directory = data_dir.join(RECEIVED);
         let has_member = former.exists() || is_there(&data_dir.join(UNFINISHED_IMPORT).join(REPLACED));
         !directory.is_symlink() && directory.join(RECEIVED_MARK).exists() && has_member
     };
-    is_data || is_received()
+    has_own_outside_member(data_dir) || is_received()
+}
+
+/// True if `etchd` in the data directory is more than another name of `member/etchd`.
+pub(super) fn has_own_outside_member(data_dir: &Path) -> bool {
+    let former = data_dir.join(OWN);
+    is_there(&former)
+        && !is_legacy_etchd_symlink(&former)
+        && !is_same_file(&former, &data_dir.join(link_target()))
 }
 
 /// True if both paths exist and lead to the same inode.

@@ -14,15 +14,19 @@ mod open;
 mod placeholder;
 mod relocate;
 mod rollback;
+mod survey;
 
-pub use foreign::{files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_wal_of_etcd, wals_of_etcd};
+pub use foreign::{
+    files_of_etcd, fingerprint, has_data_of_etcd, has_database_of_etcd, has_wal_of_etcd, wals_of_etcd,
+};
 pub use generation::{advance_generation, has_generation, outdated_wal, overwritten_by_older_copy};
 pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
 pub use layout::{
     DataDirLayout, default_wal_dir, has_former_layout, home, is_legacy_etchd_symlink, own_directory, snap_dir,
 };
 pub use lock::{is_in_use, lock_for_take_over};
-pub use open::{is_placeholder_deleted_after_serving, may_have_data, open, unlocked};
+pub use open::{is_placeholder_deleted_after_serving, may_have_data, open, read_only, unlocked};
 pub use placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
 pub use relocate::{Relocation, RelocationOutcome, bytes_below, has_data_without_member_dir, has_two_states};
 pub use rollback::{EtcdFiles, RollbackDirectory, is_rolling_back};
+pub use survey::survey;

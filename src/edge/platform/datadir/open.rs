@@ -15,6 +15,7 @@ use crate::disk::paths::make_private_directory;
 use crate::disk::{
     DataDirectory, DiskError, LogFiles, NoteKind, SyncPolicy, is_there, remove_if_there, sync_parent,
 };
+use etchd_sequencer::boot::Survey;
 
 /// True if a server has run with this directory, and `member/snap/db` (etchd's placeholder, which stops etcd from
 /// starting) was deleted since. The operator may have meant to delete the data, as deleting `snap` and `wal` does with
@@ -78,6 +79,12 @@ pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<DataDirectory, 
         tidied.map_err(DiskError::on("clean up", data_dir))?;
     }
     Ok(data)
+}
+
+/// Returns a handle for reading the surveyed data. It is neither created nor locked.
+pub fn read_only(Survey { paths, wal, .. }: &Survey) -> DataDirectory {
+    let wal_dir = (paths.has_separate_wal && !wal.awaits_move).then_some(&*paths.wal);
+    DataDirectory::at(&paths.home, wal_dir, SyncPolicy::On)
 }
 
 /// Returns a directory for reading only. It is neither created nor locked.

@@ -21,10 +21,10 @@ use crate::disk::paths::{create_directory, entries, is_there, remove_if_there, r
 use crate::disk::{is_mirrored, write_file};
 
 /// The prefix of every note, including those of older releases.
-const BELONGS: &str = "The data here belongs to etchd";
+pub(super) const BELONGS: &str = "The data here belongs to etchd";
 
 /// The prefix of the notes from releases with the former layout.
-const EARLIER: &str = "The data here belongs to etchd and lies in";
+pub(super) const OF_FORMER_LAYOUT: &str = "The data here belongs to etchd and lies in";
 
 const NOTE: &str = "\
 The data here belongs to etchd. Copy, replace or delete the member directory as a whole, as with etcd.
@@ -42,15 +42,18 @@ If the data directory has a subdirectory called etchd, rather than a symlink, th
 ";
 
 /// The note's name in the directory.
-const README: &str = "README";
+pub(super) const README: &str = "README";
 /// The temporary name of a placeholder in `snap`.
-const UNFINISHED: &str = "placeholder.tmp";
+pub(super) const UNFINISHED: &str = "placeholder.tmp";
 
 /// Releases up to 0.6.0 would mistake a directory at `db` for etcd's data, unless the marker begins with the first
 /// five words of this text. They then leave the marker and the placeholder alone.
 const MARK: &str = "\
 wal/ holds a copy of the WAL only with --mirror-wal. No data of etcd is in this directory: see snap/db.
 ";
+
+/// The start of that marker in releases up to 0.6.0.
+pub(super) const LEGACY_MARK: &str = "No data of etcd";
 
 /// What `member/snap/db` is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +77,13 @@ pub fn has_placeholder(data_dir: &Path) -> bool {
 /// True if the placeholder has the text of a release up to 0.3. Each release rewrites that text at startup, so such
 /// a release was the last to start here.
 pub(super) fn has_legacy_placeholder(data_dir: &Path) -> bool {
-    file_starts_with(&placeholder_path(data_dir), EARLIER)
+    file_starts_with(&placeholder_path(data_dir), OF_FORMER_LAYOUT)
 }
 
 /// True if `member/etchd-mirror` has the text that releases up to 0.6.0 wrote.
 pub(super) fn has_legacy_marker(data_dir: &Path) -> bool {
     let text = fs::read_to_string(data_dir.join(MEMBER).join(MIRROR_NOTE));
-    text.is_ok_and(|text| text.starts_with("No data of etcd"))
+    text.is_ok_and(|text| text.starts_with(LEGACY_MARK))
 }
 
 /// True if the placeholder is gone although the marker `member/etchd-mirror` shows that it was written. Markers of

@@ -300,7 +300,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
 }
 
 /// Returns true if two files or directory trees have identical contents, apart from lock files.
-fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
+pub(super) fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
     let (of_one, of_other) = (fs::metadata(one)?, fs::metadata(other)?);
     if of_one.is_dir() && of_other.is_dir() {
         let names_of_one = names(one)?;

@@ -185,7 +185,8 @@ fn check_file(
 /// Fails with a list of the missing `files`. Succeeds if a directory cannot be listed, because the next write reports
 /// that.
 fn check_files_exist(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
-    let (Ok(names), Ok(segments)) = (data.files().names(), data.log().segments()) else { return Ok(()) };
+    let listed = (data.log().path().is_dir(), data.files().names(), data.log().segments());
+    let (true, Ok(names), Ok(segments)) = listed else { return Ok(()) };
     let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));
     names.into_iter().map(StoredFile::Checkpoint).chain(segments).for_each(|found| _ = files.remove(&found));
     if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) }

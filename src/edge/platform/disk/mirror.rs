@@ -30,6 +30,8 @@ use etchd_stdx::types::LogIndex;
 const NOTE_TEXT: &str = "\
 wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
 ";
+/// The words that distinguish the two.
+pub(crate) const MIRROR_TEXT_START: &str = "wal/ holds a copy of etchd";
 /// The only file. The mirror never begins a second one.
 const NAME: SegmentName = SegmentName::FIRST;
 
@@ -46,7 +48,7 @@ pub struct WalMirror {
 /// True if `member/wal` holds the copy that `--mirror-wal` writes, rather than a real etcd WAL.
 pub fn is_mirrored(data_dir: &Path) -> bool {
     let note = read_text_if_exists(&data_dir.join("member").join(MIRROR_NOTE));
-    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy of etchd")))
+    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with(MIRROR_TEXT_START)))
 }
 
 impl WalMirror {

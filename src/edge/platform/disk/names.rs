@@ -19,6 +19,8 @@ pub(crate) const MIRROR_NOTE: &str = "etchd-mirror";
 pub const IMPORTED: &str = "imported";
 /// A directory that an import creates inside its target, and that exists until the import is complete.
 pub const UNFINISHED_IMPORT: &str = "unfinished-import";
+/// The file in [`UNFINISHED_IMPORT`] that identifies the state of the source.
+pub const IMPORT_SOURCE: &str = "source";
 /// The directory in which a takeover stages the imported data until etcd's files have been moved away.
 pub const UNFINISHED_TAKEOVER: &str = "unfinished-takeover";
 /// Where releases up to 0.6 keep the data that a snapshot replaces, inside [`UNFINISHED_IMPORT`].

@@ -70,11 +70,15 @@ impl LogFiles {
     }
 
     /// The number and the size in bytes of each segment, sorted by number. Omits the file that marks a repair in
-    /// progress, which is named like segment 0.
+    /// progress, which is named like segment 0. A missing directory has no segments.
     pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         let failed = |error| self.failed("list the WAL directory", error);
         let mut segments = Vec::new();
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(segments),
+            entries => entries.map_err(failed)?,
+        };
+        for entry in entries {
             let entry = entry.map_err(failed)?;
             if let Some(number) = entry.file_name().to_str().and_then(segment_number)
                 && number != wal::REPAIR_SEGMENT

@@ -20,17 +20,12 @@ use crate::os::huge_pages::{self, STORE_PAGES};
 use crate::os::restart;
 use crate::os::system::{self, HUGE_PAGE_BYTES};
 use bytes::Bytes;
+use etchd_sequencer::boot::CORRUPTION_ADVICE;
 use etchd_stdx::append::{AppendBuf, FileBacking};
 use etchd_store::files::FileName;
 
 /// The exit code when the data directory fails.
 pub const EXIT_DISK_FAILED: i32 = 74;
-
-/// Advice for the operator about a corrupt file.
-pub const CORRUPTION_ADVICE: &str = "keep a copy of the data directory, and check the disk. If the other members have a \
-                                  quorum, run `etchd member replace`. If only a minority is intact, run `etchd \
-                                  recover` on its data. Otherwise, restore a backup, or export the readable data \
-                                  with `etchd inspect DIR --export FILE`";
 
 /// The most bytes that one `MADV_WILLNEED` is sure to cover. The kernel truncates a longer range to the disk's
 /// read-ahead setting.
