@@ -451,7 +451,8 @@ def logs(server):
         code, text = run(server, "inspect", copied)
         assert code == 1 and "specify the previous --wal-dir" in text, text
         code, text = run(server, "recover", first, f"--wal-dir={first}.wal", copied, f"--wal-dir={first}.wal", "--yes")
-        assert code == 1 and "the WAL of the same member" in text, text
+        # Which check objects depends on which of the two members started last.
+        assert code == 1 and ("the WAL of the same member" in text or "the WAL directory is older" in text), text
         code, text = run(server, "recover", copied, f"--wal-dir={copied}.wal", "--yes")
         assert code == 0 and digest(f"{second}.wal") == before, text
         survivor = three.members[1]

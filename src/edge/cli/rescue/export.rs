@@ -12,7 +12,9 @@ use super::database::MeasuredDatabase;
 use super::{OfflineDataDir, OfflineState, RecoverySafeguards, read, with_progress};
 use etchd_consensus::cluster::survivors::has_all_writes;
 use etchd_member::recovery::OnProgress;
+use etchd_platform::datadir::DataDirLayout;
 use etchd_platform::disk::sync_parent;
+use etchd_sequencer::boot::Salvage;
 use etchd_sequencer::node::View;
 
 /// The maximum number of losses listed individually.
@@ -41,7 +43,7 @@ pub fn export(
     if fs::symlink_metadata(file).is_ok() {
         return Err(already_exists_error(file));
     }
-    let offline = OfflineDataDir::open(directory, log)?;
+    let (offline, conflicts) = OfflineDataDir::open_for_salvage(DataDirLayout::resolve(directory, log))?;
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place =
         parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;
@@ -52,18 +54,28 @@ pub fn export(
             file.display()
         ));
     }
+
     let mut contents = read(&offline.data)?;
+    let (harmless, harmful): (Vec<_>, Vec<_>) =
+        conflicts.iter().partition(|conflict| conflict.salvage() == Salvage::Whole);
+    contents
+        .lost
+        .extend(harmful.iter().map(|conflict| format!("possibly the newest writes, because {conflict}")));
+
     let (state, own) = (&mut contents.state, contents.identity.map(|identity| identity.member_id));
     let has_others = !has_all_writes(state.members(), |member| Some(member.id) == own);
     let may_lag = has_others || contents.is_outdated_copy;
     let may_lack_writes = may_lag || !contents.lost.is_empty();
-    let is_auth_uncertain = contents.is_auth_uncertain || may_lag && state.auth().has_users();
+    let is_auth_uncertain =
+        contents.is_auth_uncertain || (may_lag || !harmful.is_empty()) && state.auth().has_users();
     let plan = safeguards.plan(state.store().revision(), state.auth(), may_lack_writes, is_auth_uncertain);
     let newer = if has_others { "the other members may have" } else { "the original of this copy has" };
     let mut notes = Vec::from_iter(may_lag.then(|| format!("{newer} newer writes")));
+    notes.extend(harmless.iter().map(ToString::to_string));
     let plan = plan.map_err(|error| format!("{error}\n{}", format_report(&contents, &notes).trim_end()))?;
     plan.apply(&mut contents.state);
     notes.extend(plan.notes);
+
     let view = View::of_stopped_member(&mut contents.state, contents.last);
     let bytes = write(&view, file).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => already_exists_error(file),

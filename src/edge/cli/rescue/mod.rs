@@ -22,12 +22,11 @@ pub use self::safeguards::RecoverySafeguards;
 use etchd_consensus::raft::EntryKind;
 use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
-use etchd_platform::datadir::{
-    has_data_of_etcd, has_two_states, home, is_rolling_back, own_directory, unlocked,
-};
-use etchd_platform::disk::{DataDirectory, DiskError, LOCK, ReceivedFiles, take_shared_lock};
+use etchd_platform::datadir::{DataDirLayout, read_only, survey};
+use etchd_platform::disk::{DataDirectory, LOCK, take_shared_lock};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
+use etchd_sequencer::boot::{Conflict, DataDirState, Survey, classify, classify_for_salvage};
 use etchd_sequencer::node;
 use etchd_state::apply::Applier;
 use etchd_state::apply::replay::replay;
@@ -35,55 +34,61 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 
 /// A stopped member's data directory, opened read-only.
 struct OfflineDataDir {
+    layout: DataDirLayout,
+    survey: Survey,
     data: DataDirectory,
     /// Locks on the data and WAL directories, which keep servers from starting.
     _locks: [Option<File>; 2],
 }
 
 impl OfflineDataDir {
-    /// Opens a data directory, and locks servers out. `log` is its WAL directory, if that is separate. Fails if it
-    /// has no etchd data, is in use, or has an unfinished rollback or snapshot install.
-    fn open(directory: &Path, log: Option<&Path>) -> Result<OfflineDataDir, String> {
-        let shown = directory.display();
-        if is_rolling_back(directory) {
-            return Err(DiskError::UnfinishedRollback(directory.to_owned()).to_string());
-        }
-        let own = own_directory(directory);
-        if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
-            return Err(if has_data_of_etcd(directory) {
-                format!("{shown} contains etcd data: use etchd import to read it")
-            } else {
-                format!("{shown} contains no etchd data")
-            });
-        }
-        let own_lock = keep_servers_out(&own, directory)?;
-        if has_two_states(directory) {
-            return Err(DiskError::TwoStates(directory.to_owned()).to_string());
-        }
-        let received = ReceivedFiles::new(&home(directory));
-        if received.mark().is_ok_and(|mark| mark.is_some()) {
-            return Err(format!(
-                "{shown} has just received a snapshot from another member, which is installed at the next \
-                 startup: start the member once, then stop it"
-            ));
-        }
-        let data = unlocked(directory, log);
-        let is_empty = data.log().segments().is_ok_and(|segments| segments.is_empty());
-        if log.is_none()
-            && (is_empty || !data.log().path().exists())
-            && let Ok(Some(former)) = data.recorded_wal_path()
-            // A recorded default path only means that this directory was copied from another one.
-            && !former.ends_with("etchd/log")
-        {
-            // Don't use the recorded path: in a copy, it leads to the WAL of the original or of another member.
-            return Err(format!(
-                "{shown} uses a separate WAL directory, originally {former:?}: add --wal-dir after {shown}. If \
-                 {shown} is a copy, pass a copy of the WAL directory"
-            ));
-        }
-        let wal_lock = keep_servers_out(data.log().path(), data.log().path())?;
-        Ok(OfflineDataDir { data, _locks: [own_lock, wal_lock] })
+    /// Locks servers out of a directory, and surveys it.
+    fn lock(layout: DataDirLayout) -> Result<OfflineDataDir, String> {
+        let paths = layout.paths();
+        let locks =
+            [keep_servers_out(&paths.own, &paths.data_dir)?, keep_servers_out(&paths.wal, &paths.wal)?];
+        let survey = survey(&layout);
+        Ok(OfflineDataDir { data: read_only(&survey), layout, survey, _locks: locks })
     }
+
+    /// Opens etchd data with which a server would start, unless its files are corrupt.
+    fn open(layout: DataDirLayout) -> Result<OfflineDataDir, String> {
+        let offline = OfflineDataDir::lock(layout)?;
+        offline.check_state(classify(&offline.survey).map_err(explain_conflict)?)?;
+        Ok(offline)
+    }
+
+    /// Like [`OfflineDataDir::open`], but accepts the conflicts that a salvage can report, and returns them.
+    fn open_for_salvage(layout: DataDirLayout) -> Result<(OfflineDataDir, Vec<Conflict>), String> {
+        let offline = OfflineDataDir::lock(layout)?;
+        let (state, conflicts) = classify_for_salvage(&offline.survey).map_err(explain_conflict)?;
+        offline.check_state(state)?;
+        Ok((offline, conflicts))
+    }
+
+    /// Fails unless the checkpoint and the WAL are etchd's and belong together.
+    fn check_state(&self, state: DataDirState) -> Result<(), String> {
+        let problem = match state {
+            DataDirState::FormerLayout
+            | DataDirState::Repairing
+            | DataDirState::Imported
+            | DataDirState::Member => return Ok(()),
+            DataDirState::Empty => "contains no etchd data",
+            DataDirState::Etcd => "contains etcd data: use etchd import to read it",
+            DataDirState::TakeoverStaged => {
+                "is in the middle of a takeover from etcd, which the next startup finishes: start the member once, then stop it"
+            }
+            DataDirState::Installing => {
+                "has just received a snapshot from another member, which is installed at the next startup: start the member \
+                 once, then stop it"
+            }
+        };
+        Err(format!("{} {problem}", self.layout.data_dir.display()))
+    }
+}
+
+fn explain_conflict(conflict: Conflict) -> String {
+    format!("{conflict}\n{}.", conflict.advice())
 }
 
 /// Takes a shared lock on `directory`, so that no server can start on it. Returns `None` if it has no lock file, and

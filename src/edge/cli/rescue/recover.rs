@@ -12,9 +12,10 @@ use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
 use etchd_member::recovery::{self, DataDirContent, recover_error, replace_state};
-use etchd_platform::datadir::{DataDirLayout, Relocation, open, own_directory};
-use etchd_platform::disk::{MEMBER, NoteKind, OWN, SyncPolicy, is_inside};
+use etchd_platform::datadir::{DataDirLayout, Relocation, open};
+use etchd_platform::disk::{NoteKind, SyncPolicy, is_inside};
 use etchd_platform::os::clock::Clock;
+use etchd_sequencer::boot::SecondCopy;
 use etchd_state::apply::Applier;
 use etchd_state::auth::AuthState;
 use etchd_stdx::text::quoted;
@@ -65,7 +66,7 @@ fn recover(
     let mut found = Vec::new();
     for (directory, log) in directories {
         // Lock all directories before reporting on any, because one running server invalidates the whole result.
-        found.push((directory, OfflineDataDir::open(directory, log.as_deref())?));
+        found.push((directory, OfflineDataDir::open(DataDirLayout::resolve(directory, log.as_deref()))?));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     let mut has_outdated_copy = false;
@@ -150,11 +151,9 @@ fn recover(
             );
         }
     }
-    let log = offline.data.log().path().to_owned();
-    // Release the lock, which the next step acquires itself.
-    drop(offline);
-    remove_other_members(directory, &log, own, &others, &plan)?;
-    print(&next_steps(directory, own, &others, chown_command(directory, &log).as_deref()));
+    let wal = offline.survey.paths.wal.clone();
+    remove_other_members(offline, own, &others, &plan)?;
+    print(&next_steps(directory, own, &others, chown_command(directory, &wal).as_deref()));
     Ok(())
 }
 
@@ -238,23 +237,25 @@ fn describe_possible_losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) 
     )
 }
 
-/// Removes `others` from the membership stored in `directory` and applies `plan`, in one atomic step. `log` is the WAL
-/// directory, and `own` is the member that stays.
+/// Removes `others` from the stored membership and applies `plan`, in one atomic step. `own` is the member that stays.
 fn remove_other_members(
-    directory: &Path,
-    log: &Path,
+    offline: OfflineDataDir,
     own: &Member,
     others: &[&Member],
     plan: &SafeguardPlan,
 ) -> Result<(), String> {
-    let wal_dir = Some(log.to_owned()).filter(|log| *log != own_directory(directory).join("log"));
+    let OfflineDataDir { layout, survey, _locks: locks, .. } = offline;
+    // The next steps need these locks exclusively.
+    drop(locks);
+
     // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
-    if directory.join(MEMBER).join(OWN).exists() {
+    let directory = &layout.data_dir;
+    if survey.former_layout.is_some_and(|former| former.second_copy != SecondCopy::Absent) {
         let relocated =
             Relocation::begin(directory).and_then(|found| found.map(Relocation::move_data).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
-    let layout = DataDirLayout { wal_dir, ..DataDirLayout::resolve(directory, None) };
+
     let data = open(&layout, SyncPolicy::On).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
         recovery::recover(wal::WalConfig::standard(), &data, Clock.entropy_u64(), on_progress)

@@ -139,7 +139,7 @@ fn is_missing(path: &Path) -> bool {
 /// Opens a data directory, which must contain only etchd's current layout.
 fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
     let data_dir = &layout.data_dir;
-    let offline = OfflineDataDir::open(data_dir, layout.wal_dir.as_deref())?;
+    let offline = OfflineDataDir::open(layout.clone())?;
     if has_former_layout(data_dir) {
         return Err(
             "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \

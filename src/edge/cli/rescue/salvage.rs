@@ -319,9 +319,6 @@ fn flipped_bits(count: usize, path: &dyn Display) -> String {
 /// Reads the WAL segments, skipping missing ones.
 fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
     let log = data.log();
-    if !log.path().exists() {
-        return Ok(Vec::new());
-    }
     let mut segments = Vec::new();
     for (number, _) in log.segments().map_err(|error| error.to_string())? {
         segments.extend(
