@@ -43,7 +43,9 @@ pub fn export(
     if fs::symlink_metadata(file).is_ok() {
         return Err(already_exists_error(file));
     }
-    let (offline, conflicts) = OfflineDataDir::open_for_salvage(DataDirLayout::resolve(directory, log))?;
+    let offline = OfflineDataDir::lock(DataDirLayout::resolve(directory, log))?;
+    let conflicts = offline.check_for_salvage()?;
+
     let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place =
         parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;

@@ -51,19 +51,15 @@ impl OfflineDataDir {
         Ok(OfflineDataDir { data: read_only(&survey), layout, survey, _locks: locks })
     }
 
-    /// Opens etchd data with which a server would start, unless its files are corrupt.
-    fn open(layout: DataDirLayout) -> Result<OfflineDataDir, String> {
-        let offline = OfflineDataDir::lock(layout)?;
-        offline.check_state(classify(&offline.survey).map_err(explain_conflict)?)?;
-        Ok(offline)
+    /// Fails unless this is etchd data with which a server would start, provided that its files are not corrupt.
+    fn check(&self) -> Result<(), String> {
+        self.check_state(classify(&self.survey).map_err(explain_conflict)?)
     }
 
-    /// Like [`OfflineDataDir::open`], but accepts the conflicts that a salvage can report, and returns them.
-    fn open_for_salvage(layout: DataDirLayout) -> Result<(OfflineDataDir, Vec<Conflict>), String> {
-        let offline = OfflineDataDir::lock(layout)?;
-        let (state, conflicts) = classify_for_salvage(&offline.survey).map_err(explain_conflict)?;
-        offline.check_state(state)?;
-        Ok((offline, conflicts))
+    /// Like [`OfflineDataDir::check`], but accepts the conflicts that a salvage can report, and returns them.
+    fn check_for_salvage(&self) -> Result<Vec<Conflict>, String> {
+        let (state, conflicts) = classify_for_salvage(&self.survey).map_err(explain_conflict)?;
+        self.check_state(state).map(|()| conflicts)
     }
 
     /// Fails unless the checkpoint and the WAL are etchd's and belong together.

@@ -66,7 +66,9 @@ fn recover(
     let mut found = Vec::new();
     for (directory, log) in directories {
         // Lock all directories before reporting on any, because one running server invalidates the whole result.
-        found.push((directory, OfflineDataDir::open(DataDirLayout::resolve(directory, log.as_deref()))?));
+        let offline = OfflineDataDir::lock(DataDirLayout::resolve(directory, log.as_deref()))?;
+        offline.check()?;
+        found.push((directory, offline));
     }
     let (mut survivors, mut places, mut auths) = (Vec::new(), Vec::new(), Vec::new());
     let mut has_outdated_copy = false;

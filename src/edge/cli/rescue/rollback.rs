@@ -10,15 +10,13 @@ use etchd_consensus::raft;
 use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
-use etchd_member::import::{etcd_cluster_version, rejection_in};
-use etchd_member::recovery::{self, data_error, raft_error, recover_error};
+use etchd_member::import::etcd_cluster_version;
+use etchd_member::recovery::{self, raft_error, recover_error};
 use etchd_member::start::StartError;
-use etchd_platform::datadir::{
-    DataDirLayout, EtcdFiles, RollbackDirectory, has_data_of_etcd, has_former_layout, has_placeholder,
-    is_in_use, is_rolling_back, own_directory,
-};
-use etchd_platform::disk::{DataDirectory, DiskError, is_mirrored};
+use etchd_platform::datadir::{DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, survey};
+use etchd_platform::disk::DiskError;
 use etchd_platform::os::clock::Clock;
+use etchd_sequencer::boot::{Conflict, DataDirState, MirrorNote, classify};
 use etchd_sequencer::etcd::rollback::{MinorVersion, RollbackData, RollbackError};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
@@ -60,11 +58,13 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         quota: quota.transpose()?.map(|config| config.sequencer.quota_bytes),
         allows_older_etcd: line.is_set("allow-older-etcd")?,
     };
-    Ok(match roll_back(&DataDirLayout::resolve(data_dir, path("wal-dir")), &successor) {
+
+    let layout = DataDirLayout::resolve(data_dir, path("wal-dir"));
+    Ok(match roll_back(&layout, &successor) {
         Ok(report) => print(&report),
         Err(problem) => {
             complain(&format!("etchd rollback: {problem}"));
-            if is_rolling_back(data_dir) {
+            if survey(&layout).is_rolling_back {
                 complain(
                     "The rollback is unfinished. Neither etcd nor etchd starts until this command succeeds.",
                 );
@@ -88,24 +88,27 @@ fn roll_back(layout: &DataDirLayout, successor: &TargetRelease<'_>) -> Result<St
     let (data_dir, target) = (&*layout.data_dir, successor.version);
     let directory = RollbackDirectory::lock(layout).map_err(explain_disk_error)?;
     let shown = |path: &Path| visible(path.as_os_str().as_encoded_bytes());
-    let mut rows = if is_rolling_back(data_dir) {
-        if !directory.has_staged_wal() {
-            return Err(
-                "the interrupted rollback had a different --wal-dir. Pass the same one, and check that \
-                        its volume is mounted."
-                    .to_owned(),
-            );
+
+    let mut rows = match classify(&survey(layout)) {
+        Err(Conflict::UnfinishedRollback(_)) if directory.has_staged_wal() => {
+            vec![("resumed", "an interrupted rollback".to_owned())]
         }
-        vec![("resumed", "an interrupted rollback".to_owned())]
-    } else if has_data_of_etcd(data_dir) && !has_placeholder(data_dir) && is_missing(&own_directory(data_dir))
-    {
-        verify_etcd_files(layout, target)?;
-        directory.clean_up().map_err(explain_disk_error)?;
-        return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
-    } else {
-        let quota = successor.quota.unwrap_or_else(|| quota::of_last_start(data_dir));
-        convert(&directory, &open(layout)?.data, successor, quota)?
+        Err(Conflict::UnfinishedRollback(_)) => {
+            return Err("the interrupted rollback had a different --wal-dir. Pass the same one, and check that its volume \
+                        is mounted."
+                .to_owned());
+        }
+        // These conflicts stop only a takeover.
+        Ok(DataDirState::Etcd)
+        | Err(Conflict::Rke2(_) | Conflict::LinkedDatabase(_) | Conflict::TwoEtcdWals(_)) => {
+            verify_etcd_files(layout, target)?;
+            directory.clean_up().map_err(explain_disk_error)?;
+            return Ok(format!("{} already contains etcd data\n", shown(data_dir)));
+        }
+        // A server may be running, so everything else is decided once it is locked out.
+        _ => convert(&directory, &open(layout)?, successor)?,
     };
+
     directory.finish().map_err(explain_disk_error)?;
     verify_etcd_files(layout, target)?;
     rows.extend(directory.backups().iter().map(|path| ("backup", shown(path))));
@@ -131,62 +134,51 @@ fn verify_etcd_files(
     }
 }
 
-/// True only if the path is known not to exist. An access error gives false.
-fn is_missing(path: &Path) -> bool {
-    matches!(path.try_exists(), Ok(false))
-}
-
 /// Opens a data directory, which must contain only etchd's current layout.
 fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
-    let data_dir = &layout.data_dir;
-    let offline = OfflineDataDir::open(layout.clone())?;
-    if has_former_layout(data_dir) {
-        return Err(
-            "the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, \
-                    which moves the data there or logs why it cannot."
-                .to_owned(),
-        );
-    }
-    if is_mirrored(data_dir) {
-        return Err("the member has run with --mirror-wal. Delete member/wal and member/etchd-mirror first."
-            .to_owned());
-    }
+    let offline = OfflineDataDir::lock(layout.clone())?;
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
-    if let Some(other) = offline.data.conflicting_wal_path().map_err(explain_disk_error)? {
+    if let Some(other) = &offline.survey.wal.other {
         return Err(format!(
             "the server last used the WAL in {other:?}, so pass the same --wal-dir as it has. If this data \
              directory is a copy, that would convert the original's WAL: convert copies on another machine."
         ));
     }
-    match rejection_in(layout) {
-        Some(problem) => Err(format!("{problem}. Start etchd to see how to resolve this.")),
-        None => Ok(offline),
+
+    offline.check()?;
+    if offline.survey.former_layout.is_some() {
+        return Err("the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, which \
+                    moves the data there or logs why it cannot."
+            .to_owned());
     }
+    if offline.survey.mirror_note == MirrorNote::Mirror {
+        return Err("the member has run with --mirror-wal. Delete member/wal and member/etchd-mirror first."
+            .to_owned());
+    }
+    Ok(offline)
 }
 
 /// Reads the member's identity, checkpointed state and Raft log as strictly as a server does. It never salvages,
 /// because salvaged data must not rejoin its cluster.
-fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState), String> {
-    data.reject_outdated_log()
-        .map_err(data_error)
-        .and_then(|()| recovery::check_memory(data))
-        .map_err(explain_start_error)?;
-    let no_wal = || format!("{:?} contains no WAL. Use the same --wal-dir as the server.", data.log().path());
-    if is_missing(data.log().path()) {
-        return Err(no_wal());
-    }
+fn read(
+    OfflineDataDir { data, survey, .. }: &OfflineDataDir,
+) -> Result<(WalIdentity, Applier, raft::StartState), String> {
+    recovery::check_memory(data).map_err(explain_start_error)?;
     let found = with_progress(|on_progress| {
         recovery::read_within_memory(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
     });
     let (restored, RecoveryOutcome::Log(mut log)) =
         found.map_err(|error| explain_start_error(recover_error(error, data)))?
     else {
-        return Err(no_wal());
+        return Err(format!(
+            "{:?} contains no WAL. Use the same --wal-dir as the server.",
+            data.log().path()
+        ));
     };
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
     start.check().map_err(|rejected| explain_start_error(raft_error(rejected)))?;
-    if recovery::may_have_wrong_members(&restored, Some(&start)) && !data.has_checked_members() {
+    if recovery::may_have_wrong_members(&restored, Some(&start)) && !survey.has_checked_members {
         return Err(format!(
             "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
         ));
@@ -195,15 +187,15 @@ fn read(data: &DataDirectory) -> Result<(WalIdentity, Applier, raft::StartState)
 }
 
 /// Writes etcd's files to a staging area, and returns the report's rows as (label, text). Fails before writing if the
-/// target release can't run on the data, or if the data would exceed `quota`, where `None` means unlimited.
+/// target release can't run on the data, or if the data would exceed its quota.
 fn convert(
     directory: &RollbackDirectory,
-    data: &DataDirectory,
+    offline: &OfflineDataDir,
     successor: &TargetRelease<'_>,
-    quota: Option<u64>,
 ) -> Result<Vec<(&'static str, String)>, String> {
     let target = successor.version;
-    let (identity, mut state, log) = read(data)?;
+    let quota = successor.quota.unwrap_or_else(|| quota::of_last_start(&offline.data));
+    let (identity, mut state, log) = read(offline)?;
     let rollback = RollbackData::new(identity, &mut state, log).map_err(|error| error.to_string())?;
     rollback.check(target).map_err(|rejection| explain_rejection(rejection, target))?;
     let view = &rollback.view;
@@ -225,7 +217,7 @@ fn convert(
         snap: rollback.snap(),
         wal: rollback.wal(),
     };
-    directory.prepare(files).map_err(explain_disk_error)?;
+    directory.prepare(&offline.survey, files).map_err(explain_disk_error)?;
     let (revision, keys, leases) = (view.kv.revision(), view.kv.live_keys(), view.leases.len());
     Ok(vec![
         (

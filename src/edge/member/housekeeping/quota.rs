@@ -1,12 +1,10 @@
 //! Persists the quota: the flag's value for `etchd rollback`, and a value raised by `etchd set` for the next
 //! startup.
 
-use std::path::Path;
-
 use super::parse_two_numbers;
 use crate::config::ServerConfig;
 use etchd_platform::datadir::home;
-use etchd_platform::disk::{NoteFile, NoteKind};
+use etchd_platform::disk::{DataDirectory, NoteFile, NoteKind};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
 /// How the note file encodes an unlimited quota.
@@ -30,8 +28,8 @@ fn decode_quota(bytes: u64) -> Option<u64> {
 }
 
 /// The `--quota-backend-bytes` that the server last ran with. `None` means unlimited.
-pub fn of_last_start(data_dir: &Path) -> Option<u64> {
-    decode_quota(read_recorded_quotas(&NoteKind::Quota.file(&home(data_dir))).0)
+pub fn of_last_start(data: &DataDirectory) -> Option<u64> {
+    decode_quota(read_recorded_quotas(&data.note(NoteKind::Quota)).0)
 }
 
 impl QuotaNote {
@@ -85,9 +83,9 @@ mod tests {
     #[test]
     fn a_raised_quota_lasts_while_the_flag_is_unchanged_and_the_data_needs_it() {
         let scratch = ScratchDir::new("quota");
-        std::fs::create_dir(scratch.0.join("member")).expect("creates");
-        let with_flag = |of_flag| QuotaNote { file: NoteKind::Quota.file(&home(&scratch.0)), of_flag };
-        assert_eq!(of_last_start(&scratch.0), Some(QUOTA_BYTES_DEFAULT));
+        let data = scratch.open();
+        let with_flag = |of_flag| QuotaNote { file: data.note(NoteKind::Quota), of_flag };
+        assert_eq!(of_last_start(&data), Some(QUOTA_BYTES_DEFAULT));
         for (set, flag, data_bytes, expected) in [
             (Some(200), 100, 120, Some(200)),
             (Some(200), 100, 90, Some(200)),
@@ -98,7 +96,7 @@ mod tests {
         ] {
             with_flag(100).record(set);
             assert_eq!(with_flag(flag).choose_after_replay(data_bytes), expected);
-            assert_eq!((with_flag(flag).at_start(), of_last_start(&scratch.0)), (expected, Some(flag)));
+            assert_eq!((with_flag(flag).at_start(), of_last_start(&data)), (expected, Some(flag)));
         }
     }
 }

@@ -112,12 +112,6 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.is_err()))
 }
 
-/// Predicts why startup would reject this directory because of etcd data, missing data, or a snapshot from a peer.
-/// `None` if there is no such reason.
-pub fn rejection_in(layout: &DataDirLayout) -> Option<String> {
-    rke2::rejection(&layout.data_dir).or_else(|| take_over::rejection(layout)).map(|failure| failure.what)
-}
-
 /// Why nothing was imported.
 pub(crate) struct ImportFailure {
     pub(crate) what: String,

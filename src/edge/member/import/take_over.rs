@@ -29,8 +29,8 @@ use crate::mixing;
 use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::datadir::{
     DataDirLayout, files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_former_layout, has_placeholder,
-    has_two_states, home, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over,
-    outdated_wal, overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, wals_of_etcd,
+    home, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over, outdated_wal,
+    overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, wals_of_etcd,
 };
 use etchd_platform::disk::{
     DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, has_segments, is_mirrored, move_directory, remove_if_there,
@@ -176,15 +176,6 @@ impl StartFlags {
             drops_v2_keys: self.drops_v2_keys,
         }
     }
-}
-
-/// Returns why startup would reject this directory instead of taking it over or loading it.
-pub(super) fn rejection(layout: &DataDirLayout) -> Option<ImportFailure> {
-    let data_dir = &layout.data_dir;
-    if has_two_states(data_dir) {
-        return Some(ImportFailure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
-    }
-    detect_conflicting_files(layout)
 }
 
 /// Converts etcd's data as a takeover would, but writes nothing.

@@ -135,14 +135,6 @@ impl DataDirectory {
         self.read_path(NoteKind::WalPath)
     }
 
-    /// Returns the previous WAL directory, if it differs from the current one and still holds a WAL.
-    pub fn conflicting_wal_path(&self) -> Result<Option<PathBuf>, DiskError> {
-        // The default location moves with the data directory.
-        let path = self.recorded_wal_path()?.filter(|path| !path.ends_with("etchd/log"));
-        let former = path.map_or_else(|| self.default_log(), |path| LogFiles::new(path, SyncPolicy::On));
-        Ok(imported_log::are_distinct_wals(&former, self.log()).then(|| former.path().to_owned()))
-    }
-
     /// Returns true if this data's member list is known to have the correct voters.
     pub fn has_checked_members(&self) -> bool {
         self.note(NoteKind::CheckedMembers).path().exists()

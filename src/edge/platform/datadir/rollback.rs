@@ -18,11 +18,10 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 use super::generation;
-use super::layout::{
-    DataDirLayout, default_wal_dir, home, home_candidates, is_legacy_etchd_symlink, own_directory, snap_dir,
-};
+use super::layout::{DataDirLayout, default_wal_dir, home_candidates, is_legacy_etchd_symlink, snap_dir};
 use super::lock::lock_member;
-use super::placeholder::{PlaceholderKind, has_placeholder, write_placeholder};
+use super::placeholder::{PlaceholderKind, write_placeholder};
+use super::survey::survey;
 use crate::disk::error::ignore_failed_cleanup;
 use crate::disk::lock::LOCK_TIMEOUT;
 use crate::disk::names::{
@@ -35,6 +34,7 @@ use crate::disk::paths::{
 use crate::disk::segments::segment_number;
 use crate::disk::{DiskError, NoteKind, sync_directory, sync_parent};
 use crate::os::system;
+use etchd_sequencer::boot::Survey;
 use etchd_sequencer::etcd::wal::SegmentName;
 
 /// The space that etcd needs to start: one 64 MB WAL file, and the next one, which it preallocates.
@@ -78,7 +78,7 @@ pub struct EtcdFiles<'a> {
 
 /// A data directory that no etchd server and no other rollback can open.
 pub struct RollbackDirectory {
-    data_dir: PathBuf,
+    layout: DataDirLayout,
     member: PathBuf,
     snap: PathBuf,
     wal: PathBuf,
@@ -94,7 +94,7 @@ impl RollbackDirectory {
         let data_dir = &layout.data_dir;
         Ok(RollbackDirectory {
             _lock: lock_member(data_dir, LOCK_TIMEOUT)?,
-            data_dir: data_dir.to_owned(),
+            layout: layout.clone(),
             member: data_dir.join(MEMBER),
             snap: snap_dir(data_dir),
             wal: layout.etcd_wal_dir.clone(),
@@ -113,15 +113,15 @@ impl RollbackDirectory {
     /// Stages etcd's files, and moves etchd's data to `rolled-back`. [`RollbackDirectory::finish`] has to follow.
     ///
     /// # Errors
-    /// Space is short or the disk has failed. etchd can still start, unless [`is_rolling_back`] is true.
-    pub fn prepare(&self, files: EtcdFiles<'_>) -> Result<(), DiskError> {
-        let home = home(&self.data_dir);
+    /// Space is short or the disk has failed. etchd can still start, unless [`Survey::is_rolling_back`] is true.
+    pub fn prepare(&self, found: &Survey, files: EtcdFiles<'_>) -> Result<(), DiskError> {
         self.clean_up()?;
-        self.check_space(&files).map_err(DiskError::on("write etcd's files to", &self.data_dir))?;
-        let staged = self.stage(files).map_err(DiskError::on("write etcd's files to", &self.data_dir));
-        let done = staged.and_then(|()| move_to_rolled_back(&home));
-        if done.is_err() && !is_rolling_back(&self.data_dir) {
-            ignore_failed_cleanup(discard_staged(&self.data_dir, Some(&self.wal)));
+        self.check_space(&files).map_err(DiskError::on("write etcd's files to", &self.layout.data_dir))?;
+        let staged =
+            self.stage(found, files).map_err(DiskError::on("write etcd's files to", &self.layout.data_dir));
+        let done = staged.and_then(|()| move_to_rolled_back(&found.paths.home));
+        if done.is_err() && !survey(&self.layout).is_rolling_back {
+            ignore_failed_cleanup(discard_staged(&self.layout.data_dir, Some(&self.wal)));
         }
         done
     }
@@ -149,17 +149,17 @@ impl RollbackDirectory {
 
     /// Durably writes etcd's files to the staging directories, the database last. Before that, it renames earlier
     /// `rolled-back` directories, and makes sure that the placeholder `snap/db` stops etcd from starting.
-    fn stage(&self, files: EtcdFiles<'_>) -> io::Result<()> {
+    fn stage(&self, found: &Survey, files: EtcdFiles<'_>) -> io::Result<()> {
         // Next to an earlier backup, a partly staged database would look like a complete one.
         for earlier in self.backups() {
             rename_to_numbered(&earlier)?;
         }
-        sync_directory(&home(&self.data_dir))?;
-        let owner = FileOwner::of(&own_directory(&self.data_dir))?;
+        sync_directory(&found.paths.home)?;
+        let owner = FileOwner::of(&found.paths.own)?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
-        if !has_placeholder(&self.data_dir) {
-            write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
+        if !found.placeholder.exists() {
+            write_placeholder(&self.layout.data_dir, PlaceholderKind::Directory)?;
         }
         owner.create_file(&wal.join(SegmentName::FIRST.to_string()), |file| file.write_all(&files.wal))?;
         owner.create_file(&snap.join(&files.snap.0), |file| file.write_all(&files.snap.1))?;
@@ -171,17 +171,17 @@ impl RollbackDirectory {
         self.wal.join(UNFINISHED_ROLLBACK).is_dir()
     }
 
-    /// Installs the staged files. This can be repeated as long as [`is_rolling_back`] is true.
+    /// Installs the staged files. This can be repeated as long as [`Survey::is_rolling_back`] is true.
     ///
     /// # Errors
     /// The disk has failed.
     pub fn finish(&self) -> Result<(), DiskError> {
-        for home in home_candidates(&self.data_dir) {
+        for home in home_candidates(&self.layout.data_dir) {
             move_to_rolled_back(&home)?;
             sync_directory(&home).map_err(DiskError::on("sync", &home))?;
         }
         self.install_wal().map_err(DiskError::on("install the WAL in", &self.wal))?;
-        self.remove_markers().map_err(DiskError::on("clean up", &self.data_dir))?;
+        self.remove_markers().map_err(DiskError::on("clean up", &self.layout.data_dir))?;
         self.install_database().map_err(DiskError::on("install the database in", &self.snap))?;
         self.clean_up()
     }
@@ -191,7 +191,8 @@ impl RollbackDirectory {
     /// # Errors
     /// The disk has failed.
     pub fn clean_up(&self) -> Result<(), DiskError> {
-        discard_staged(&self.data_dir, Some(&self.wal)).map_err(DiskError::on("clean up", &self.data_dir))
+        discard_staged(&self.layout.data_dir, Some(&self.wal))
+            .map_err(DiskError::on("clean up", &self.layout.data_dir))
     }
 
     /// Moves the old WAL files to the backup directory, and the staged WAL into their place. It can be repeated.
@@ -212,16 +213,16 @@ impl RollbackDirectory {
 
     /// Removes etchd's small state files, temporary directories and symlink from the data directory.
     fn remove_markers(&self) -> io::Result<()> {
-        let mut paths = vec![self.member.join(MIRROR_NOTE), self.data_dir.join(UNFINISHED_IMPORT)];
-        for home in home_candidates(&self.data_dir) {
+        let mut paths = vec![self.member.join(MIRROR_NOTE), self.layout.data_dir.join(UNFINISHED_IMPORT)];
+        for home in home_candidates(&self.layout.data_dir) {
             let directories = [RECEIVED, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, DISCARDED];
             paths.extend(directories.map(|name| home.join(name)));
             paths.extend(NoteKind::BESIDE_DATA.map(|kind| kind.file(&home).path().to_owned()));
         }
-        paths.extend(Some(self.data_dir.join(OWN)).filter(|link| is_legacy_etchd_symlink(link)));
+        paths.extend(Some(self.layout.data_dir.join(OWN)).filter(|link| is_legacy_etchd_symlink(link)));
         paths.iter().try_for_each(|path| remove_if_there(path))?;
         sync_directory(&self.member)?;
-        sync_directory(&self.data_dir)
+        sync_directory(&self.layout.data_dir)
     }
 
     /// Moves the Raft snapshot into place, and then replaces the placeholder with the database.
