@@ -47,6 +47,7 @@ use etchd_platform::datadir::{
 use etchd_platform::disk::{DiskError, advice_on, is_inside};
 use etchd_platform::log;
 use etchd_platform::os::system;
+use etchd_sequencer::boot::Conflict;
 use etchd_sequencer::etcd::import::{self, EtcdImport};
 use etchd_sequencer::etcd::source::{EtcdSource, SourceError, check_snapshot};
 use etchd_stdx::text::quoted;
@@ -133,6 +134,12 @@ impl ImportFailure {
     }
 }
 
+impl From<Conflict> for ImportFailure {
+    fn from(conflict: Conflict) -> ImportFailure {
+        ImportFailure::new(&conflict, &format!("{}.", conflict.advice()))
+    }
+}
+
 impl From<ImportFailure> for StartError {
     fn from(ImportFailure { what, advice, .. }: ImportFailure) -> StartError {
         StartError::Other { what, advice }
@@ -155,7 +162,10 @@ const CORRUPTION_ADVICE: &str = "Nothing was changed. Try another member's data 
 /// Imports the source into an unused data directory, and returns the report. Fails if a target directory is inside
 /// the source.
 fn run_import(request: &ImportRequest) -> Result<String, ImportFailure> {
-    let target = target::ImportTarget::prepare(&request.data_dir, request.wal_dir.clone())?;
+    // The request has the resolved WAL directory, not the flag.
+    let layout =
+        DataDirLayout { wal_dir: request.wal_dir.clone(), ..DataDirLayout::resolve(&request.data_dir, None) };
+    let target = target::ImportTarget::prepare(&layout)?;
     let opened = source::open(&request.source, request.log.as_deref())?;
     for (flag, place) in [("--data-dir", Some(&request.data_dir)), ("--wal-dir", request.wal_dir.as_ref())] {
         if let Some(place) = place

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{CORRUPTION_ADVICE, ImportFailure, failed};
-use etchd_platform::datadir::{default_wal_dir, has_placeholder, own_directory, snap_dir};
+use etchd_platform::datadir::{DataDirLayout, snap_dir, survey};
 use etchd_platform::os::system::{self, MappedFile};
+use etchd_sequencer::boot::{Conflict, DataDirState, Survey, classify};
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
 use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, parse_hex16};
@@ -87,22 +88,40 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<OpenedSource, Impo
         let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
         return Err(ImportFailure::new(what, "Save the snapshot to a file and import the file."));
     }
-    let database = database_path(path);
-    let is_there = database.try_exists().map_err(|error| {
-        ImportFailure::new(
-            format!("{}: {error}", path.display()),
-            "Run this command as the server's user or as root.",
-        )
-    })?;
-    if !is_there || has_placeholder(path) {
-        let advice = match own_directory(path).exists() {
-            true => "This is already an etchd data directory: start etchd with it.",
-            false => "Specify etcd's --data-dir or a snapshot file.",
-        };
-        return Err(ImportFailure::new(format!("{}: no etcd data found", path.display()), advice));
+
+    let layout = DataDirLayout::resolve(path, log);
+    let survey = survey(&layout);
+    match classify(&survey) {
+        // These conflicts stop only a conversion in place.
+        Ok(DataDirState::Empty | DataDirState::Etcd)
+        | Err(Conflict::Rke2(_) | Conflict::LinkedDatabase(_) | Conflict::TwoEtcdWals(_)) => {
+            open_directory(&survey, &layout.etcd_wal_dir)
+        }
+        Ok(
+            DataDirState::TakeoverStaged
+            | DataDirState::Installing
+            | DataDirState::FormerLayout
+            | DataDirState::Repairing
+            | DataDirState::Imported
+            | DataDirState::Member,
+        ) => Err(no_etcd_data(path, "This is already an etchd data directory: start etchd with it.")),
+        Err(conflict) => Err(conflict.into()),
     }
-    let log = log.map_or_else(|| default_wal_dir(path), Path::to_owned);
-    open_member(&snap_dir(path), &log).map(OpenedSource::Member)
+}
+
+/// Opens etcd's files in a surveyed data directory, with the WAL in `wal`.
+pub(super) fn open_directory(
+    Survey { paths, etcd, .. }: &Survey,
+    wal: &Path,
+) -> Result<OpenedSource, ImportFailure> {
+    if !etcd.has_database {
+        return Err(no_etcd_data(&paths.data_dir, "Specify etcd's --data-dir or a snapshot file."));
+    }
+    open_member(&snap_dir(&paths.data_dir), wal).map(OpenedSource::Member)
+}
+
+fn no_etcd_data(path: &Path, advice: &str) -> ImportFailure {
+    ImportFailure::new(format!("{}: no etcd data found", path.display()), advice)
 }
 
 /// Opens the files in etcd's `snap` and WAL directories. They stay locked against etcd, and this fails if etcd is

@@ -30,7 +30,7 @@ use crate::start::{ROLLBACK_ADVICE, StartError};
 use etchd_platform::datadir::{
     DataDirLayout, files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_former_layout, has_placeholder,
     home, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over, outdated_wal,
-    overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, wals_of_etcd,
+    overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, survey, wals_of_etcd,
 };
 use etchd_platform::disk::{
     DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, has_segments, is_mirrored, move_directory, remove_if_there,
@@ -222,8 +222,8 @@ fn open(layout: &DataDirLayout) -> Result<OpenedSource, ImportFailure> {
         ));
     }
     match &wals_of_etcd(layout)[..] {
-        [] => source::open(&layout.data_dir, Some(&layout.etcd_wal_dir)),
-        [wal] => source::open(&layout.data_dir, Some(wal)),
+        [] => source::open_directory(&survey(layout), &layout.etcd_wal_dir),
+        [wal] => source::open_directory(&survey(layout), wal),
         [named, default, ..] => Err(ImportFailure::new(
             format!("both {} and {} contain a WAL of etcd", named.display(), default.display()),
             "Nothing was changed, so etcd can start here again. Move the outdated .wal files elsewhere: those in \
@@ -405,7 +405,7 @@ fn import_to_staging(config: &ServerConfig, opened: &OpenedSource) -> Result<(),
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
     // etcd may have run since an earlier attempt staged its data.
     remove_if_there(&staged_data_path(data_dir)).map_err(failed("remove", &staged_data_path(data_dir)))?;
-    let target = ImportTarget::in_place(&config.storage.layout);
+    let target = ImportTarget::in_place(&survey(&config.storage.layout));
     let report = import_to(&target, &flags.import_request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())

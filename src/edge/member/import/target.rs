@@ -18,19 +18,16 @@ use super::steps::{self, StepError};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
-use etchd_platform::datadir::{DataDirLayout, home, is_legacy_etchd_symlink};
+use etchd_platform::datadir::{DataDirLayout, is_legacy_etchd_symlink, survey};
 use etchd_platform::disk::{
-    DataDirectory, DiskError, IMPORTED, MEMBER, NoteKind, OWN, SyncPolicy, UNFINISHED_IMPORT,
-    UNFINISHED_TAKEOVER, create_directory, has_segments, is_inside, is_there, move_directory, sync_directory,
-    sync_parent,
+    DataDirectory, DiskError, IMPORT_SOURCE, IMPORTED, MEMBER, NoteKind, OWN, SyncPolicy, UNFINISHED_IMPORT,
+    UNFINISHED_TAKEOVER, create_directory, is_inside, is_there, move_directory, sync_directory, sync_parent,
 };
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
+use etchd_sequencer::boot::{Conflict, DataDirState, Survey, classify};
 use etchd_sequencer::etcd::import::{EtcdImport, ImportedState};
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
-
-/// Name of the file that identifies the state of the source.
-const SOURCE: &str = "source";
 
 /// A directory that may become a data directory.
 pub(super) struct ImportTarget {
@@ -42,6 +39,8 @@ pub(super) struct ImportTarget {
     unfinished: PathBuf,
     /// The WAL directory, if it is separate.
     wal_dir: Option<PathBuf>,
+    /// True if that directory already has a WAL of etchd.
+    has_wal: bool,
     /// `path` and its ancestors, as far as they did not exist before, innermost first.
     missing: Vec<PathBuf>,
 }
@@ -57,33 +56,51 @@ pub(super) struct ImportOrigin<'a> {
 }
 
 impl ImportTarget {
-    /// A target that receives the data in `path`. Messages call it `shown`. Nothing is created yet.
-    pub(super) fn new(shown: &Path, path: PathBuf, wal_dir: Option<PathBuf>) -> ImportTarget {
+    /// A target that receives the data in `path`, inside the surveyed directory. Nothing is created yet.
+    pub(super) fn new(Survey { paths, wal, .. }: &Survey, path: PathBuf) -> ImportTarget {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !is_there(path);
         let missing = path.ancestors().take_while(is_missing).map(Path::to_owned).collect();
         ImportTarget {
-            shown: shown.to_owned(),
+            shown: paths.data_dir.clone(),
             unfinished: path.join(UNFINISHED_IMPORT),
             path,
-            wal_dir,
+            wal_dir: paths.has_separate_wal.then(|| paths.wal.clone()),
+            has_wal: wal.has_segments || wal.has_repair_marker,
             missing,
         }
     }
 
-    /// Returns the target for an import into `data_dir`. Fails if that directory is already in use.
-    pub(crate) fn prepare(data_dir: &Path, wal_dir: Option<PathBuf>) -> Result<ImportTarget, ImportFailure> {
-        if data_dir.exists()
-            && let Some(found) = used_entry(data_dir, wal_dir.as_deref())?
-        {
-            let what = format!("{} is not empty: it contains {}", data_dir.display(), found.display());
-            return Err(ImportFailure::new(what, "Choose another --data-dir, or empty this directory."));
+    /// Returns the target for `etchd import`. Fails if the directory is already in use.
+    pub(crate) fn prepare(layout: &DataDirLayout) -> Result<ImportTarget, ImportFailure> {
+        let not_empty = |content: &Path| {
+            let what =
+                format!("{} is not empty: it contains {}", layout.data_dir.display(), content.display());
+            ImportFailure::new(what, "Choose another --data-dir, or empty this directory.")
+        };
+        if let Some(found) = used_entry(&layout.data_dir, layout.wal_dir.as_deref())? {
+            return Err(not_empty(&found));
         }
-        Ok(ImportTarget::new(data_dir, home(data_dir), wal_dir))
+
+        // A WAL may be that of the import which this one resumes, so `fill` decides about it.
+        let survey = survey(layout);
+        match classify(&survey) {
+            Ok(DataDirState::Empty)
+            | Err(Conflict::UnfinishedImport(_) | Conflict::WalWithoutData { .. }) => {
+                Ok(ImportTarget::new(&survey, survey.paths.home.clone()))
+            }
+            Ok(_) => Err(not_empty(survey.etcd.files.first().unwrap_or(&survey.paths.member))),
+            Err(conflict) => Err(conflict.into()),
+        }
     }
 
     /// Returns the target for an import into the directory of the source itself.
-    pub(crate) fn in_place(DataDirLayout { data_dir, wal_dir, .. }: &DataDirLayout) -> ImportTarget {
-        ImportTarget::new(data_dir, home(data_dir).join(UNFINISHED_TAKEOVER), wal_dir.clone())
+    pub(crate) fn in_place(survey: &Survey) -> ImportTarget {
+        ImportTarget::new(survey, survey.paths.home.join(UNFINISHED_TAKEOVER))
+    }
+
+    /// The state of the source that an earlier import has begun to copy here.
+    fn earlier_source(&self) -> Option<String> {
+        fs::read_to_string(self.unfinished.join(IMPORT_SOURCE)).ok()
     }
 
     /// Imports into the staging directory, renames the data into place, and returns a description of what was done.
@@ -94,8 +111,8 @@ impl ImportTarget {
         origin: ImportOrigin<'_>,
     ) -> Result<String, ImportFailure> {
         if let Some(wal_dir) = self.wal_dir.as_ref()
-            && !self.unfinished.join(SOURCE).exists()
-            && has_segments(wal_dir)
+            && self.has_wal
+            && self.earlier_source().is_none()
         {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
             return Err(ImportFailure::new(
@@ -168,8 +185,8 @@ impl ImportTarget {
         origin: ImportOrigin<'_>,
         data: &DataDirectory,
     ) -> Result<u64, ImportFailure> {
-        let mark = self.unfinished.join(SOURCE);
-        let began = fs::read_to_string(&mark).ok();
+        let mark = self.unfinished.join(IMPORT_SOURCE);
+        let began = self.earlier_source();
         let is_same = began.as_deref() == Some(origin.state);
         // This is logged before the files of the other state are removed, which may take a while.
         let begins_again = || tracing::info!(target: etchd_platform::log::ROUTINE, "importing from scratch: no partial import matches the current state of the source");
@@ -234,7 +251,11 @@ impl ImportTarget {
 /// Returns a file or directory whose presence means that `directory` is in use. Ignores leftovers of an earlier import
 /// or a deleted `member`, `lost+found`, the WAL directory, and the links and mount points of etcd's layout.
 fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf>, ImportFailure> {
-    for entry in fs::read_dir(directory).map_err(failed("list", directory))?.flatten() {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries.map_err(failed("list", directory))?,
+    };
+    for entry in entries.flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         let is_ignored = [UNFINISHED_IMPORT, "lost+found"].contains(&&*name)
             || name.split('.').next() == Some(IMPORTED)
@@ -253,7 +274,7 @@ fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf
 
 /// The source fingerprint that an import left in its staging directory under `path`, if it is still there.
 pub(super) fn recorded_source_fingerprint(path: &Path) -> Option<String> {
-    fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
+    fs::read_to_string(path.join(UNFINISHED_IMPORT).join(IMPORT_SOURCE)).ok()
 }
 
 /// Returns a closure that converts the error of an import step. `path` names the source in the message.

@@ -223,7 +223,7 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
         revision_bump: 0,
         drops_v2_keys: false,
     };
-    let target = target::ImportTarget::new(&data_dir, data_dir.clone(), None);
+    let target = target::ImportTarget::new(&survey(&layout), data_dir.clone());
     import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
     drop(opened);
     assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
