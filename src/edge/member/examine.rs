@@ -59,7 +59,9 @@ pub fn examine(
     let data = read_only(survey);
     let found = match state {
         DataDirState::Empty => Ok(DataDirFindings::Nothing),
-        DataDirState::Etcd => import::rehearse_takeover(layout, flags).map(|()| DataDirFindings::OfEtcd),
+        DataDirState::Etcd => {
+            import::rehearse_takeover(layout, survey, flags).map(|()| DataDirFindings::OfEtcd)
+        }
         DataDirState::TakeoverStaged => Ok(DataDirFindings::OfEtcd),
         DataDirState::Installing => inspect_install(&data),
         DataDirState::FormerLayout
@@ -136,7 +138,7 @@ fn inspect(
         describe_state(&restored, report);
     }
     let RecoveryOutcome::Log(mut log) = outcome else {
-        recovery::reject_emptied_log(data, flags.no_fsync).map_err(|error| error.to_string())?;
+        recovery::reject_emptied_log(survey, flags.no_fsync).map_err(|error| error.to_string())?;
         return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned()));
     };
     let applied = restored.applied.1;

@@ -5,11 +5,14 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::config::ConfigError;
+use etchd_platform::datadir::OpenError;
+use etchd_platform::disk::DiskError;
 use etchd_platform::io::SetupError;
 use etchd_platform::log::{FATAL, REJECTION};
 use etchd_platform::net::reason;
 use etchd_platform::os::signals::StopSignal;
 use etchd_platform::reactor::pick::ReactorKind;
+use etchd_sequencer::boot::Conflict;
 use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
 
 /// etcd's message for any startup failure.
@@ -29,10 +32,6 @@ pub use etchd_sequencer::boot::CORRUPTION_ADVICE;
 pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` against \
     another member, and start this member with an empty data directory. Do not start an earlier release with this \
     data, because that can lose writes";
-
-/// What to do about an interrupted rollback to etcd.
-pub(crate) const ROLLBACK_ADVICE: &str =
-    "finish the rollback; after that, either etcd or etchd can start here";
 
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +174,36 @@ impl StartError {
             );
         }
         tracing::error!(target: FATAL, error = %self, what_to_do = %self.advice(), "{FAILED}");
+    }
+}
+
+impl From<Conflict> for StartError {
+    fn from(conflict: Conflict) -> StartError {
+        StartError::Preflight { what: conflict.to_string(), advice: conflict.advice() }
+    }
+}
+
+impl From<OpenError> for StartError {
+    fn from(error: OpenError) -> StartError {
+        match error {
+            OpenError::Conflict(conflict) => conflict.into(),
+            OpenError::NotTakenOver(_) => StartError::Preflight {
+                what: error.to_string(),
+                advice: "start again to take it over".to_owned(),
+            },
+            OpenError::Disk(error) => data_error(error),
+        }
+    }
+}
+
+/// The error for the operator if a file or directory can't be used.
+pub fn data_error(error: DiskError) -> StartError {
+    match error {
+        DiskError::Locked { .. } => StartError::Other {
+            what: error.to_string(),
+            advice: "stop the process that holds the lock, or choose another --data-dir".to_owned(),
+        },
+        DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },
     }
 }
 

@@ -90,16 +90,15 @@ pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
 ///
 /// # Errors
 /// The first obstacle that prevents this start.
-pub(crate) fn check_start(config: &ServerConfig) -> Result<(), StartError> {
-    let is_takeover = || import::is_takeover_due(&config.storage.layout.data_dir);
+pub(crate) fn check_start(config: &ServerConfig, is_takeover: bool) -> Result<(), StartError> {
     for warning in unusable_ca_warnings(config) {
         tracing::warn!("{warning}");
     }
     let (fatal, others): (Vec<_>, Vec<_>) =
         takeover_obstacles(config).into_iter().partition(|it| match it.scope {
             ProblemScope::Startup => true,
-            ProblemScope::Clients => is_takeover(),
-            ProblemScope::Peers => is_takeover() && !is_alone(config),
+            ProblemScope::Clients => is_takeover,
+            ProblemScope::Peers => is_takeover && !is_alone(config),
         });
     let mut fatal = fatal.into_iter();
     let first = fatal.next();

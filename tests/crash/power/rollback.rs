@@ -1,6 +1,6 @@
 //! Power cuts during `etchd rollback`. A takeover reads the result here; `compat/migration/rollback.py` uses real etcd.
 
-use etchd_platform::datadir::has_placeholder;
+use etchd_platform::datadir::{DataDirLayout, survey};
 use etchd_stdx::prng::Prng;
 
 use super::super::client::{Endpoint, everything, keys, path, put};
@@ -15,6 +15,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
     run("power cuts during a rollback", |space| {
         let (disk, mut files) = mount(space, format(space)?);
         let (data, wal) = (files.path.join("data"), files.path.join("wal"));
+        let has_placeholder = || survey(&DataDirLayout::resolve(&data, Some(&wal))).placeholder.exists();
         let start = || {
             let port = free_port();
             let mut command = on(&data, port);
@@ -27,7 +28,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
             let mut command = bare_program();
             command.args(["rollback", "--to=3.7", "--data-dir"]).arg(&data).arg("--wal-dir").arg(&wal);
             let output = command.output().expect("runs");
-            assert!(output.status.success() && !has_placeholder(&data), "{output:?}");
+            assert!(output.status.success() && !has_placeholder(), "{output:?}");
         };
         let server = start().expect("starts");
         for key in 0..50 {
@@ -48,13 +49,13 @@ fn a_rollback_keeps_all_data_at_any_moment() {
             let (disk, mut files) = mount(space, record.cut(moment, &mut random).0);
             assert!(data.join("member/snap/db").exists(), "cut at {moment}: etcd would start empty");
             assert!(
-                moment < finished_at || !has_placeholder(&data),
+                moment < finished_at || !has_placeholder(),
                 "cut at {moment}: the result was not durable"
             );
             match start() {
                 Ok(server) => assert!(read(server) == expected, "cut at {moment}"),
                 Err(log) => {
-                    assert!(has_placeholder(&data) && log.contains("`etchd rollback` again"), "{log}")
+                    assert!(has_placeholder() && log.contains("`etchd rollback` again"), "{log}")
                 }
             }
             roll_back();

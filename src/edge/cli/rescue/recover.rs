@@ -251,19 +251,18 @@ fn remove_other_members(
     drop(locks);
 
     // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
-    let directory = &layout.data_dir;
     if survey.former_layout.is_some_and(|former| former.second_copy != SecondCopy::Absent) {
         let relocated =
-            Relocation::begin(directory).and_then(|found| found.map(Relocation::move_data).transpose());
+            Relocation::begin(&layout).and_then(|found| found.map(Relocation::move_data).transpose());
         relocated.map_err(|error| error.to_string())?;
     }
 
-    let data = open(&layout, SyncPolicy::On).map_err(|error| error.to_string())?;
+    let (data, _) = open(&layout, SyncPolicy::On).map_err(|error| error.to_string())?;
     let found = with_progress(|on_progress| {
         recovery::recover(wal::WalConfig::standard(), &data, Clock.entropy_u64(), on_progress)
     });
     let DataDirContent::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
-        return Err(format!("{} no longer has a WAL", directory.display()));
+        return Err(format!("{} no longer has a WAL", layout.data_dir.display()));
     };
     let change = |kind, member: u64, context: Vec<u8>| ConfChange {
         id: 0,

@@ -9,9 +9,10 @@ use std::time::Duration;
 use super::parse_two_numbers;
 use crate::config::ServerConfig;
 use crate::import::has_v2_keys;
-use etchd_platform::datadir::{DataDirLayout, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, home};
-use etchd_platform::disk::{NoteKind, is_mirrored};
+use etchd_platform::datadir::{DataDirLayout, OldCopy, delete_wal_of_etcd, has_wal_of_etcd, survey};
+use etchd_platform::disk::NoteFile;
 use etchd_platform::os::clock::Clock;
+use etchd_sequencer::boot::MirrorNote;
 use etchd_stdx::types::Revision;
 
 const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -19,6 +20,7 @@ const KEPT_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The old copies in one data directory.
 pub(super) struct CopyExpiry {
     layout: DataDirLayout,
+    note: NoteFile,
     drops_v2_keys: bool,
     /// The member's revision when the copies were first seen.
     revision: Revision,
@@ -37,9 +39,8 @@ impl CopyExpiry {
     /// Loads the old copies' expiry from the file that records it. If that file is missing, creates it: the copies then
     /// expire in a week, provided that compaction has reached `revision`. Returns `None`, and removes the file, if
     /// there are no copies.
-    pub(super) fn find(config: &ServerConfig, revision: Revision) -> Option<CopyExpiry> {
+    pub(super) fn find(config: &ServerConfig, note: NoteFile, revision: Revision) -> Option<CopyExpiry> {
         let layout = config.storage.layout.clone();
-        let note = NoteKind::Expiry.file(&home(&layout.data_dir));
         if OldCopy::find(&layout).is_empty() {
             // A takeover removes the note, too.
             drop(note.remove());
@@ -47,8 +48,14 @@ impl CopyExpiry {
         }
         let recorded = note.read().ok().flatten().and_then(|text| parse_two_numbers(&text));
         let (revision, due) = recorded.unwrap_or((revision, unix_seconds_after(KEPT_FOR)));
-        let expiry =
-            CopyExpiry { layout, drops_v2_keys: config.storage.drops_v2_keys, revision, due, compacted: -1 };
+        let expiry = CopyExpiry {
+            layout,
+            note,
+            drops_v2_keys: config.storage.drops_v2_keys,
+            revision,
+            due,
+            compacted: -1,
+        };
         if recorded.is_none() {
             expiry.record();
         }
@@ -57,7 +64,7 @@ impl CopyExpiry {
 
     /// Persists the revision and the due time in the data directory. A failure is only logged.
     fn record(&self) {
-        let note = NoteKind::Expiry.file(&home(&self.layout.data_dir));
+        let note = &self.note;
         if let Err(error) = note.write(&format!("{} {}\n", self.revision, self.due)) {
             tracing::warn!(%error, file = %note.path().display(), "failed to record when imported data expires");
         }
@@ -98,7 +105,8 @@ impl CopyExpiry {
     fn delete_copy(&self, copy: &OldCopy) -> Result<(), String> {
         let Some(member) = &copy.unchecked else { return copy.delete().map_err(|error| error.to_string()) };
         // Earlier releases left etcd's WAL in a separate WAL directory. It belongs to the last takeover.
-        let is_last = copy.path.extension().is_none() && !is_mirrored(&self.layout.data_dir);
+        let is_last =
+            copy.path.extension().is_none() && survey(&self.layout).mirror_note != MirrorNote::Mirror;
         let separate =
             self.layout.wal_dir.as_ref().filter(|_| is_last && !has_wal_of_etcd(&member.join("wal")));
         let wal = separate.cloned().unwrap_or_else(|| member.join("wal"));

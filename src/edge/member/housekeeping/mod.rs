@@ -15,8 +15,7 @@ use std::time::Duration;
 use self::expiry::CopyExpiry;
 use self::quota::QuotaNote;
 use crate::config::ServerConfig;
-use etchd_platform::datadir::unlocked;
-use etchd_platform::disk::{CorruptionEvidence, NoteFile, NoteKind};
+use etchd_platform::disk::{CorruptionEvidence, DataDirectory, NoteFile, NoteKind};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
@@ -57,16 +56,14 @@ struct HousekeepingWorker {
 impl Housekeeping {
     /// Searches for old copies of the data. `revision` is that of the checkpoint from which the member starts. If
     /// corrupt data was set aside earlier, the thread starts at once to prune it.
-    pub(crate) fn new(config: &ServerConfig, revision: Revision) -> Housekeeping {
+    pub(crate) fn new(config: &ServerConfig, data: &DataDirectory, revision: Revision) -> Housekeeping {
         let (sender, events) = channel();
-        let layout = &config.storage.layout;
-        let data = unlocked(&layout.data_dir, layout.wal_dir.as_deref());
         let worker = HousekeepingWorker {
             events,
-            quota: QuotaNote::new(config),
+            quota: QuotaNote::new(config, data),
             restored: data.note(NoteKind::Restored),
             evidence: data.evidence(),
-            expiry: CopyExpiry::find(config, revision),
+            expiry: CopyExpiry::find(config, data.note(NoteKind::Expiry), revision),
         };
         let mut housekeeping = Housekeeping { events: sender, idle: Some(worker) };
         if !data.evidence().directories().is_empty() {

@@ -3,7 +3,6 @@
 
 use super::parse_two_numbers;
 use crate::config::ServerConfig;
-use etchd_platform::datadir::home;
 use etchd_platform::disk::{DataDirectory, NoteFile, NoteKind};
 use etchd_stdx::limits::mvcc::QUOTA_BYTES_DEFAULT;
 
@@ -33,8 +32,8 @@ pub fn of_last_start(data: &DataDirectory) -> Option<u64> {
 }
 
 impl QuotaNote {
-    pub(crate) fn new(config: &ServerConfig) -> QuotaNote {
-        let file = NoteKind::Quota.file(&home(&config.storage.layout.data_dir));
+    pub(crate) fn new(config: &ServerConfig, data: &DataDirectory) -> QuotaNote {
+        let file = data.note(NoteKind::Quota);
         QuotaNote { file, of_flag: config.sequencer.quota_bytes.unwrap_or(UNLIMITED) }
     }
 

@@ -12,8 +12,8 @@
 
 mod installer;
 mod options;
+mod prepare;
 mod received;
-mod rke2;
 mod source;
 pub mod steps;
 mod take_over;
@@ -29,21 +29,15 @@ use std::path::Path;
 
 pub use self::installer::SnapshotInstaller;
 use self::options::ImportRequest;
-pub use self::received::has_pending_snapshot;
+pub use self::prepare::prepare_data_dir;
 pub(crate) use self::received::rehearse_install;
 use self::source::OpenedSource;
+pub(crate) use self::take_over::etcd_member_count;
 pub use self::take_over::{StartFlags, etcd_cluster_version, rejection_by_peers};
-pub(crate) use self::take_over::{etcd_member_count, is_takeover_due};
 pub(crate) use self::take_over::{has_v2_keys, rehearse_takeover};
 use self::target::ImportOrigin;
-use crate::config::ServerConfig;
-use crate::listeners::while_unready;
-use crate::recovery::data_error;
 use crate::start::StartError;
-use etchd_platform::datadir::{
-    DataDirLayout, PlaceholderKind, Relocation, RelocationOutcome, has_data_without_member_dir,
-    write_placeholder,
-};
+use etchd_platform::datadir::{DataDirLayout, PlaceholderKind, write_placeholder};
 use etchd_platform::disk::{DiskError, advice_on, is_inside};
 use etchd_platform::log;
 use etchd_platform::os::system;
@@ -52,51 +46,6 @@ use etchd_sequencer::etcd::import::{self, EtcdImport};
 use etchd_sequencer::etcd::source::{EtcdSource, SourceError, check_snapshot};
 use etchd_stdx::text::quoted;
 use etchd_tool::command_line::CommandLine;
-
-/// Prepares the data directory for startup: finishes installing a peer's snapshot, imports etcd's data, and moves
-/// data in the old layout to `member/etchd`. `is_listening` is true if the listeners already give clients not-ready
-/// responses.
-///
-/// # Errors
-/// The problem, with advice for the operator.
-pub fn prepare_data_dir(config: &ServerConfig, is_listening: bool) -> Result<(), StartError> {
-    received::finish_snapshot_install(
-        &config.storage.layout,
-        config.storage.syncs(),
-        config.sequencer.self_repair,
-    )?;
-    let data_dir = &config.storage.layout.data_dir;
-    if has_data_without_member_dir(data_dir) {
-        tracing::warn!(
-            data_dir = %data_dir.display(),
-            what_to_do = "if you deleted the member directory to start without data, stop this server and delete that directory again",
-            "the member directory is missing, but the etchd directory contains data from an earlier release; continuing with that data"
-        );
-    }
-    rke2::check(data_dir)?;
-    take_over::take_over(config)?;
-    let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
-    let relocated = if relocation.is_long() && !is_listening {
-        while_unready(config, "the data is being moved", || relocation.move_data())?
-    } else {
-        relocation.move_data()
-    };
-    match relocated.map_err(data_error)? {
-        RelocationOutcome::Moved => tracing::warn!(
-            data_dir = %data_dir.display(),
-            what_to_do = "update backups and scripts that refer to the etchd subdirectory to use member or the whole data directory",
-            "the data was moved to member/etchd; the etchd subdirectory no longer exists"
-        ),
-        RelocationOutcome::Stays(reason) => tracing::warn!(
-            data_dir = %data_dir.display(),
-            reason,
-            what_to_do = "back up, replace or delete the whole data directory; the move is retried at every startup",
-            "the data stays in the etchd subdirectory: unlike with etcd, copying or deleting the member directory does \
-             not copy or delete the data"
-        ),
-    }
-    Ok(())
-}
 
 /// Runs the command, and returns 0 if the data directory was created, and 1 if not.
 ///

@@ -20,14 +20,13 @@ use super::source::{self, OpenedSource};
 use super::target::step_failed;
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, steps};
-use crate::config::ServerConfig;
-use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_consensus::wal;
-use etchd_platform::datadir::{DataDirLayout, home, is_in_use, open};
+use etchd_platform::datadir::{DataDirLayout, open, read_only};
 use etchd_platform::disk::{DataDirectory, JobThrottle, NoteKind, ReceivedFiles, SyncPolicy, sync_directory};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
+use etchd_sequencer::boot::Survey;
 use etchd_sequencer::etcd::import::EtcdImport;
 use etchd_sequencer::etcd::received::{InstallMark, StateReplacer, install_received};
 use etchd_sequencer::etcd::source::EtcdSource;
@@ -39,30 +38,22 @@ use etchd_stdx::types::{LogIndex, Term};
 const FREE_POLLS: u32 = 600;
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Finishes any install that the previous process left unfinished. With `may_repair`, a corrupt snapshot is left to
-/// self-repair. The files of a snapshot that was never accepted are removed.
+/// Finishes the install that the previous process left unfinished. With `may_repair`, a corrupt snapshot is left to
+/// self-repair.
 ///
 /// # Errors
 /// The problem, with advice for the operator.
 pub(super) fn finish_snapshot_install(
     layout: &DataDirLayout,
+    survey: &Survey,
     syncs: SyncPolicy,
     may_repair: bool,
 ) -> Result<(), StartError> {
-    let received = ReceivedFiles::new(&home(&layout.data_dir));
-    let finished = match read_mark(&received) {
-        // A running server may be receiving into it. This startup will fail on the lock shortly.
-        Ok(None) if received.directory().exists() && is_in_use(&layout.data_dir) => Ok(()),
-        Ok(None) => received.clear().map_err(failed("remove", received.directory())),
-        Ok(Some(_)) => {
-            received
-                .recover_interrupted_swap()
-                .map_err(failed("resume the install in", received.directory()))?;
-            let data = open(layout, syncs).map_err(data_error)?;
-            install_received(&LockedFiles { data: &data, throttle: JobThrottle::default() })
-        }
-        Err(failure) => Err(failure),
-    };
+    let received = read_only(survey).received().clone();
+    received.recover_interrupted_swap().map_err(failed("resume the install in", received.directory()))?;
+
+    let (data, _) = open(layout, syncs)?;
+    let finished = install_received(&LockedFiles { data: &data, throttle: JobThrottle::default() });
     match finished {
         // The marker stays, so that recovery detects the failed install.
         Err(ImportFailure { what, is_corrupt_snapshot: true, .. }) if may_repair => {
@@ -81,22 +72,10 @@ pub(crate) fn rehearse_install(received: &ReceivedFiles) -> Result<(), ImportFai
     read_mark(received)?.map_or(Ok(()), |mark| with_import(received, mark, |_| Ok(())))
 }
 
-/// True if the next startup will install a snapshot received from a peer.
-pub fn has_pending_snapshot(config: &ServerConfig) -> bool {
-    // Startup itself fails on an unreadable marker, and reports why.
-    matches!(read_mark(&ReceivedFiles::new(&home(&config.storage.layout.data_dir))), Ok(Some(_)))
-}
-
 /// Reads the marker file that says Raft has accepted a received snapshot. `None` if there is no such file.
 fn read_mark(received: &ReceivedFiles) -> Result<Option<InstallMark>, ImportFailure> {
     let directory = received.directory();
-    let cannot_read = |error| {
-        // Usually this directory does not exist, and the data directory belongs to another user.
-        let parent = directory.ancestors().skip(1).find(|parent| parent.exists());
-        let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
-        failed("read", parent.unwrap_or(directory))(error)
-    };
-    let Some(text) = received.mark().map_err(cannot_read)? else { return Ok(None) };
+    let Some(text) = received.mark().map_err(failed("read", directory))? else { return Ok(None) };
     let unreadable =
         || ImportFailure::corrupt_snapshot(format!("{}: cannot parse the marker file", directory.display()));
     InstallMark::parse(&text).ok_or_else(unreadable).map(Some)

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{CORRUPTION_ADVICE, ImportFailure, failed};
+use super::{ImportFailure, failed};
 use etchd_platform::datadir::{DataDirLayout, snap_dir, survey};
 use etchd_platform::os::system::{self, MappedFile};
 use etchd_sequencer::boot::{Conflict, DataDirState, Survey, classify};
-use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
+use etchd_sequencer::etcd::bolt::TransactionId;
 use etchd_sequencer::etcd::source::{SourceFiles, check_snapshot};
 use etchd_sequencer::etcd::wal::{EtcdWalSegment, SegmentName, parse_hex16};
 use etchd_stdx::text::quoted;
@@ -61,13 +61,6 @@ impl MemberFiles {
 pub(super) fn fingerprint(path: &Path, transaction_id: TransactionId) -> Result<String, ImportFailure> {
     let file = if path.is_file() { path.to_owned() } else { database_path(path) };
     etchd_platform::datadir::fingerprint(&file, transaction_id).map_err(failed("read", &file))
-}
-
-/// Returns the current [`fingerprint`] of a data directory.
-pub(super) fn fingerprint_of_member(data_dir: &Path) -> Result<String, ImportFailure> {
-    let file = map(&database_path(data_dir))?;
-    let database = BoltDatabase::open(&file).map_err(|error| ImportFailure::new(error, CORRUPTION_ADVICE))?;
-    fingerprint(data_dir, database.transaction_id())
 }
 
 fn database_path(data_dir: &Path) -> PathBuf {

@@ -12,8 +12,7 @@
 //! etchd/ is renamed into place                   fails      serves
 //! ```
 //!
-//! Every check comes before the first change. etcd files next to etchd's must have been put there externally, and
-//! only the operator knows which of the two is valid.
+//! Every check comes before the first change.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -21,90 +20,64 @@ use std::path::{Path, PathBuf};
 
 use super::options::ImportRequest;
 use super::source::{self, OpenedSource};
-use super::target::{ImportTarget, recorded_source_fingerprint};
+use super::target::ImportTarget;
 use super::{CORRUPTION_ADVICE, ImportFailure, begin_import, failed, import_to, rejected};
 use crate::config::ServerConfig;
 use crate::listeners::{self, while_unready};
 use crate::mixing;
-use crate::start::{ROLLBACK_ADVICE, StartError};
-use etchd_platform::datadir::{
-    DataDirLayout, files_of_etcd, has_data_of_etcd, has_database_of_etcd, has_former_layout, has_placeholder,
-    home, is_placeholder_deleted_after_serving, is_rolling_back, lock_for_take_over, outdated_wal,
-    overwritten_by_older_copy, own_directory, retire_etcd_files, snap_dir, survey, wals_of_etcd,
-};
-use etchd_platform::disk::{
-    DiskError, MEMBER, OWN, UNFINISHED_TAKEOVER, has_segments, is_mirrored, move_directory, remove_if_there,
-    sync_parent,
-};
+use crate::start::StartError;
+use etchd_platform::datadir::{DataDirLayout, retire_etcd_files, survey};
+use etchd_platform::disk::{OWN, UNFINISHED_TAKEOVER, move_directory, remove_if_there, sync_parent};
 use etchd_platform::os::memory;
+use etchd_sequencer::boot::{DataDirState, Survey, classify};
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
-use etchd_stdx::text::quoted;
 
 /// Where a takeover stages the data once it is complete.
-fn staged_data_path(data_dir: &Path) -> PathBuf {
-    home(data_dir).join(UNFINISHED_TAKEOVER).join(OWN)
+fn staged_data_path(survey: &Survey) -> PathBuf {
+    survey.paths.home.join(UNFINISHED_TAKEOVER).join(OWN)
 }
 
-/// True if a takeover stopped midway: etcd's database has been moved away, but the imported data has not been renamed
-/// into place.
-pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
-    staged_data_path(data_dir).exists() && !has_database_of_etcd(data_dir)
-}
-
-/// True if startup would import etcd's data.
-pub(crate) fn is_takeover_due(data_dir: &Path) -> bool {
-    has_data_of_etcd(data_dir) && !own_directory(data_dir).exists() && !is_interrupted(data_dir)
-}
-
-/// Takes over the etcd data in the directory, unless there is none or that is already done.
+/// Takes over etcd's data. The caller has surveyed it under the lock for takeovers.
 ///
 /// # Errors
 /// The problem, with advice for the operator.
-pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
+pub(super) fn take_over(config: &ServerConfig, found: &Survey) -> Result<(), StartError> {
     let layout = &config.storage.layout;
-    let data_dir = &layout.data_dir;
-    if is_mirrored(data_dir) {
-        return Ok(());
-    }
-    let has_work = || has_data_of_etcd(data_dir) || is_interrupted(data_dir);
-    let _lock = has_work().then(|| lock_for_take_over(data_dir));
-    if let Some(ImportFailure { what, advice, .. }) = detect_conflicting_files(layout) {
-        return Err(StartError::Preflight { what, advice });
-    }
-    if !has_work() {
-        return Ok(());
-    }
-    // An earlier release that got this far with the old layout may not have checked for v2 keys.
-    let is_expendable = !own_directory(data_dir).exists();
-    let finish = || {
-        let kept =
-            retire_etcd_files(layout, is_expendable).map_err(failed("move etcd's files in", data_dir))?;
-        let own = own_directory(data_dir);
-        move_directory(&staged_data_path(data_dir), &own)
-            .and_then(|()| sync_parent(&own))
-            .map_err(failed("name", &own))?;
-        Ok(kept)
-    };
-    let kept = if is_takeover_due(data_dir) {
-        // Lock first: that reveals an etcd still running on this data, which would otherwise show up only as
-        // addresses in use. The lock is held until the database has been moved.
-        let opened = open(layout)?;
-        while_unready(config, "the etcd data is being imported", || {
-            check_memory_and_flags(&opened, StartFlags::of(config))?;
-            check_peers(config, &opened)?;
-            let kept = import_to_staging(config, &opened).and_then(|()| finish());
-            if kept.is_err() && has_database_of_etcd(data_dir) {
-                // etcd can still start, and may need the space.
-                drop(remove_if_there(&staged_data_path(data_dir)));
-            }
-            Ok::<_, StartError>(kept?)
-        })??
-    } else {
-        finish()?
-    };
+    // Lock first: that reveals an etcd still running on this data, which would otherwise show up only as
+    // addresses in use. The lock is held until the database has been moved.
+    let opened = open(layout, found)?;
+
+    while_unready(config, "the etcd data is being imported", || {
+        check_memory_and_flags(&opened, StartFlags::of(config))?;
+        check_peers(config, &opened)?;
+
+        let done = import_to_staging(config, found, &opened)
+            .map_err(StartError::from)
+            .and_then(|()| finish_take_over(layout, found));
+        if done.is_err() && survey(layout).etcd.has_database {
+            // etcd can still start, and may need the space.
+            drop(remove_if_there(&staged_data_path(found)));
+        }
+        done
+    })?
+}
+
+/// Moves etcd's files away, and the staged data into place.
+///
+/// # Errors
+/// The disk has failed.
+pub(super) fn finish_take_over(layout: &DataDirLayout, survey: &Survey) -> Result<(), StartError> {
+    // An earlier release that got this far with the former layout may not have checked for v2 keys.
+    let retired = retire_etcd_files(layout, survey, !survey.has_own);
+    let kept = retired.map_err(failed("move etcd's files in", &layout.data_dir))?;
+    let own = &survey.paths.own;
+    move_directory(&staged_data_path(survey), own)
+        .and_then(|()| sync_parent(own))
+        .map_err(failed("name", own))?;
+
     tracing::info!(
         "the original etcd data is kept in {} until a compaction has passed it, and then for a week at most; to roll \
          back without losing later writes, use `etchd rollback`",
@@ -116,7 +89,8 @@ pub(super) fn take_over(config: &ServerConfig) -> Result<(), StartError> {
 /// Opens the data that startup would take over. Errors are ignored: a running etcd locks its files, and other
 /// checks report unreadable ones.
 fn open_if_due(layout: &DataDirLayout) -> Option<OpenedSource> {
-    is_takeover_due(&layout.data_dir).then(|| open(layout))?.ok()
+    let found = survey(layout);
+    (classify(&found) == Ok(DataDirState::Etcd)).then(|| open(layout, &found))?.ok()
 }
 
 /// Queries the other members, and returns the error with which startup would reject the takeover. `None` if it
@@ -182,9 +156,13 @@ impl StartFlags {
 ///
 /// # Errors
 /// Why the takeover would fail.
-pub(crate) fn rehearse_takeover(layout: &DataDirLayout, flags: StartFlags) -> Result<(), String> {
+pub(crate) fn rehearse_takeover(
+    layout: &DataDirLayout,
+    survey: &Survey,
+    flags: StartFlags,
+) -> Result<(), String> {
     let read_all = || {
-        let opened = open(layout)?;
+        let opened = open(layout, survey)?;
         check_memory_and_flags(&opened, flags)?;
         let mut import = begin_import(&flags.import_request(&layout.data_dir), &opened)?;
         while import.next_segment().map_err(rejected(&layout.data_dir))?.is_some() {}
@@ -213,23 +191,9 @@ pub(crate) fn has_v2_keys(snap: &Path, wal: &Path) -> Result<bool, String> {
     Ok(EtcdSource::of_member(&member.files()).map_err(|error| error.to_string())?.has_v2_keys)
 }
 
-/// Opens etcd's data, unless its layout cannot be taken over.
-fn open(layout: &DataDirLayout) -> Result<OpenedSource, ImportFailure> {
-    if let Some(database) = layout.symlinked_or_mounted_database() {
-        return Err(ImportFailure::new(
-            format!("{} is a symlink or a mount point, so etchd cannot replace it", database.display()),
-            "Nothing was changed, so etcd can start here again. Link or mount the whole directory member/snap instead",
-        ));
-    }
-    match &wals_of_etcd(layout)[..] {
-        [] => source::open_directory(&survey(layout), &layout.etcd_wal_dir),
-        [wal] => source::open_directory(&survey(layout), wal),
-        [named, default, ..] => Err(ImportFailure::new(
-            format!("both {} and {} contain a WAL of etcd", named.display(), default.display()),
-            "Nothing was changed, so etcd can start here again. Move the outdated .wal files elsewhere: those in \
-             member/wal if etcd has been running with this --wal-dir, and the others after a restore",
-        )),
-    }
+/// Opens etcd's data, with the WAL that the survey has found.
+fn open(layout: &DataDirLayout, survey: &Survey) -> Result<OpenedSource, ImportFailure> {
+    source::open_directory(survey, survey.etcd.wals.first().unwrap_or(&layout.etcd_wal_dir))
 }
 
 /// Parses the files of an opened etcd data directory. `None` for a snapshot file, or for unreadable data, which the
@@ -254,116 +218,6 @@ pub(super) fn check_memory(
         crate::shortage::advice()
     );
     Err(ImportFailure::new(after.shortage_message("the etcd data"), &advice))
-}
-
-/// Detects missing data, and files that were copied next to etchd's or over them. Returns why startup must fail,
-/// which includes an unfinished rollback.
-fn detect_conflicting_files(layout: &DataDirLayout) -> Option<ImportFailure> {
-    let data_dir = &layout.data_dir;
-    let (member, own) = (data_dir.join(MEMBER), own_directory(data_dir));
-    if is_rolling_back(data_dir) {
-        return Some(ImportFailure::new(DiskError::UnfinishedRollback(data_dir.to_owned()), ROLLBACK_ADVICE));
-    }
-    if is_interrupted(data_dir) {
-        return None;
-    }
-    if !own.exists() {
-        return detect_missing_data(layout);
-    }
-    if is_mirrored(data_dir) {
-        return None;
-    }
-    if !has_data_of_etcd(data_dir) {
-        return detect_partial_restore(layout);
-    }
-    // A release that imported into the old layout was killed before it had moved all of etcd's files.
-    let is_partly_moved = has_placeholder(data_dir) || !snap_dir(data_dir).exists();
-    if let Some(imported) = recorded_source_fingerprint(data_dir)
-        && has_former_layout(data_dir)
-        && (Some(imported) == source::fingerprint_of_member(data_dir).ok() || is_partly_moved)
-    {
-        return None;
-    }
-    let what = format!(
-        "{} contains etchd data, but {} contains etcd data that was added or modified later",
-        data_dir.display(),
-        member.display()
-    );
-    let files: Vec<String> = files_of_etcd(data_dir).iter().map(|file| file.display().to_string()).collect();
-    // An archive that is unpacked over the placeholder leaves no database.
-    let for_etcd = if has_database_of_etcd(data_dir) {
-        format!("move {} elsewhere", own.display())
-    } else {
-        format!("move {} elsewhere, and restore its files again", member.display())
-    };
-    let advice = format!(
-        "Only one of them can be kept, so choose the server that accepted writes last. If that was etcd, {for_etcd}. \
-         If it was etchd, move these files elsewhere: {}. A snapshot must be restored with `etchd import`, not \
-         copied to snap/db",
-        files.join(", ")
-    );
-    Some(ImportFailure::new(what, &advice))
-}
-
-/// For a directory without etchd data, looks for signs that data was lost: the placeholder that etchd leaves at
-/// `member/snap/db`, or a WAL without a database. Returns the error that prevents starting as a new member.
-fn detect_missing_data(layout: &DataDirLayout) -> Option<ImportFailure> {
-    let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
-    if has_placeholder(data_dir) {
-        return Some(ImportFailure::new(
-            format!(
-                "{} marks this as an etchd data directory, but {} is missing",
-                member.display(),
-                own_directory(data_dir).display()
-            ),
-            "A copy of the member directory made under an earlier release contains no data, because those releases \
-             keep it in the etchd directory next to member. If the cluster has other members, replace this member. \
-             Otherwise, restore a backup. To start without data, remove the member directory",
-        ));
-    }
-    let own_wal = layout.wal_dir.clone().filter(|wal| has_segments(wal));
-    let wal =
-        wals_of_etcd(layout).into_iter().chain(own_wal).next().filter(|_| !has_data_of_etcd(data_dir))?;
-    Some(ImportFailure::new(
-        format!("{} contains a WAL, but {} has no data", wal.display(), member.display()),
-        "Nothing was changed. Check --data-dir, and that its volume is mounted. To start without data, move the WAL \
-         files elsewhere",
-    ))
-}
-
-/// Detects an etcd reset or restore procedure that has replaced only some of etchd's files.
-fn detect_partial_restore(layout: &DataDirLayout) -> Option<ImportFailure> {
-    let (data_dir, member) = (&layout.data_dir, layout.data_dir.join(MEMBER));
-    if let Some(proof) = outdated_wal(layout) {
-        return Some(ImportFailure::new(
-            format!("the WAL directory is older than {}, as {} shows", member.display(), proof.display()),
-            "Nothing was changed. Restore both directories from the same copy. If the cluster has other members, \
-             replace this member instead. If you have moved the current .log files there, delete that file",
-        ));
-    }
-    if let Some(proof) = overwritten_by_older_copy(data_dir) {
-        let what = format!(
-            "an older copy was unpacked over {}, which still has newer files, such as {}",
-            member.display(),
-            proof.display()
-        );
-        return Some(ImportFailure::new(
-            what,
-            "Nothing was changed. Move the member directory and the files in a separate --wal-dir elsewhere, and unpack \
-             the copy again. If the cluster has other members, replace this member instead",
-        ));
-    }
-    is_placeholder_deleted_after_serving(data_dir).then(|| {
-        let (database, own) = (snap_dir(data_dir).join("db"), own_directory(data_dir));
-        let what = format!("{} was deleted, but {} still has this member's data", database.display(), own.display());
-        let advice = format!(
-            "Nothing was changed. To start without data, delete all of {}, and the files in a separate --wal-dir. To \
-             keep the data, run `mkdir -p {}` as the server's user",
-            member.display(),
-            quoted(&database.to_string_lossy())
-        );
-        ImportFailure::new(what, &advice)
-    })
 }
 
 /// True if this etcd data belongs to a voting member.
@@ -391,11 +245,14 @@ fn check_memory_and_flags(opened: &OpenedSource, flags: StartFlags) -> Result<()
 
 /// Converts etcd's data into the staging directory, replacing any complete data of an earlier attempt. etcd's files
 /// are not touched.
-fn import_to_staging(config: &ServerConfig, opened: &OpenedSource) -> Result<(), ImportFailure> {
+fn import_to_staging(
+    config: &ServerConfig,
+    survey: &Survey,
+    opened: &OpenedSource,
+) -> Result<(), ImportFailure> {
     let (data_dir, flags) = (&config.storage.layout.data_dir, StartFlags::of(config));
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
-    if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
-    {
+    if let Some(uid) = owner(&survey.paths.member).filter(|uid| Some(*uid) != owner("/proc/self".as_ref())) {
         tracing::warn!(
             uid,
             what_to_do = "before you start the server as that user, restore the ownership of the whole data directory with chown -R",
@@ -404,8 +261,9 @@ fn import_to_staging(config: &ServerConfig, opened: &OpenedSource) -> Result<(),
     }
     tracing::info!(data_dir = %data_dir.display(), "found etcd data; importing it");
     // etcd may have run since an earlier attempt staged its data.
-    remove_if_there(&staged_data_path(data_dir)).map_err(failed("remove", &staged_data_path(data_dir)))?;
-    let target = ImportTarget::in_place(&survey(&config.storage.layout));
+    let staged = staged_data_path(survey);
+    remove_if_there(&staged).map_err(failed("remove", &staged))?;
+    let target = ImportTarget::in_place(survey);
     let report = import_to(&target, &flags.import_request(data_dir), opened)?;
     tracing::info!("imported the etcd data: {report}");
     Ok(())

@@ -272,11 +272,6 @@ fn used_entry(directory: &Path, wal_dir: Option<&Path>) -> Result<Option<PathBuf
     Ok(None)
 }
 
-/// The source fingerprint that an import left in its staging directory under `path`, if it is still there.
-pub(super) fn recorded_source_fingerprint(path: &Path) -> Option<String> {
-    fs::read_to_string(path.join(UNFINISHED_IMPORT).join(IMPORT_SOURCE)).ok()
-}
-
 /// Returns a closure that converts the error of an import step. `path` names the source in the message.
 pub(super) fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> ImportFailure {
     let path = path.to_owned();

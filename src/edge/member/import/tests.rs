@@ -12,14 +12,14 @@ use crate::recovery::{self, DataDirContent};
 use etchd_consensus::raft::{HardState, MemberId, PersistTicket};
 use etchd_consensus::wal;
 use etchd_platform::datadir::{
-    has_placeholder, own_directory, read_only, retire_etcd_files, survey, unlocked,
+    OpenError, Relocation, RelocationOutcome, read_only, retire_etcd_files, survey,
 };
 use etchd_platform::disk::{
-    DataDirectory, DiskError, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir, SnapshotInstall,
-    SyncPolicy, UNFINISHED_IMPORT,
+    DataDirectory, JobThrottle, MEMBER, OWN, ReceiveRunner, ScratchDir, SnapshotInstall, SyncPolicy,
+    UNFINISHED_IMPORT,
 };
 use etchd_protocol::wire::grpc::gzip;
-use etchd_sequencer::boot::classify;
+use etchd_sequencer::boot::{Survey, classify};
 use etchd_sequencer::etcd::bolt::BoltDatabase;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::received::{InstallMark, SharedOutputs, StateReplacer};
@@ -68,12 +68,17 @@ fn failure(request: &ImportRequest) -> String {
     run_import(request).expect_err("it is refused").what
 }
 
-fn open(path: &Path) -> Result<DataDirectory, DiskError> {
+fn open(path: &Path) -> Result<DataDirectory, OpenError> {
     open_with(path, None)
 }
 
-fn open_with(path: &Path, wal_dir: Option<&Path>) -> Result<DataDirectory, DiskError> {
+fn surveyed(path: &Path, wal_dir: Option<&Path>) -> Survey {
+    survey(&DataDirLayout::resolve(path, wal_dir))
+}
+
+fn open_with(path: &Path, wal_dir: Option<&Path>) -> Result<DataDirectory, OpenError> {
     etchd_platform::datadir::open(&DataDirLayout::resolve(path, wal_dir), SyncPolicy::On)
+        .map(|(data, _)| data)
 }
 
 #[test]
@@ -95,7 +100,7 @@ fn a_server_finds_what_was_imported() {
     fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["member"]);
-    assert!(has_placeholder(&request.data_dir), "no etcd starts there");
+    assert!(surveyed(&request.data_dir, None).placeholder.exists(), "no etcd starts there");
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.contains("is not empty"), "{text}");
@@ -115,7 +120,7 @@ fn names(path: &Path) -> Vec<String> {
 
 /// Returns the record files in a finished or unfinished data directory, with their modification times.
 fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
-    let files = fs::read_dir(own_directory(data).join("data")).expect("lists");
+    let files = fs::read_dir(DataDirLayout::resolve(data, None).paths().own.join("data")).expect("lists");
     let files = files.map(|file| file.expect("lists").path());
     let mut records: Vec<_> = files
         .filter(|path| path.extension().is_some_and(|extension| extension == "records"))
@@ -239,12 +244,12 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     database.set_modified(written).expect("sets the time");
     assert_eq!(rejection(), None);
 
-    let kept = retire_etcd_files(&layout, false).expect("moves").join(MEMBER);
+    let kept = retire_etcd_files(&layout, &survey(&layout), false).expect("moves").join(MEMBER);
     assert_eq!((rejection(), names(&kept)), (None, vec!["snap".into(), "wal".into()]));
-    let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
+    let relocation = Relocation::begin(&layout).expect("is free").expect("it is beside member");
     assert_eq!(relocation.move_data().expect("moves"), RelocationOutcome::Moved);
     drop(open(&data_dir).expect("opens"));
-    assert!(rejection().is_none() && has_placeholder(&data_dir));
+    assert!(rejection().is_none() && surveyed(&data_dir, None).placeholder.exists());
     let own = member.join(OWN);
     fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
     assert!(rejection().is_some_and(|text| text.contains("is missing")));
@@ -338,18 +343,19 @@ impl Receiving {
         let Receiving { layout, data, .. } = self;
         drop(data);
         assert!(rehearse_install(read_only(&survey(&layout)).received()).is_ok());
-        received::finish_snapshot_install(&layout, SyncPolicy::On, false).expect("installs");
+        received::finish_snapshot_install(&layout, &survey(&layout), SyncPolicy::On, false)
+            .expect("installs");
         let home = layout.data_dir.join(MEMBER);
         while names(&home).iter().any(|name| name == "to-be-removed") {
             thread::yield_now();
         }
-        let data = open_with(&layout.data_dir, layout.wal_dir.as_deref()).expect("opens");
+        let (data, found) = etchd_platform::datadir::open(&layout, SyncPolicy::On).expect("opens");
         assert_eq!(names(&home), ["etchd"]);
         let (restored, log) =
             recovery::read(wal::WalConfig::standard(), &data, 1, &mut |_, _, _| ()).expect("whole");
         let wal::RecoveryOutcome::Log(log) = log else { panic!("it has a WAL") };
         assert_eq!((restored.applied, log.identity), (POSITION, install_mark().identity));
-        assert!(restored.store.live_keys() > 0 && data.has_checked_members());
+        assert!(restored.store.live_keys() > 0 && found.has_checked_members);
         (log.hard_state.term.0, log.hard_state.vote.0)
     }
 }
@@ -452,13 +458,13 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
         };
         let data_dir = &request.data_dir;
         let start = |wal_dir: &Path| first(open_with(data_dir, Some(wal_dir)).expect("opens"));
-        let checked = first(unlocked(data_dir, Some(&wal_dir)));
+        let checked = first(read_only(&surveyed(data_dir, Some(&wal_dir))));
         assert!(
             is_given || start(&data_dir.join("member/etchd/log")) == checked,
             "it is not moved onto itself"
         );
         assert!(checked.is_some() && start(&wal_dir) == checked);
-        assert!(first(unlocked(data_dir, None)).is_none(), "no outdated log stays");
+        assert!(first(read_only(&surveyed(data_dir, None))).is_none(), "no outdated log stays");
     }
 }
 
@@ -482,7 +488,10 @@ fn the_log_of_earlier_data_is_not_applied_to_an_import() {
     };
     run_import(&elsewhere).unwrap_or_else(|failure| panic!("{}", failure.what));
     let rejection = open_with(&elsewhere.data_dir, Some(&wal_dir));
-    assert!(matches!(rejection, Err(DiskError::OutdatedLog(_))), "the import had another --wal-dir");
+    assert!(
+        matches!(rejection, Err(OpenError::Conflict(Conflict::ForeignWal(_)))),
+        "the import had another --wal-dir"
+    );
     fs::remove_dir_all(&wal_dir).expect("removes");
     assert!(
         !open_with(&request.data_dir, Some(&wal_dir))

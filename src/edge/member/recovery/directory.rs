@@ -2,7 +2,7 @@
 
 use std::io;
 use std::panic::resume_unwind;
-use std::path::{Display, Path, PathBuf};
+use std::path::{Display, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
@@ -11,20 +11,20 @@ use super::{
     RepairStore, create, recover_or_repair,
 };
 use crate::config::ServerConfig;
-use crate::start::{CORRUPTION_ADVICE, ROLLBACK_ADVICE, StartError, WRONG_LIST_ADVICE};
+use crate::start::{CORRUPTION_ADVICE, StartError, WRONG_LIST_ADVICE, data_error};
 use bytes::Bytes;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRejected};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, WalError, WalIdentity};
-use etchd_platform::datadir::DataDirLayout;
-use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
+use etchd_platform::disk::{DataDirectory, DiskError, load_workers};
 use etchd_platform::log;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{mapped, memory};
+use etchd_sequencer::boot::Survey;
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, Manifest, RestoredState};
 use etchd_stdx::append::PageSource;
@@ -36,28 +36,6 @@ use etchd_store::mvcc::ScannedSegment;
 
 /// The minimum memory per key during startup, in bytes.
 pub(super) const KEY_BYTES_MIN: u64 = 100;
-
-/// The error for the operator if the data directory can't be used.
-pub fn data_error(error: DiskError) -> StartError {
-    let advice = match &error {
-        DiskError::Locked { .. } => "stop the process that holds the lock, or choose another --data-dir",
-        DiskError::ForeignData(_) => "import it, or choose another --data-dir",
-        DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
-        DiskError::UnfinishedRollback(_) => ROLLBACK_ADVICE,
-        DiskError::TwoStates(_) => "move one of the two directories elsewhere",
-        DiskError::OutdatedLog(_) => "move the old files out of the --wal-dir, and start again",
-        DiskError::Failed { .. } => "",
-    };
-    match error {
-        DiskError::Locked { .. }
-        | DiskError::ForeignData(_)
-        | DiskError::UnfinishedImport(_)
-        | DiskError::UnfinishedRollback(_)
-        | DiskError::OutdatedLog(_)
-        | DiskError::TwoStates(_) => StartError::Other { what: error.to_string(), advice: advice.to_owned() },
-        DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },
-    }
-}
 
 impl RecoveryDirectory for DataDirectory {
     type Error = DiskError;
@@ -210,6 +188,7 @@ impl RepairStore for DataDirectory {
 pub fn open(
     config: &ServerConfig,
     data: &DataDirectory,
+    survey: &Survey,
     mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
 ) -> Result<(RecoveredData, Option<RepairMarker>), StartError> {
     check_memory(data)?;
@@ -226,7 +205,7 @@ pub fn open(
     match found.map_err(|error| recover_error(error, data))? {
         (DataDirContent::Log(log), marker) => Ok((*log, marker)),
         (DataDirContent::Nothing(none, restored), _) => {
-            reject_emptied_log(data, config.storage.no_fsync)?;
+            reject_emptied_log(survey, config.storage.no_fsync)?;
             let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
             let identity = WalIdentity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
             let salt = Clock.entropy_u64();
@@ -406,44 +385,22 @@ pub fn raft_error(rejected: StartRejected) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// True if a missing WAL may be rebuilt from the peers. False if the WAL could merely be on an unmounted volume, or if
-/// no checkpoint identifies the member. `former` is the WAL's recorded location.
-pub fn may_replace_log(layout: &DataDirLayout, data: &DataDirectory, former: &Path) -> bool {
-    let is_in_place = layout.wal_dir.is_none() && former.ends_with("etchd/log");
-    let [marker_in_wal, _] = data.evidence().marker_paths();
-    let has_checkpoint = data.files().names().is_ok_and(|names| CheckpointReader::newest(&names).is_some());
-    marker_in_wal.exists() || is_in_place && (has_checkpoint || data.evidence().has_marker())
-}
-
-/// The error for a missing WAL. Starting with empty data would lose state that clients and peers rely on.
-pub fn missing_wal_error(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
-    StartError::Other {
-        what: format!(
-            "the WAL for the data in {} is missing: it is not in {}, and was last in {}; nothing was changed",
-            data_dir.display(),
-            log.path().display(),
-            former.display()
-        ),
-        advice: format!("{}. To start without data, choose another --data-dir", missing_log_advice()),
-    }
-}
-
 /// Called when the WAL's segments are empty. Fails if a recorded WAL location proves that the member once had a WAL.
 /// Passes with `no_fsync`, because a power failure may then empty the segments.
 ///
 /// # Errors
 /// The member is not new.
-pub fn reject_emptied_log(data: &DataDirectory, no_fsync: bool) -> Result<(), StartError> {
-    if no_fsync || data.recorded_wal_path().map_err(data_error)?.is_none() {
+pub fn reject_emptied_log(survey: &Survey, no_fsync: bool) -> Result<(), StartError> {
+    if no_fsync || survey.wal.recorded.is_none() {
         return Ok(());
     }
-    let wal = data.log().path().display();
+    let wal = survey.paths.wal.display();
     let what = format!("the WAL in {wal} is corrupt: its files are empty; nothing was changed");
     Err(StartError::Other { what, advice: CORRUPTION_ADVICE.to_owned() })
 }
 
 /// The advice for a WAL that is no longer at its recorded location.
-pub fn missing_log_advice() -> String {
+fn missing_log_advice() -> String {
     format!(
         "mount the missing volume, or specify the previous --wal-dir. If the WAL is lost, {CORRUPTION_ADVICE}"
     )

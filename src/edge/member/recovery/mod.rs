@@ -13,8 +13,8 @@ mod replace;
 use std::sync::Arc;
 
 pub use self::directory::{
-    check_learners, check_memory, check_own_membership, data_error, may_replace_log, missing_log_advice,
-    missing_wal_error, open, raft_error, recover_error, reject_emptied_log, under_repair,
+    check_learners, check_memory, check_own_membership, open, raft_error, recover_error, reject_emptied_log,
+    under_repair,
 };
 pub use self::guarded::{is_repairable, read_if_memory_allows};
 use self::payloads::PayloadPolicy;

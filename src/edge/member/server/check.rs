@@ -186,8 +186,8 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
     let data = read_only(&survey);
     let (text, needed, data) =
         match examine(&config.storage.layout, &survey, StartFlags::of(config), &mut String::new()) {
-            Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &data) => {
-                if let Err(error) = repair::check_disk_health(config, &data)
+            Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &survey) => {
+                if let Err(error) = repair::check_disk_health(&data)
                     && !survey.has_repair_marker
                 {
                     report.problems.push(format!("{problem}; {error}"));
@@ -225,7 +225,7 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
         );
     }
     report.problems.extend(crate::import::rejection_by_peers(config).map(|error| error.to_string()));
-    if super::forced::is_repeated(config) {
+    if super::forced::is_repeated(config, &survey) {
         report.add(
             WARNING,
             "--force-new-cluster was set at the last start, too: it is ignored unless the only other voter is down",

@@ -18,11 +18,12 @@ use crate::start::StartError;
 use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::cluster::joining::{JoinError, MemberVersions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
-use etchd_platform::datadir::may_have_data;
+use etchd_platform::datadir::survey;
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::{PeerTls, TlsFailure};
 use etchd_protocol::wire::http1::ResponseHead;
+use etchd_sequencer::boot::{DataDirState, classify};
 
 /// The timeout for a request to a member, as in etcd.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +38,7 @@ const ELECTIONS_AWAITED: u32 = 6;
 /// See [`mixing::check_join`].
 pub(super) fn check_etcd_members(config: &ServerConfig, secure: Option<&PeerTls>) -> Result<(), StartError> {
     let Ok(bootstrap) = &config.cluster.bootstrap else { return Ok(()) };
-    if !bootstrap.joins || may_have_data(&config.storage.layout.data_dir) {
+    if !bootstrap.joins || classify(&survey(&config.storage.layout)) != Ok(DataDirState::Empty) {
         return Ok(());
     }
     let find = |url: &String| {

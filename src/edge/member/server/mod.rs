@@ -38,10 +38,10 @@ use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::listeners::{self, ClientListeners, connections_max};
-use crate::recovery::{self, RecoveredData, data_error, missing_wal_error, raft_error};
+use crate::recovery::{self, RecoveredData, raft_error};
 use crate::shard::assemble::{CoreWiring, assemble};
 use crate::shard::{EventLoop, LoopExit, PeerLinks};
-use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE};
+use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE, data_error};
 use crate::status::http::NO_DATA;
 use crate::status::metrics::FeatureMetric;
 use crate::traces;
@@ -51,7 +51,7 @@ use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::WalIdentity;
-use etchd_platform::datadir::{advance_generation, is_in_use, open, unlocked, write_placeholder};
+use etchd_platform::datadir::{advance_generation, is_in_use, open, survey, write_placeholder};
 use etchd_platform::disk::{DataDirectory, NoteKind, WalMirror};
 use etchd_platform::io::Waker;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit, StartupNotifier};
@@ -70,6 +70,7 @@ use etchd_platform::reactor::pick::{self, ReactorKind, ReactorPreference};
 use etchd_platform::reactor::ring::{RingFeatures, RingReactor};
 use etchd_platform::tls;
 use etchd_protocol::session;
+use etchd_sequencer::boot::{DataDirState, MirrorNote, ReceivedSnapshot, Survey, classify};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
 use etchd_state::api::log_payload::RequestIds;
@@ -88,6 +89,16 @@ struct ProcessSettings {
     connections_max: u64,
     /// The CPUs to pin the cores' threads to, or empty without pinning.
     cpus: Vec<usize>,
+}
+
+/// What a member has read from its data directory.
+struct StoredData {
+    /// A handle without the locks, which the first core holds.
+    files: DataDirectory,
+    found: Survey,
+    log: RecoveredData,
+    /// Describes a repair in progress.
+    marker: Option<RepairMarker>,
 }
 
 /// Runs a server until it stops.
@@ -123,9 +134,11 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     if config.addresses.shares_ports {
         wait_for_data_dir_lock(&config);
     }
-    crate::tls_preflight::check_start(&config)?;
+
+    let state = classify(&survey(&config.storage.layout));
+    crate::tls_preflight::check_start(&config, state == Ok(DataDirState::Etcd))?;
     // Finishing an install is slow, so report the reason to clients meanwhile.
-    let listeners = import::has_pending_snapshot(&config)
+    let listeners = (state == Ok(DataDirState::Installing))
         .then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
     import::prepare_data_dir(&config, listeners.is_some())?;
@@ -185,29 +198,24 @@ fn serve_with_backend<I: HostIo>(
     };
     let opened = listeners.insert(opened);
     join::check_etcd_members(&config, opened.members.as_ref())?;
-    let mut data = open_data(&config)?;
+    let (mut data, found) = open_data(&config)?;
     let outputs = SharedOutputs::default();
     data.set_installer(Arc::new(import::SnapshotInstaller::new(&data, outputs.clone())));
-    let has_none = data.log().segments().map_err(data_error)?.is_empty();
-    if has_none {
-        match data.recorded_wal_path().map_err(data_error)? {
-            Some(former) if !recovery::may_replace_log(&config.storage.layout, &data, &former) => {
-                return Err(missing_wal_error(&config.storage.layout.data_dir, data.log(), &former));
-            }
-            None if !data.evidence().has_marker() => discover_members(&mut config, opened)?,
-            _ => {}
-        }
+    let has_none = !found.wal.has_segments;
+    if has_none && found.wal.recorded.is_none() && !found.has_repair_marker {
+        discover_members(&mut config, opened)?;
     }
     for warning in data.warnings() {
         tracing::warn!("{warning}");
     }
     let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
-    let (log, marker) = repair::open(&config, &data, opened, &mut early)?;
-    forced::check_upgrade(&config, &log, opened.members.as_ref())?;
+    let (log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
+    forced::check_upgrade(&config, &found, &log, opened.members.as_ref())?;
     advance_generation_stamp(&config);
     if !config.cluster.force_new_cluster {
-        forced::clear_record(&config)?;
-    } else if forced::is_left_over(&config, &log, opened.members.as_ref()) {
+        // This comes early, so that the note goes even if the member never becomes ready.
+        data.remove_note(NoteKind::ForcedStart).map_err(data_error)?;
+    } else if forced::is_left_over(&config, &found, &log, opened.members.as_ref()) {
         config.cluster.force_new_cluster = false;
     }
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
@@ -221,7 +229,7 @@ fn serve_with_backend<I: HostIo>(
         Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
         noted => noted.map_err(data_error)?,
     }
-    if !data.has_checked_members() && !log.may_have_wrong_members() {
+    if !found.has_checked_members && !log.may_have_wrong_members() {
         note_checked_members(&data);
     }
     if config.storage.mirror_wal {
@@ -235,12 +243,13 @@ fn serve_with_backend<I: HostIo>(
     // Set up the other cores' rings first: they are required, while the first core's extra registrations are
     // optional.
     let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
+    let stored = StoredData { files: data.share(), found, log, marker };
     let receive_buffers = memory::measure().receive_buffers_max();
     let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
         .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = listeners.take().expect("it was opened above");
-    run_member(config, (log, marker, early), io, threads, opened, outputs, process)
+    run_member(config, (stored, early), io, threads, opened, outputs, process)
 }
 
 /// The CPUs to pin the threads to. Empty without `--pin`, or if there are fewer CPUs than shards.
@@ -269,26 +278,33 @@ fn pin_error(error: std::io::Error) -> StartError {
 
 /// Opens and locks the data directory, and writes the placeholder `member/snap/db`, which keeps etcd from starting
 /// there. A failure to write the placeholder is an error only for a new member.
-fn open_data(config: &ServerConfig) -> Result<DataDirectory, StartError> {
-    let data = open(&config.storage.layout, config.storage.syncs()).map_err(data_error)?;
+fn open_data(config: &ServerConfig) -> Result<(DataDirectory, Survey), StartError> {
+    let (data, found) = open(&config.storage.layout, config.storage.syncs())?;
+    if found.received == ReceivedSnapshot::None {
+        // This is what is left of a snapshot that Raft never accepted.
+        let path = data.received().directory().to_owned();
+        data.received().clear().map_err(|error| StartError::Data { doing: "remove", path, error })?;
+    }
+
     let data_dir = &config.storage.layout.data_dir;
     if !config.storage.mirror_wal
+        && found.mirror_note != MirrorNote::Mirror
         && let Err(error) = write_placeholder(data_dir, config.storage.placeholder)
     {
         // A member with data has to start on a full disk, so that data can be deleted.
-        if data.recorded_wal_path().map_err(data_error)?.is_none() {
+        if found.wal.recorded.is_none() {
             let (doing, path) = ("write the placeholder member/snap/db in", data_dir.clone());
             return Err(StartError::Data { doing, path, error });
         }
         tracing::warn!(data_dir = %data_dir.display(), %error, "cannot update the placeholder member/snap/db");
     }
-    Ok(data)
+    Ok((data, found))
 }
 
 /// Advances the generation stamp in the data directory, so that every earlier copy is recognizable as outdated. A
 /// failure is only logged.
 fn advance_generation_stamp(config: &ServerConfig) {
-    if let Err(error) = advance_generation(&config.storage.layout, Clock.unix_millis()) {
+    if let Err(error) = advance_generation(&survey(&config.storage.layout), Clock.unix_millis()) {
         tracing::warn!(%error, "failed to update the generation of the data directory");
     }
 }
@@ -296,11 +312,6 @@ fn advance_generation_stamp(config: &ServerConfig) {
 /// True if the member drops its previous peers (`--force-new-cluster`).
 fn leaves_others(config: &ServerConfig, log: &RecoveredData) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && log.has_others()
-}
-
-/// An unlocked handle to the data directory, for use after the first core has taken the locked one.
-fn unlocked_data_dir(config: &ServerConfig) -> DataDirectory {
-    unlocked(&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref())
 }
 
 /// Records on disk that the stored member list is correct, so that later startups need not have the peers confirm it. A
@@ -316,6 +327,7 @@ fn note_checked_members(data: &DataDirectory) {
 /// wait before it elects itself.
 fn start_raft(
     config: &ServerConfig,
+    found: &Survey,
     log: &mut RecoveredData,
     marker: Option<&RepairMarker>,
     listened: Duration,
@@ -333,12 +345,11 @@ fn start_raft(
         log.check_own_membership()?;
     }
     let is_forced = leaves_others(config, log);
-    let doubts_members =
-        log.may_have_wrong_members() && !is_forced && !unlocked_data_dir(config).has_checked_members();
+    let doubts_members = log.may_have_wrong_members() && !is_forced && !found.has_checked_members;
     if doubts_members {
         recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
     }
-    let forces_sole_vote = forced::skips_listening(config, log);
+    let forces_sole_vote = forced::skips_listening(config, found, log);
     let repair = marker.map(RepairMarker::for_raft);
     let raft_config =
         config.sequencer.raft(raft::RaftConfig { doubts_members, forces_sole_vote, repair, ..standard });
@@ -405,7 +416,7 @@ fn set_up_peer_links(
 /// becomes the first core.
 fn run_member<I: HostIo>(
     config: ServerConfig,
-    (mut log, marker, early): (RecoveredData, Option<RepairMarker>, Option<EarlyListener>),
+    (StoredData { files, found, mut log, marker }, early): (StoredData, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
     listener_set: ClientListeners,
@@ -425,13 +436,13 @@ fn run_member<I: HostIo>(
     let begins_cluster = !has_data
         && marker.is_none()
         && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
-    let raft = start_raft(&config, &mut log, marker.as_ref(), listened)?;
+    let raft = start_raft(&config, &found, &mut log, marker.as_ref(), listened)?;
     let (identity, has_suspect_wal_end) = (log.identity, log.has_suspect_end);
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());
-    let quota = QuotaNote::new(&config);
+    let quota = QuotaNote::new(&config, &files);
     let settings = node::RuntimeSettings { quota_bytes: quota.at_start(), ..config.settings() };
-    let housekeeping = Housekeeping::new(&config, log.restored.store.revision());
+    let housekeeping = Housekeeping::new(&config, &files, log.restored.store.revision());
     let node_config = config.sequencer.node(node::NodeConfig {
         name: config.cluster.name.clone(),
         client_urls: config.addresses.advertise_client_urls.clone(),
@@ -458,19 +469,19 @@ fn run_member<I: HostIo>(
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };
     let mut core = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
-    if let Some((shadow, verdict)) = shadow::start(&config)? {
+    if let Some((shadow, verdict)) = shadow::start(&config, &files)? {
         core.sequencer().node.start_shadow(shadow, verdict);
     }
     core.sequencer().node.set_policy(node::ClusterPolicy {
         is_forced: config.cluster.force_new_cluster,
-        is_restored: forced::mark_restored_if_forced(&config, &unlocked_data_dir(&config)),
+        is_restored: forced::mark_restored_if_forced(&config, &found, &files),
         self_repair: config.sequencer.self_repair && !process.config.cluster.force_new_cluster,
         has_suspect_wal_end,
         ..config.sequencer.policy(has_data, leaves_others)
     });
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
-    core.sequencer().directories = (&unlocked_data_dir(&config)).into();
+    core.sequencer().directories = (&files).into();
     core.sequencer().housekeeping = Some(housekeeping);
     let peer_addresses = bound_addresses(&peer_listeners);
     core.io().listen(peer_listeners);
@@ -484,15 +495,15 @@ fn run_member<I: HostIo>(
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
     if let Some(stopped) = become_ready(&config, identity, &mut core)? {
-        return Ok(finish_serving(&config, stopped, core));
+        return Ok(finish_serving(&files, stopped, core));
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
-        let data = unlocked_data_dir(&config);
+        let data = files.share();
         drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
     }
     if process.config.cluster.force_new_cluster {
-        forced::record(&config);
+        forced::record(&files);
     }
     let node = &mut core.sequencer().node;
     node.set_quota(quota.choose_after_replay(node.status().data_bytes()));
@@ -534,7 +545,7 @@ fn run_member<I: HostIo>(
         // Skip the peer listeners, which come first.
         listeners::held::pass_to_systemd(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
     }
-    Ok(finish_serving(&config, stopped, core))
+    Ok(finish_serving(&files, stopped, core))
 }
 
 /// Runs the member until it has replayed its WAL and published its client URLs. Returns the reason if the event
@@ -634,9 +645,9 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
 
 /// Converts the exit of the first core's event loop to the server's stop reason. If the data is corrupt, it first
 /// prepares a repair and restarts the process, where possible.
-fn finish_serving<I: HostIo>(config: &ServerConfig, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
+fn finish_serving<I: HostIo>(files: &DataDirectory, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
     if let Some(marker) = core.sequencer().node.repair_marker() {
-        if let Err(error) = repair::request(config, &unlocked_data_dir(config), &marker) {
+        if let Err(error) = repair::request(files, &marker) {
             return StopReason::Failed { what: error.to_string(), advice: error.advice() };
         }
         restart::set_has_peers(true);

@@ -11,10 +11,11 @@ use crate::config::{self, HostFacts, ServerConfig, commands};
 use crate::listeners;
 use crate::start::{StartError, StopReason};
 use etchd_consensus::cluster::ETCD_VERSION;
-use etchd_platform::datadir::may_have_data;
+use etchd_platform::datadir::survey;
 use etchd_platform::log::{self, FATAL, REJECTION};
 use etchd_platform::os::signals;
 use etchd_platform::os::{system, systemd};
+use etchd_sequencer::boot::{DataDirState, classify};
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_stdx::text::wrapped;
 
@@ -175,7 +176,7 @@ fn start(
     }
     notices.iter().for_each(ConfigNotice::log);
     announce::start(&config);
-    let data_dir = config.storage.layout.data_dir.clone();
+    let layout = config.storage.layout.clone();
     match serve(config) {
         Ok(StopReason::Finished) => ProcessExit::Code(0),
         Ok(StopReason::Signal(signal)) => ProcessExit::Signal(signal),
@@ -189,7 +190,7 @@ fn start(
         }
         Err(error) => {
             // A member that started empty may have stored data since.
-            error.log(may_have_data(&data_dir));
+            error.log(classify(&survey(&layout)) != Ok(DataDirState::Empty));
             ProcessExit::Code(1)
         }
     }

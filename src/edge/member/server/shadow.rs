@@ -4,8 +4,7 @@ use std::io;
 
 use crate::config::ServerConfig;
 use crate::start::StartError;
-use etchd_platform::datadir::home;
-use etchd_platform::disk::{NoteFile, NoteKind};
+use etchd_platform::disk::{DataDirectory, NoteFile, NoteKind};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::ShadowVerdict;
@@ -15,9 +14,12 @@ use etchd_state::shadow::ShadowVerdict;
 ///
 /// # Errors
 /// The verdict can't be read.
-pub(super) fn start(config: &ServerConfig) -> Result<Option<(ShadowConfig, ShadowVerdict)>, StartError> {
+pub(super) fn start(
+    config: &ServerConfig,
+    data: &DataDirectory,
+) -> Result<Option<(ShadowConfig, ShadowVerdict)>, StartError> {
     let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
-    let verdict = read_verdict(&NoteKind::Verdict.file(&home(&config.storage.layout.data_dir)))?;
+    let verdict = read_verdict(&data.note(NoteKind::Verdict))?;
     tracing::info!(
         "this member is a shadow: it compares its data with the other members' data and changes nothing"
     );

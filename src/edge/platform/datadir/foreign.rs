@@ -1,15 +1,12 @@
 //! Recognizes etcd's own files in a data directory.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::layout::{DataDirLayout, default_wal_dir, snap_dir};
-use super::placeholder::{added_files, is_placeholder};
-use crate::disk::names::DATABASE;
-use crate::disk::paths::{entries, is_there};
+use crate::disk::paths::entries;
 use crate::os::system::MappedFile;
 use etchd_sequencer::etcd::bolt::{BoltDatabase, TransactionId};
 
@@ -46,62 +43,7 @@ pub(super) fn fingerprint_of_database(file: &Path) -> Option<String> {
     fingerprint(file, BoltDatabase::open(&mapped).ok()?.transaction_id()).ok()
 }
 
-/// True if `member/snap/db` exists and is not the placeholder that etchd puts there to stop etcd from starting.
-pub fn has_database_of_etcd(data_dir: &Path) -> bool {
-    let database = snap_dir(data_dir).join(DATABASE);
-    is_there(&database) && !is_placeholder(&database)
-}
-
-/// The etcd data files below `member`: its database, Raft snapshots and WAL. Files that someone has copied into the
-/// placeholder directory at `snap/db` count, too.
-pub fn files_of_etcd(data_dir: &Path) -> Vec<PathBuf> {
-    let (snap, wal) = (snap_dir(data_dir), default_wal_dir(data_dir));
-    let database = snap.join(DATABASE);
-    let mut files = if has_database_of_etcd(data_dir) { vec![database] } else { added_files(&database) };
-    files.extend([snap, wal].iter().flat_map(|directory| entries(directory, is_etcd_data)));
-    files
-}
-
-/// Returns true if the directory contains etcd data, or might because a subdirectory is unreadable.
-pub fn has_data_of_etcd(data_dir: &Path) -> bool {
-    let is_unreadable = |directory| {
-        fs::read_dir(directory)
-            .is_err_and(|error| !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
-    };
-    !files_of_etcd(data_dir).is_empty()
-        || [snap_dir(data_dir), default_wal_dir(data_dir)].into_iter().any(is_unreadable)
-}
-
 /// True if the directory contains etcd WAL files.
 pub fn has_wal_of_etcd(directory: &Path) -> bool {
     !entries(directory, |name| name.ends_with(".wal")).is_empty()
-}
-
-/// The layout's WAL directories that contain etcd WAL files.
-pub fn wals_of_etcd(layout: &DataDirLayout) -> Vec<PathBuf> {
-    layout.etcd_wal_dirs().into_iter().filter(|directory| has_wal_of_etcd(directory)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::datadir::{PlaceholderKind, write_placeholder};
-    use crate::disk::{MEMBER, ScratchDir};
-
-    #[test]
-    fn only_the_files_of_etcd_count() {
-        let scratch = ScratchDir::new("others");
-        let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
-        write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
-        for other in ["wal/LOCK", "wal/0000000000000001.log", "wal/lost+found", "snap/etchd"] {
-            fs::write(member.join(other), "").expect("writes");
-        }
-        assert!(!has_data_of_etcd(data_dir));
-        // The last one is the result of `cp backup.db member/snap/db`.
-        for file in ["wal/0.wal", "snap/1-2.snap", "snap/db/backup.db"].map(|name| member.join(name)) {
-            fs::write(&file, "").expect("writes");
-            assert_eq!(files_of_etcd(data_dir), std::slice::from_ref(&file));
-            fs::remove_file(file).expect("removes");
-        }
-    }
 }

@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::foreign::{has_database_of_etcd, is_etcd_file_name};
-use super::layout::{DataDirLayout, home, snap_dir};
+use super::foreign::is_etcd_file_name;
+use super::layout::{DataDirLayout, snap_dir};
 use super::placeholder::{self, PlaceholderKind, is_placeholder, write_placeholder};
 use crate::disk::names::{DATABASE, IMPORTED, MEMBER, ROLLED_BACK};
 use crate::disk::paths::{
@@ -23,6 +23,7 @@ use crate::disk::paths::{
 };
 use crate::disk::{NoteKind, sync_directory, sync_parent};
 use crate::os::system;
+use etchd_sequencer::boot::Survey;
 
 /// An empty file that allows the deletion of its directory.
 const EXPENDABLE: &str = "expendable";
@@ -63,10 +64,14 @@ fn destinations(layout: &DataDirLayout) -> Vec<MoveDestination> {
 ///
 /// # Errors
 /// The disk has failed. Calling this again resumes the move.
-pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Result<PathBuf> {
+pub fn retire_etcd_files(
+    layout: &DataDirLayout,
+    survey: &Survey,
+    is_expendable: bool,
+) -> io::Result<PathBuf> {
     let all = destinations(layout);
     let snap = &all[0];
-    if has_database_of_etcd(&layout.data_dir) {
+    if survey.etcd.has_database {
         let (database, kept) = (snap.from.join(DATABASE), snap.to.join(DATABASE));
         if is_placeholder(&kept) {
             // Left by an interrupted takeover. The loop below removes only empty directories.
@@ -79,7 +84,7 @@ pub fn retire_etcd_files(layout: &DataDirLayout, is_expendable: bool) -> io::Res
             rename_to_numbered(earlier)?;
             sync_parent(earlier)?;
         }
-        NoteKind::BESIDE_DATA.iter().try_for_each(|note| note.file(&home(&layout.data_dir)).remove())?;
+        NoteKind::BESIDE_DATA.iter().try_for_each(|note| note.file(&survey.paths.home).remove())?;
         placeholder::create(&kept)?;
         if !system::exchange(&database, &kept)? {
             remove_if_there(&kept)?;
@@ -192,7 +197,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::datadir::{has_data_of_etcd, has_placeholder};
+    use crate::datadir::survey;
     use crate::disk::ScratchDir;
 
     fn write(path: &Path) {
@@ -214,9 +219,13 @@ mod tests {
                 .iter()
                 .for_each(|name| write(&data.join(MEMBER).join(name)));
             for _ in 0..2 {
-                assert_eq!(retire_etcd_files(&layout, true).expect("moves"), data.join(IMPORTED));
+                assert_eq!(
+                    retire_etcd_files(&layout, &survey(&layout), true).expect("moves"),
+                    data.join(IMPORTED)
+                );
             }
-            assert!(has_placeholder(&data) && !has_data_of_etcd(&data));
+            let found = survey(&layout);
+            assert!(found.placeholder.exists() && found.etcd.files.is_empty());
         }
         for root in ["imported", "imported.1"] {
             let snap = data.join(root).join("member/snap");

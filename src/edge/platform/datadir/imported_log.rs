@@ -29,7 +29,7 @@ pub(super) fn are_distinct_wals(source: &LogFiles, target: &LogFiles) -> bool {
         && identity(source.path()).ok() != identity(target.path()).ok()
 }
 
-pub(super) fn has_segments(log: &LogFiles) -> bool {
+fn has_segments(log: &LogFiles) -> bool {
     log.segments().is_ok_and(|segments| !segments.is_empty())
 }
 

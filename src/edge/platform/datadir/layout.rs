@@ -21,9 +21,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use crate::disk::has_segments;
 use crate::disk::names::{DATABASE, MEMBER, OWN, RECEIVED, RECEIVED_MARK, REPLACED, UNFINISHED_IMPORT, WAL};
-use crate::disk::paths::{is_mount_point, is_stored_separately, is_there};
+use crate::disk::paths::{is_stored_separately, is_there};
+use crate::disk::segments::has_segments;
 use etchd_sequencer::boot::DataDirPaths;
 
 /// A data directory with its WAL directories.
@@ -81,13 +81,6 @@ impl DataDirLayout {
         let other = Some(default).filter(|default| !is_same_file(default, &self.etcd_wal_dir));
         std::iter::once(self.etcd_wal_dir.clone()).chain(other).collect()
     }
-
-    /// The path of `member/snap/db` if it is a symlink or a mount point. Converting etcd's data in place could not
-    /// permanently replace such a file with the placeholder that stops etcd from starting.
-    pub fn symlinked_or_mounted_database(&self) -> Option<PathBuf> {
-        let snap = snap_dir(&self.data_dir);
-        Some(snap.join(DATABASE)).filter(|database| database.is_symlink() || is_mount_point(database, &snap))
-    }
 }
 
 /// Returns `member/snap`.
@@ -96,7 +89,7 @@ pub fn snap_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// Returns `member/wal`.
-pub fn default_wal_dir(data_dir: &Path) -> PathBuf {
+pub(super) fn default_wal_dir(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("wal")
 }
 
@@ -108,24 +101,25 @@ pub(super) fn home_candidates(data_dir: &Path) -> [PathBuf; 2] {
 /// The directory that contains `etchd/` and its siblings, whether or not they exist yet. It is normally `member`.
 /// It is `member/snap` if they are already there or that is on its own volume, and the data directory itself in the
 /// layout of releases up to 0.3.
-pub fn home(data_dir: &Path) -> PathBuf {
+fn home(data_dir: &Path) -> PathBuf {
     if has_former_layout(data_dir) {
         return data_dir.to_owned();
     }
     let [snap, member] = home_candidates(data_dir);
     // A release up to 0.6 that was killed while it installed a snapshot can leave no `etchd` directory.
-    let is_used = |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED));
+    let is_used =
+        |home: &Path| is_there(&home.join(OWN)) || is_there(&home.join(RECEIVED).join(RECEIVED_MARK));
     if is_used(&snap) || !is_used(&member) && is_stored_separately(&snap, &member) { snap } else { member }
 }
 
 /// The `etchd` directory, which has the lock, the checkpoints and normally the WAL. It need not exist.
-pub fn own_directory(data_dir: &Path) -> PathBuf {
+pub(super) fn own_directory(data_dir: &Path) -> PathBuf {
     home(data_dir).join(OWN)
 }
 
 /// True for the layout of releases up to 0.3, with etchd's data directly in the data directory instead of below
 /// `member`.
-pub fn has_former_layout(data_dir: &Path) -> bool {
+fn has_former_layout(data_dir: &Path) -> bool {
     let former = data_dir.join(OWN);
     // An earlier release stores a received snapshot beside the link, and then replaces the link with it.
     let is_received = || {

@@ -1,84 +1,111 @@
 //! Opens a data directory for a server, or for reading.
 
-use std::path::{Path, PathBuf};
+use std::error::Error;
+use std::fmt;
+use std::path::PathBuf;
 
-use super::foreign::has_data_of_etcd;
-use super::imported_log;
-use super::layout::{DataDirLayout, home, own_directory};
+use super::imported_log::move_segments;
+use super::layout::DataDirLayout;
 use super::lock::lock_member;
-use super::placeholder::{has_placeholder, was_placeholder_deleted};
 use super::relocate::remove_leftovers;
-use super::rollback::{discard_staged, is_rolling_back};
+use super::rollback::discard_staged;
+use super::survey::survey;
 use crate::disk::lock::LOCK_TIMEOUT;
-use crate::disk::names::{OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER, WAL};
-use crate::disk::paths::make_private_directory;
-use crate::disk::{
-    DataDirectory, DiskError, LogFiles, NoteKind, SyncPolicy, is_there, remove_if_there, sync_parent,
-};
-use etchd_sequencer::boot::Survey;
+use crate::disk::names::{UNFINISHED_IMPORT, UNFINISHED_TAKEOVER};
+use crate::disk::paths::{make_private_directory, remove_durably};
+use crate::disk::{DataDirectory, DiskError, SyncPolicy};
+use etchd_sequencer::boot::{Conflict, DataDirPaths, DataDirState, Survey, classify};
 
-/// True if a server has run with this directory, and `member/snap/db` (etchd's placeholder, which stops etcd from
-/// starting) was deleted since. The operator may have meant to delete the data, as deleting `snap` and `wal` does with
-/// etcd.
-pub fn is_placeholder_deleted_after_serving(data_dir: &Path) -> bool {
-    was_placeholder_deleted(data_dir) && is_there(NoteKind::WalPath.file(&home(data_dir)).path())
+/// Why a data directory was not opened.
+#[derive(Debug)]
+pub enum OpenError {
+    /// It needs its operator.
+    Conflict(Conflict),
+    /// etcd's data in this directory has not been taken over.
+    NotTakenOver(PathBuf),
+    /// It is locked, or a file operation has failed.
+    Disk(DiskError),
 }
 
-/// Returns true if the directory has etcd or etchd data, or cannot be read. A failed join leaves no data.
-pub fn may_have_data(data_dir: &Path) -> bool {
-    let data = unlocked(data_dir, None);
-    has_data_of_etcd(data_dir)
-        || has_placeholder(data_dir) && !own_directory(data_dir).exists()
-        || data.has_checked_members()
-        || !matches!(data.recorded_wal_path(), Ok(None))
-        || imported_log::has_segments(data.log())
-        || data.evidence().has_marker()
-}
-
-/// Creates missing directories and takes the locks. Rejects etcd's data, an unfinished import or rollback, and an
-/// outdated WAL. Then moves an imported WAL to `--wal-dir`, and removes what finished operations have left.
-pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<DataDirectory, DiskError> {
-    let (data_dir, wal_dir) = (&layout.data_dir, layout.wal_dir.as_deref());
-    // Without this lock, a rollback could move the data after these checks, and the member would start empty.
-    let _member = lock_member(data_dir, LOCK_TIMEOUT)?;
-    if is_rolling_back(data_dir) {
-        return Err(DiskError::UnfinishedRollback(data_dir.clone()));
-    }
-    let home = home(data_dir);
-    if !imported_log::has_segments(DataDirectory::at(&home, wal_dir, syncs).log())
-        && has_data_of_etcd(data_dir)
-    {
-        return Err(DiskError::ForeignData(data_dir.clone()));
-    }
-    let places = [data_dir, &home];
-    if let Some(place) = places.iter().find(|place| place.join(UNFINISHED_IMPORT).exists())
-        && !home.join(OWN).exists()
-    {
-        return Err(DiskError::UnfinishedImport((*place).clone()));
-    }
-
-    let warning = make_private_directory(data_dir)?;
-    let mut data = DataDirectory::create(&home, wal_dir, syncs)?;
-    data.warn(warning);
-    data.reject_outdated_log()?;
-
-    if let Some(imported) = data.imported_log() {
-        let moved = imported_log::move_segments(&imported, data.log());
-        moved.map_err(DiskError::on("move the WAL to --wal-dir from", imported.path()))?;
-    }
-    let imports = places.map(|place| place.join(UNFINISHED_IMPORT));
-    for unfinished in imports.into_iter().chain([home.join(UNFINISHED_TAKEOVER)]) {
-        if unfinished.exists() {
-            // The import is complete: the data has its final name, and etcd's own data was moved away.
-            let removed = remove_if_there(&unfinished).and_then(|()| sync_parent(&unfinished));
-            removed.map_err(DiskError::on("remove", &unfinished))?;
+impl fmt::Display for OpenError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            OpenError::Conflict(conflict) => conflict.fmt(formatter),
+            OpenError::NotTakenOver(path) => {
+                write!(formatter, "data directory {path:?} now contains etcd data, and was left unchanged")
+            }
+            OpenError::Disk(error) => error.fmt(formatter),
         }
     }
-    if home != *data_dir {
-        let tidied = remove_leftovers(data_dir).and_then(|()| discard_staged(data_dir, wal_dir));
-        tidied.map_err(DiskError::on("clean up", data_dir))?;
+}
+
+impl Error for OpenError {}
+
+impl From<DiskError> for OpenError {
+    fn from(error: DiskError) -> OpenError {
+        OpenError::Disk(error)
     }
-    Ok(data)
+}
+
+/// Creates missing directories and takes the locks. Then moves an imported WAL to `--wal-dir`, and removes what
+/// finished operations have left. The survey is the one made under the locks.
+pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<(DataDirectory, Survey), OpenError> {
+    // Without this lock, a rollback could move the data after the check, and the member would start empty.
+    let _member = lock_member(&layout.data_dir, LOCK_TIMEOUT)?;
+    let home = survey_own(layout)?.paths.home;
+
+    let warning = make_private_directory(&layout.data_dir)?;
+    let mut data = DataDirectory::create(&home, layout.wal_dir.as_deref(), syncs)?;
+    data.warn(warning);
+
+    // This precedes the next survey: an old snapshot beside a dangling `etchd` symlink would now look like an install.
+    if home != layout.data_dir {
+        remove_leftovers(&layout.data_dir).map_err(DiskError::on("clean up", &layout.data_dir))?;
+    }
+
+    // The previous holder of the locks may have changed anything during the wait for them.
+    let mut found = survey_own(layout)?;
+    if found.wal.awaits_move {
+        let imported = read_only(&found);
+        let failed = DiskError::on("move the WAL to --wal-dir from", imported.log().path());
+        move_segments(imported.log(), data.log()).map_err(failed)?;
+        found.wal.awaits_move = false;
+    }
+    remove_finished_work(layout, &found.paths)?;
+    Ok((data, found))
+}
+
+/// Surveys a directory, and fails unless it is etchd's to open.
+fn survey_own(layout: &DataDirLayout) -> Result<Survey, OpenError> {
+    let found = survey(layout);
+    match classify(&found).map_err(OpenError::Conflict)? {
+        DataDirState::Etcd | DataDirState::TakeoverStaged => {
+            Err(OpenError::NotTakenOver(found.paths.data_dir))
+        }
+        DataDirState::Empty
+        | DataDirState::Installing
+        | DataDirState::FormerLayout
+        | DataDirState::Repairing
+        | DataDirState::Imported
+        | DataDirState::Member => Ok(found),
+    }
+}
+
+/// Removes the staging directories of a complete import or takeover, and of a rollback that was given up.
+fn remove_finished_work(
+    layout: &DataDirLayout,
+    DataDirPaths { data_dir, home, .. }: &DataDirPaths,
+) -> Result<(), DiskError> {
+    for staging in
+        [data_dir.join(UNFINISHED_IMPORT), home.join(UNFINISHED_IMPORT), home.join(UNFINISHED_TAKEOVER)]
+    {
+        remove_durably(&staging).map_err(DiskError::on("remove", &staging))?;
+    }
+
+    if home != data_dir {
+        discard_staged(data_dir, layout.wal_dir.as_deref()).map_err(DiskError::on("clean up", data_dir))?;
+    }
+    Ok(())
 }
 
 /// Returns a handle for reading the surveyed data. It is neither created nor locked.
@@ -87,76 +114,19 @@ pub fn read_only(Survey { paths, wal, .. }: &Survey) -> DataDirectory {
     DataDirectory::at(&paths.home, wal_dir, SyncPolicy::On)
 }
 
-/// Returns a directory for reading only. It is neither created nor locked.
-pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
-    let at = |wal_dir| DataDirectory::at(&home(data_dir), wal_dir, SyncPolicy::On);
-    let wal_dir = DataDirLayout::resolve(data_dir, wal_dir).wal_dir;
-    let data = at(wal_dir.as_deref());
-    if data.imported_log().is_some() { at(None) } else { data }
-}
-
-impl DataDirectory {
-    fn default_log(&self) -> LogFiles {
-        LogFiles::new(self.note(NoteKind::WalPath).path().with_file_name(WAL), self.log().syncs())
-    }
-
-    /// The WAL's default location, or `None` once a server has run with this directory and recorded its WAL path.
-    fn default_log_if_never_served(&self) -> Option<LogFiles> {
-        (!is_there(self.note(NoteKind::WalPath).path())).then(|| self.default_log())
-    }
-
-    /// The WAL that an import left in the default location, if startup has yet to move it to `--wal-dir`.
-    fn imported_log(&self) -> Option<LogFiles> {
-        self.default_log_if_never_served().filter(|inner| imported_log::needs_move(inner, self.log()))
-    }
-
-    /// Fails if the data was just imported, but the WAL directory holds a WAL that the import did not write.
-    ///
-    /// # Errors
-    /// [`DiskError::OutdatedLog`].
-    pub fn reject_outdated_log(&self) -> Result<(), DiskError> {
-        // 0.1 served a directory without recording its WAL path, but it did not check its members either.
-        let Some(inner) = self.default_log_if_never_served().filter(|_| self.has_checked_members()) else {
-            return Ok(());
-        };
-        let imported = self
-            .read_path(NoteKind::ImportedWalPath)?
-            .map_or(inner, |path| LogFiles::new(path, SyncPolicy::On));
-        if imported_log::are_distinct_wals(&imported, self.log())
-            && !imported_log::needs_move(&imported, self.log())
-        {
-            return Err(DiskError::OutdatedLog(self.log().path().to_owned()));
-        }
-        Ok(())
-    }
-
-    /// The WAL directory that the last server recorded, or `None` if none has run here.
-    pub fn recorded_wal_path(&self) -> Result<Option<PathBuf>, DiskError> {
-        self.read_path(NoteKind::WalPath)
-    }
-
-    /// Returns true if this data's member list is known to have the correct voters.
-    pub fn has_checked_members(&self) -> bool {
-        self.note(NoteKind::CheckedMembers).path().exists()
-    }
-
-    fn read_path(&self, kind: NoteKind) -> Result<Option<PathBuf>, DiskError> {
-        let note = self.note(kind);
-        let text = note.read().map_err(DiskError::on("read", note.path()))?;
-        Ok(text.map(|text| PathBuf::from(text.trim_end())))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
 
     use super::*;
     use crate::disk::ScratchDir;
 
     fn open_at(data_dir: &Path) -> Result<DataDirectory, String> {
-        open(&DataDirLayout::resolve(data_dir, None), SyncPolicy::On).map_err(|error| error.to_string())
+        open(&DataDirLayout::resolve(data_dir, None), SyncPolicy::On)
+            .map(|(data, _)| data)
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -13,12 +13,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::layout::{default_wal_dir, snap_dir};
 use crate::disk::names::{DATABASE, MEMBER, MIRROR_NOTE};
-use crate::disk::paths::{create_directory, entries, is_there, remove_if_there, replace};
-use crate::disk::{is_mirrored, write_file};
+use crate::disk::paths::{create_directory, is_there, remove_if_there, replace};
+use crate::disk::write_file;
 
 /// The prefix of every note, including those of older releases.
 pub(super) const BELONGS: &str = "The data here belongs to etchd";
@@ -64,47 +64,9 @@ pub enum PlaceholderKind {
     File,
 }
 
-fn placeholder_path(data_dir: &Path) -> PathBuf {
-    snap_dir(data_dir).join(DATABASE)
-}
-
-/// True if `member/snap/db` is etchd's placeholder, which stops etcd from starting here. A regular file named
-/// `member` counts as one, too.
-pub fn has_placeholder(data_dir: &Path) -> bool {
-    data_dir.join(MEMBER).is_file() || is_placeholder(&placeholder_path(data_dir))
-}
-
-/// True if the placeholder has the text of a release up to 0.3. Each release rewrites that text at startup, so such
-/// a release was the last to start here.
-pub(super) fn has_legacy_placeholder(data_dir: &Path) -> bool {
-    file_starts_with(&placeholder_path(data_dir), OF_FORMER_LAYOUT)
-}
-
-/// True if `member/etchd-mirror` has the text that releases up to 0.6.0 wrote.
-pub(super) fn has_legacy_marker(data_dir: &Path) -> bool {
-    let text = fs::read_to_string(data_dir.join(MEMBER).join(MIRROR_NOTE));
-    text.is_ok_and(|text| text.starts_with(LEGACY_MARK))
-}
-
-/// True if the placeholder is gone although the marker `member/etchd-mirror` shows that it was written. Markers of
-/// releases up to 0.6.0 are ignored, because those wrote one even after failing to write the placeholder.
-pub(super) fn was_placeholder_deleted(data_dir: &Path) -> bool {
-    is_there(&data_dir.join(MEMBER).join(MIRROR_NOTE))
-        && !is_mirrored(data_dir)
-        && !has_legacy_marker(data_dir)
-        && [DATABASE, UNFINISHED]
-            .iter()
-            .all(|name| matches!(snap_dir(data_dir).join(name).try_exists(), Ok(false)))
-}
-
 /// True for a placeholder of this release or an older one. Any directory counts as one.
 pub(super) fn is_placeholder(path: &Path) -> bool {
     path.is_dir() || file_starts_with(path, BELONGS)
-}
-
-/// The files that someone else has put into a placeholder directory: all except its README.
-pub(super) fn added_files(placeholder: &Path) -> Vec<PathBuf> {
-    entries(placeholder, |name| !name.starts_with(README))
 }
 
 fn file_starts_with(path: &Path, text: &str) -> bool {
@@ -124,15 +86,15 @@ fn write_if_different(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Creates or updates the placeholder at `member/snap/db`, which stops etcd from starting here, along with
-/// `member/etchd-mirror` and `member/wal`. Does nothing if there is a WAL mirror, an etcd database or another
-/// foreign file in the way.
+/// `member/etchd-mirror` and `member/wal`. Does nothing if an etcd database or another foreign file is in the
+/// way. A directory with a WAL mirror must not get one.
 ///
 /// # Errors
 /// The disk is full or has failed. Calling this again resumes the work.
 pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<()> {
-    let (member, path) = (data_dir.join(MEMBER), placeholder_path(data_dir));
+    let (member, path) = (data_dir.join(MEMBER), snap_dir(data_dir).join(DATABASE));
     let is_foreign = |path: &Path| path.is_file() && !is_placeholder(path);
-    if is_mirrored(data_dir) || is_foreign(&member) || is_foreign(&path) {
+    if is_foreign(&member) || is_foreign(&path) {
         return Ok(());
     }
     if member.is_file() {
@@ -172,8 +134,12 @@ pub fn write_placeholder(data_dir: &Path, kind: PlaceholderKind) -> io::Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::datadir::has_data_of_etcd;
+    use std::path::PathBuf;
+
+    use crate::datadir::{DataDirLayout, survey};
     use crate::disk::ScratchDir;
+    use crate::disk::paths::entries;
+    use etchd_sequencer::boot::{MirrorNote, Placeholder};
 
     fn names(directory: &Path) -> Vec<String> {
         let name = |path: PathBuf| path.file_name().expect("has one").to_string_lossy().into_owned();
@@ -184,7 +150,6 @@ mod tests {
     fn there_are_the_directories_of_an_etcd_and_no_data() {
         let scratch = ScratchDir::new("note");
         let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
-        assert!(!has_placeholder(data_dir));
         let former = format!("{BELONGS} and lies in etchd/. ...\n");
         // The states are those of older releases, and those that an interruption can leave.
         for file in [
@@ -208,11 +173,13 @@ mod tests {
                 );
                 let note = if kind == PlaceholderKind::File { "snap/db" } else { "snap/db/README" };
                 assert_eq!(fs::read_to_string(member.join(note)).expect("reads"), NOTE);
-                assert!(has_placeholder(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
-                assert!(!was_placeholder_deleted(data_dir) && !has_legacy_marker(data_dir));
+                let found = survey(&DataDirLayout::resolve(data_dir, None));
+                assert_eq!(
+                    (found.placeholder, found.mirror_note),
+                    (Placeholder::Present, MirrorNote::AfterPlaceholder)
+                );
+                assert!(found.etcd.files.is_empty());
             }
-            fs::remove_dir_all(member.join("snap/db")).expect("removes");
-            assert!(was_placeholder_deleted(data_dir));
             fs::remove_dir_all(&member).expect("removes");
         }
     }
@@ -220,7 +187,7 @@ mod tests {
     #[test]
     fn what_somebody_else_has_put_there_is_left_alone() {
         let scratch = ScratchDir::new("others");
-        for file in [scratch.0.join(MEMBER), placeholder_path(&scratch.0)] {
+        for file in [scratch.0.join(MEMBER), scratch.0.join("member/snap/db")] {
             create_directory(file.parent().expect("has one"))
                 .and_then(|()| fs::write(&file, "mine"))
                 .expect("writes");

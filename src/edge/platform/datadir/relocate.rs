@@ -18,13 +18,15 @@
 //! start resumes the move. Data is removed only if an identical copy exists.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::layout::has_former_layout;
-use super::placeholder::{PlaceholderKind, has_legacy_placeholder, has_placeholder, write_placeholder};
+use super::compare::{are_equal, names, read_part};
+use super::layout::DataDirLayout;
+use super::placeholder::{PlaceholderKind, write_placeholder};
+use super::survey::survey;
 use crate::disk::lock::{LOCK_TIMEOUT, take_lock};
 use crate::disk::names::{CHECKPOINTS, DISCARDED, IMPORTED, LOCK, MEMBER, OWN, RECEIVED, WAL};
 use crate::disk::paths::{
@@ -33,8 +35,8 @@ use crate::disk::paths::{
 use crate::disk::segments::disable_copy_on_write;
 use crate::disk::{DiskError, sync_directory};
 use crate::os::system;
+use etchd_sequencer::boot::{DataDirState, MirrorNote, SecondCopy, classify};
 use etchd_stdx::limits::files::RESUME_SPACE_BYTES;
-use etchd_stdx::limits::import::SYNC_BYTES;
 
 /// A symlink that releases up to 0.6 leave behind if they are killed during the move.
 const NEW_LINK: &str = "etchd.link";
@@ -58,6 +60,8 @@ pub struct Relocation {
     member: PathBuf,
     from: PathBuf,
     to: PathBuf,
+    /// True if `member` has the WAL mirror instead of a placeholder.
+    is_mirrored: bool,
     lock: File,
 }
 
@@ -65,24 +69,24 @@ pub struct Relocation {
 type OnStep<'a> = &'a mut dyn FnMut(&'static str);
 
 impl Relocation {
-    /// Locks a directory whose data must move below `member`, or returns `None` if no move is needed. Also removes an
-    /// earlier copy from the destination, or renames outdated data there.
+    /// Locks a directory with the former layout. Returns `None` if it no longer is one that is ready to move. Also removes
+    /// an earlier copy from the destination, or renames outdated data there.
     ///
     /// # Errors
-    /// A server is using the directory, or it has two different states (see [`has_two_states`]).
-    pub fn begin(data_dir: &Path) -> Result<Option<Relocation>, DiskError> {
-        let (member, from) = (data_dir.join(MEMBER), data_dir.join(OWN));
-        if !has_former_layout(data_dir) {
-            return Ok(None);
-        }
+    /// A server is using the directory, or the disk has failed.
+    pub fn begin(layout: &DataDirLayout) -> Result<Option<Relocation>, DiskError> {
+        let (member, from) = (layout.data_dir.join(MEMBER), layout.data_dir.join(OWN));
         let lock = take_lock(&from.join(LOCK), LOCK_TIMEOUT)?;
+
         // The previous holder of the lock may have moved the data.
-        if !has_former_layout(data_dir) {
+        let found = survey(layout);
+        let (Ok(DataDirState::FormerLayout), Some(former)) = (classify(&found), found.former_layout) else {
             return Ok(None);
-        }
-        let relocation =
-            Relocation { data_dir: data_dir.to_owned(), to: member.join(OWN), member, from, lock };
-        relocation.clear_destination()?;
+        };
+
+        let (data_dir, is_mirrored) = (found.paths.data_dir, found.mirror_note == MirrorNote::Mirror);
+        let relocation = Relocation { data_dir, to: member.join(OWN), member, from, is_mirrored, lock };
+        relocation.clear_destination(former.second_copy)?;
         Ok(Some(relocation))
     }
 
@@ -117,19 +121,15 @@ impl Relocation {
         Ok(RelocationOutcome::Moved)
     }
 
-    /// Clears `member/etchd`: deletes it if it is an identical copy, or renames it if a release up to 0.3 has run
-    /// since. Any other data there is an error. Call this before rewriting the placeholder `member/snap/db`, whose text
-    /// shows which release ran last.
-    fn clear_destination(&self) -> Result<(), DiskError> {
-        if !is_there(&self.to) {
-            return Ok(());
+    /// Clears `member/etchd`: deletes an identical copy, and renames another, which is outdated because a release up to 0.3
+    /// has run since. Call this before rewriting the placeholder `member/snap/db`, whose text shows that.
+    fn clear_destination(&self, second_copy: SecondCopy) -> Result<(), DiskError> {
+        match second_copy {
+            SecondCopy::Absent => return Ok(()),
+            SecondCopy::Equal => return self.discard_copy().map_err(DiskError::on("remove", &self.to)),
+            SecondCopy::Different => {}
         }
-        if are_equal(&self.from, &self.to).map_err(DiskError::on("compare the data with", &self.to))? {
-            return self.discard_copy().map_err(DiskError::on("remove", &self.to));
-        }
-        if !has_legacy_placeholder(&self.data_dir) {
-            return Err(DiskError::TwoStates(self.data_dir.clone()));
-        }
+
         let aside =
             rename_to_numbered(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
         let aside = aside.map_err(DiskError::on("move", &self.to))?;
@@ -169,7 +169,9 @@ impl Relocation {
                 )));
             }
         }
-        write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
+        if !self.is_mirrored {
+            write_placeholder(&self.data_dir, PlaceholderKind::Directory)?;
+        }
         on_step("the note is rewritten");
         let (imported, kept) = (self.from.join(IMPORTED), self.data_dir.join(IMPORTED));
         // Earlier releases leave an empty directory if etcd's data stays in `member`.
@@ -219,23 +221,6 @@ impl Relocation {
     }
 }
 
-/// True if `etchd` and `member/etchd` hold different data, and it is unknown which is current. That happens only if one
-/// was put there by hand. False if `member/snap/db` shows that a release up to 0.3 ran last, because such a release
-/// uses only `etchd`.
-pub fn has_two_states(data_dir: &Path) -> bool {
-    let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
-    has_former_layout(data_dir)
-        && to.exists()
-        && !has_legacy_placeholder(data_dir)
-        && !are_equal(&from, &to).unwrap_or(false)
-}
-
-/// True if `member` was deleted but the data remains, because the layout of releases up to 0.3 keeps it outside
-/// `member`.
-pub fn has_data_without_member_dir(data_dir: &Path) -> bool {
-    has_former_layout(data_dir) && !has_placeholder(data_dir) && !is_there(&data_dir.join(MEMBER))
-}
-
 /// Removes what a move or an earlier release has left beside `member`. The caller holds the lock, and no received
 /// snapshot is pending there.
 pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
@@ -255,21 +240,6 @@ pub fn bytes_below(directory: &Path) -> u64 {
 
 fn device(path: &Path) -> io::Result<u64> {
     Ok(fs::metadata(path)?.dev())
-}
-
-/// Returns the sorted names in a directory, except the lock file, which only names its last holder.
-fn names(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let names = fs::read_dir(directory)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
-    names.retain(|name| name != Path::new(LOCK));
-    names.sort_unstable();
-    Ok(names)
-}
-
-/// Replaces the content of `part` by the next bytes of a file. Returns false at its end.
-fn read_part(file: &File, part: &mut Vec<u8>) -> io::Result<bool> {
-    part.clear();
-    Ok(file.take(SYNC_BYTES as u64).read_to_end(part)? > 0)
 }
 
 /// Copies a file or directory durably, and drops the copy from the page cache, so that a comparison reads the
@@ -297,31 +267,6 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     }
     target.sync_all()?;
     system::evict_from_page_cache(target.as_fd())
-}
-
-/// Returns true if two files or directory trees have identical contents, apart from lock files.
-pub(super) fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
-    let (of_one, of_other) = (fs::metadata(one)?, fs::metadata(other)?);
-    if of_one.is_dir() && of_other.is_dir() {
-        let names_of_one = names(one)?;
-        if names_of_one != names(other)? {
-            return Ok(false);
-        }
-        let is_equal = |name: &PathBuf| are_equal(&one.join(name), &other.join(name));
-        return names_of_one.iter().try_fold(true, |so_far, name| Ok(so_far && is_equal(name)?));
-    }
-    if !of_one.is_file() || !of_other.is_file() || of_one.len() != of_other.len() {
-        return Ok(false);
-    }
-    let (one, other) = (File::open(one)?, File::open(other)?);
-    let (mut part, mut other_part) = (Vec::new(), Vec::new());
-    while read_part(&one, &mut part)? {
-        read_part(&other, &mut other_part)?;
-        if part != other_part {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 #[cfg(test)]

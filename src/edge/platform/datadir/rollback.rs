@@ -29,7 +29,7 @@ use crate::disk::names::{
     UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER,
 };
 use crate::disk::paths::{
-    is_there, move_directory, partial_path, remove_if_there, rename_to_numbered, replace,
+    is_there, move_directory, remove_durably, remove_if_there, rename_to_numbered, replace,
 };
 use crate::disk::segments::segment_number;
 use crate::disk::{DiskError, NoteKind, sync_directory, sync_parent};
@@ -42,26 +42,13 @@ const WAL_SPACE_BYTES: u64 = 128 << 20;
 /// bbolt grows its file in steps of this size.
 const DATABASE_SPACE_BYTES: u64 = 16 << 20;
 
-/// True if a rollback to etcd has begun to move etchd's data away, but has not installed etcd's database yet.
-/// Neither server can start until the rollback is run again.
-pub fn is_rolling_back(data_dir: &Path) -> bool {
-    let has_begun = |retired: PathBuf| is_there(&partial_path(&retired)) || is_there(&retired);
-    // Once the two are swapped, the placeholder directory has the name of the staged database.
-    snap_dir(data_dir).join(UNFINISHED_ROLLBACK).join(DATABASE).is_file()
-        && home_candidates(data_dir).iter().any(|home| has_begun(home.join(ROLLED_BACK)))
-}
-
 /// Removes the files that a rollback has staged for etcd. They are outdated once etchd has run again.
 pub(super) fn discard_staged(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     let [snap, wal] = [snap_dir(data_dir), default_wal_dir(data_dir)];
-    for parent in [&*snap, &*wal].into_iter().chain(wal_dir) {
-        let staged = parent.join(UNFINISHED_ROLLBACK);
-        if is_there(&staged) {
-            remove_if_there(&staged)?;
-            sync_directory(parent)?;
-        }
-    }
-    Ok(())
+    [&*snap, &*wal]
+        .into_iter()
+        .chain(wal_dir)
+        .try_for_each(|parent| remove_durably(&parent.join(UNFINISHED_ROLLBACK)))
 }
 
 /// The contents of etcd's files.

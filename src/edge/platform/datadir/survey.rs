@@ -7,12 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf, absolute};
 
+use super::compare::are_equal;
 use super::foreign::{fingerprint_of_database, is_etcd_data};
 use super::generation::{self, number_in_name};
 use super::imported_log::{are_distinct_wals, needs_move};
 use super::layout::{DataDirLayout, default_wal_dir, has_own_outside_member, home_candidates, snap_dir};
 use super::placeholder;
-use super::relocate::are_equal;
 use crate::disk::names::{
     DATABASE, IMPORT_SOURCE, MIRROR_NOTE, OWN, RECEIVED, RECEIVED_MARK, ROLLED_BACK, UNFINISHED_IMPORT,
     UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, WAL,

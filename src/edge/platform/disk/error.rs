@@ -5,23 +5,12 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::names::UNFINISHED_IMPORT;
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 
-/// Why the data directory can't be used.
+/// Why a file or directory can't be used.
 #[derive(Debug)]
 pub enum DiskError {
-    /// The directory holds etcd's own data. Nothing was changed.
-    ForeignData(PathBuf),
-    /// An import into the directory is not complete.
-    UnfinishedImport(PathBuf),
-    /// A rollback to etcd was interrupted after it had retired etchd's data.
-    UnfinishedRollback(PathBuf),
-    /// `member/etchd` and `etchd` hold conflicting data. Nothing was changed.
-    TwoStates(PathBuf),
-    /// This `--wal-dir` holds a WAL that predates the imported data. Nothing was changed.
-    OutdatedLog(PathBuf),
     /// Another process holds the lock.
     Locked {
         /// The lock file.
@@ -43,31 +32,6 @@ pub enum DiskError {
 impl fmt::Display for DiskError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DiskError::ForeignData(path) => write!(
-                formatter,
-                "data directory {path:?} contains etcd data, which etchd does not read directly; it was left \
-                 unchanged. Convert it with `etchd import {} --data-dir NEW`",
-                path.display()
-            ),
-            DiskError::UnfinishedImport(path) => write!(
-                formatter,
-                "an import into {path:?} did not finish, so the data is incomplete. Run `etchd import` again to resume \
-                 it, or remove {UNFINISHED_IMPORT} from that directory to start an empty cluster"
-            ),
-            DiskError::UnfinishedRollback(path) => write!(
-                formatter,
-                "a rollback of {path:?} to etcd did not finish. Run `etchd rollback` again with the same flags"
-            ),
-            DiskError::TwoStates(path) => write!(
-                formatter,
-                "data directory {path:?} has conflicting etchd data in member/etchd and in etchd; it was left \
-                 unchanged. Move the copy that you do not want elsewhere"
-            ),
-            DiskError::OutdatedLog(path) => write!(
-                formatter,
-                "--wal-dir {path:?} contains a WAL from earlier data, whose writes must not be applied to the imported \
-                 data; both were left unchanged"
-            ),
             DiskError::Locked { path, holder } => write!(
                 formatter,
                 "data directory is in use: {holder} holds the lock {path:?} (waited {LOCK_RETRY_MILLISECONDS} ms). \
@@ -114,12 +78,7 @@ impl Error for DiskError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             DiskError::Failed { error, .. } => Some(error),
-            DiskError::ForeignData(_)
-            | DiskError::UnfinishedImport(_)
-            | DiskError::UnfinishedRollback(_)
-            | DiskError::TwoStates(_)
-            | DiskError::OutdatedLog(_)
-            | DiskError::Locked { .. } => None,
+            DiskError::Locked { .. } => None,
         }
     }
 }

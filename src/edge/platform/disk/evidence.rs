@@ -95,7 +95,7 @@ impl CorruptionEvidence {
     }
 
     /// True if a repair has begun and not finished.
-    pub fn has_marker(&self) -> bool {
+    fn has_marker(&self) -> bool {
         self.marker_paths().iter().any(|path| is_there(path))
     }
 

@@ -19,7 +19,6 @@ use bytes::Bytes;
 
 use super::error::DiskError;
 use super::names::MIRROR_NOTE;
-use super::paths::read_text_if_exists;
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal::{WalIdentity, batch_contents};
 use etchd_sequencer::etcd::wal::{EtcdWal, EtcdWalSegment, SegmentName};
@@ -43,12 +42,6 @@ pub struct WalMirror {
     writer: EtcdWalWriter,
     /// A buffer that is reused for each write.
     records: Vec<u8>,
-}
-
-/// True if `member/wal` holds the copy that `--mirror-wal` writes, rather than a real etcd WAL.
-pub fn is_mirrored(data_dir: &Path) -> bool {
-    let note = read_text_if_exists(&data_dir.join("member").join(MIRROR_NOTE));
-    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with(MIRROR_TEXT_START)))
 }
 
 impl WalMirror {
@@ -154,9 +147,12 @@ mod tests {
         let (_, resume) = wal::NoLog::EMPTY.create(&wal::WalConfig::standard(), 1, IDENTITY);
         let mut log = wal::WalWriter::resume(wal::WalConfig::standard(), resume);
 
-        assert!(!is_mirrored(&scratch.0));
         let mut mirror = open(0).expect("begins");
-        assert!(is_mirrored(&scratch.0));
+        assert!(
+            fs::read_to_string(scratch.0.join("member/etchd-mirror"))
+                .expect("reads")
+                .starts_with(MIRROR_TEXT_START)
+        );
         for index in 1..=3 {
             mirror.write(&batch(&mut log, index, 1, index)).expect("writes");
         }

@@ -46,13 +46,13 @@ pub use incoming::{ReceiveRunner, SnapshotInstall, TransientDatabase};
 pub use loading::{load_workers, with_huge_pages_if_large};
 pub use lock::take_shared_lock;
 pub(crate) use mirror::MIRROR_TEXT_START;
-pub use mirror::{WalMirror, is_mirrored};
+pub use mirror::WalMirror;
 pub use names::{IMPORT_SOURCE, IMPORTED, LOCK, MEMBER, OWN, UNFINISHED_IMPORT, UNFINISHED_TAKEOVER};
 pub use notes::{NoteFile, NoteKind};
 pub use paths::{create_directory, is_inside, is_there, move_directory, remove_if_there};
 pub use received::ReceivedFiles;
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::ScratchDir;
-pub use segments::{LogFiles, has_segments};
+pub use segments::LogFiles;
 pub use throttle::JobThrottle;
 pub(crate) use writes::{HeldWriteAction, LogWrites};

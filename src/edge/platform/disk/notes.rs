@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::durable::{sync_parent, write_file};
+use super::durable::write_file;
 use super::names::OWN;
-use super::paths::{is_there, read_text_if_exists, remove_if_there};
+use super::paths::{read_text_if_exists, remove_durably};
 
 /// The kinds of note. `schema/disk/directory.md` has the formats.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ impl NoteKind {
         [NoteKind::Verdict, NoteKind::ForcedStart, NoteKind::Quota, NoteKind::Expiry, NoteKind::Repairs];
 
     /// The file of this note. `home` is the parent of etchd's directory.
-    pub fn file(self, home: &Path) -> NoteFile {
+    pub(crate) fn file(self, home: &Path) -> NoteFile {
         NoteFile(match self {
             NoteKind::Verdict => home.join("shadow.json"),
             NoteKind::ForcedStart => home.join("forced-new-cluster"),
@@ -73,6 +73,6 @@ impl NoteFile {
 
     /// Removes it durably, if it exists.
     pub fn remove(&self) -> io::Result<()> {
-        if is_there(&self.0) { remove_if_there(&self.0).and_then(|()| sync_parent(&self.0)) } else { Ok(()) }
+        remove_durably(&self.0)
     }
 }

@@ -129,6 +129,11 @@ pub fn remove_if_there(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Like [`remove_if_there`], but also makes a removal durable.
+pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
+    if is_there(path) { remove_if_there(path).and_then(|()| sync_parent(path)) } else { Ok(()) }
+}
+
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);

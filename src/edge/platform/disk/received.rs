@@ -31,7 +31,7 @@ fn revision_files_in(own: &Path) -> Vec<PathBuf> {
 
 impl ReceivedFiles {
     /// The directory beside etchd's own in `home`. It need not exist.
-    pub fn new(home: &Path) -> ReceivedFiles {
+    pub(super) fn new(home: &Path) -> ReceivedFiles {
         ReceivedFiles { directory: home.join(RECEIVED) }
     }
 

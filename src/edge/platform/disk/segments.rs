@@ -326,7 +326,7 @@ pub(crate) fn disable_copy_on_write(file: &File) -> io::Result<()> {
 }
 
 /// True if the directory has segments of a WAL.
-pub fn has_segments(directory: &Path) -> bool {
+pub(crate) fn has_segments(directory: &Path) -> bool {
     !entries(directory, |name| segment_number(name).is_some()).is_empty()
 }
 

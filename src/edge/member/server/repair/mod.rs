@@ -17,16 +17,16 @@ use super::join::request_members;
 use crate::config::ServerConfig;
 use crate::listeners::{ClientListeners, UnreadyReason};
 use crate::peer_client::SHORT_TIMEOUT;
-use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore, data_error};
-use crate::start::{CORRUPTION_ADVICE, StartError};
+use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore};
+use crate::start::{CORRUPTION_ADVICE, StartError, data_error};
 use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::repair::{RepairBlocker, RepairMarker, RepairStage};
-use etchd_platform::datadir::home;
 use etchd_platform::disk::{DataDirectory, NoteKind};
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{restart, system};
+use etchd_sequencer::boot::Survey;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
 /// The number of repairs within [`DAY`] after which a disk counts as failing.
@@ -48,16 +48,24 @@ const POLL: Duration = Duration::from_millis(200);
 pub(super) fn open(
     config: &ServerConfig,
     data: &DataDirectory,
+    survey: &Survey,
     listeners: &mut ClientListeners,
     early: &mut Option<EarlyListener>,
 ) -> Result<(RecoveredData, Option<RepairMarker>), StartError> {
-    if config.cluster.force_new_cluster && data.evidence().has_marker() {
+    if config.cluster.force_new_cluster && survey.has_repair_marker {
         return Err(recovery::under_repair(data));
     }
-    let mut waiter =
-        RepairWaiter { config, data, listeners, heard: Vec::new(), recheck: RECHECK_MIN, has_begun: false };
+    let mut waiter = RepairWaiter {
+        config,
+        data,
+        is_allowed: is_allowed(config, survey),
+        listeners,
+        heard: Vec::new(),
+        recheck: RECHECK_MIN,
+        has_begun: false,
+    };
     let mut stop = None;
-    let opened = recovery::open(config, data, |diagnosis| {
+    let opened = recovery::open(config, data, survey, |diagnosis| {
         // The waiter has to bind the peer addresses itself.
         drop(early.take().map(EarlyListener::finish));
         waiter.decide(diagnosis).unwrap_or_else(|error| {
@@ -68,10 +76,10 @@ pub(super) fn open(
     let (log, marker) = opened.map_err(|error| stop.unwrap_or(error))?;
     // A fault that only the running member sees could otherwise restart it forever.
     if restart::has_restarted_for_repair() && !waiter.has_begun {
-        check_disk_health(config, data)?;
+        check_disk_health(data)?;
     }
     if restart::has_restarted_for_repair() || waiter.has_begun {
-        record_repair(config);
+        record_repair(data);
     }
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
@@ -83,9 +91,9 @@ pub(super) fn open(
 
 /// True if self-repair may replace corrupt data from the peers. It may not after a restore, when peers with the
 /// same cluster ID may be the rest of the old cluster. A repair that has already begun may always continue.
-pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
-    let is_restored = config.cluster.force_new_cluster || data.note(NoteKind::Restored).path().exists();
-    data.evidence().has_marker() || config.sequencer.self_repair && !is_restored
+pub(super) fn is_allowed(config: &ServerConfig, survey: &Survey) -> bool {
+    let is_restored = config.cluster.force_new_cluster || survey.is_restored;
+    survey.has_repair_marker || config.sequencer.self_repair && !is_restored
 }
 
 /// Writes the repair marker, so that the next startup replaces the data from the peers. Called after the member has
@@ -93,18 +101,14 @@ pub(super) fn is_allowed(config: &ServerConfig, data: &DataDirectory) -> bool {
 ///
 /// # Errors
 /// The repair must not begin.
-pub(super) fn request(
-    config: &ServerConfig,
-    data: &DataDirectory,
-    marker: &RepairMarker,
-) -> Result<(), StartError> {
-    check_disk(config, data, marker)?;
+pub(super) fn request(data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
+    check_disk(data, marker)?;
     data.write_marker(marker).map_err(data_error)
 }
 
 /// Fails if the disk has needed too many repairs or, after a hash mismatch, has no space for a second copy.
-fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
-    check_disk_health(config, data)?;
+fn check_disk(data: &DataDirectory, marker: &RepairMarker) -> Result<(), StartError> {
+    check_disk_health(data)?;
     let directory = data.files().path();
     let available = File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
     let needed = data.evidence().data_bytes() + FREE_SPACE_BYTES;
@@ -124,13 +128,8 @@ fn check_disk(config: &ServerConfig, data: &DataDirectory, marker: &RepairMarker
 }
 
 /// The Unix times of the repairs within the last day.
-fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
-    let text = NoteKind::Repairs
-        .file(&home(&config.storage.layout.data_dir))
-        .read()
-        .ok()
-        .flatten()
-        .unwrap_or_default();
+fn recent_repairs(data: &DataDirectory) -> Vec<u64> {
+    let text = data.note(NoteKind::Repairs).read().ok().flatten().unwrap_or_default();
     let now = Clock.unix_time().as_secs();
     text.lines()
         .filter_map(|line| line.parse().ok())
@@ -139,17 +138,17 @@ fn recent_repairs(config: &ServerConfig) -> Vec<u64> {
 }
 
 /// Adds the current time to the file of recent repairs, and drops older times. A failure is only logged.
-fn record_repair(config: &ServerConfig) {
-    let times = recent_repairs(config).into_iter().chain([Clock.unix_time().as_secs()]);
+fn record_repair(data: &DataDirectory) {
+    let times = recent_repairs(data).into_iter().chain([Clock.unix_time().as_secs()]);
     let text: String = times.map(|at| format!("{at}\n")).collect();
-    if let Err(error) = NoteKind::Repairs.file(&home(&config.storage.layout.data_dir)).write(&text) {
+    if let Err(error) = data.note(NoteKind::Repairs).write(&text) {
         tracing::warn!(%error, "failed to record the repair");
     }
 }
 
 /// Fails if the disk has needed too many repairs for another one.
-pub(super) fn check_disk_health(config: &ServerConfig, data: &DataDirectory) -> Result<(), StartError> {
-    if recent_repairs(config).len() < REPAIRS_MAX {
+pub(super) fn check_disk_health(data: &DataDirectory) -> Result<(), StartError> {
+    if recent_repairs(data).len() < REPAIRS_MAX {
         return Ok(());
     }
     Err(StartError::Preflight {
@@ -160,7 +159,7 @@ pub(super) fn check_disk_health(config: &ServerConfig, data: &DataDirectory) -> 
         ),
         advice: format!(
             "replace the disk and this member. To allow further repairs on this disk instead, delete {}",
-            NoteKind::Repairs.file(&home(&config.storage.layout.data_dir)).path().display()
+            data.note(NoteKind::Repairs).path().display()
         ),
     })
 }
@@ -169,6 +168,8 @@ pub(super) fn check_disk_health(config: &ServerConfig, data: &DataDirectory) -> 
 struct RepairWaiter<'a> {
     config: &'a ServerConfig,
     data: &'a DataDirectory,
+    /// See [`is_allowed`].
+    is_allowed: bool,
     listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
     heard: Vec<Member>,
@@ -196,7 +197,7 @@ impl RepairWaiter<'_> {
         let flags: Vec<Member> = flags.collect();
         // The flags may be outdated, so they justify waiting only if the data lists no members.
         let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
-        if !is_allowed(config, self.data) || *has_all_members && !has_peers {
+        if !self.is_allowed || *has_all_members && !has_peers {
             return Ok(RepairDecision::Stop);
         }
         self.listeners.reject_all(config, UnreadyReason::Repairing)?;
@@ -268,7 +269,7 @@ impl RepairWaiter<'_> {
     /// Returns the decision to repair with `marker`. A new repair must first pass [`check_disk`].
     fn begin(&mut self, marker: RepairMarker) -> Result<RepairDecision, StartError> {
         if marker.stage == RepairStage::MovingData {
-            check_disk(self.config, self.data, &marker)?;
+            check_disk(self.data, &marker)?;
             self.has_begun = true;
         }
         Ok(RepairDecision::Repair(marker))

@@ -7,9 +7,11 @@ use std::time::Duration;
 use etchd_stdx::skip::skip;
 
 use super::*;
-use crate::datadir::{DataDirLayout, open, own_directory};
+use crate::datadir::layout::own_directory;
+use crate::datadir::{OpenError, open};
 use crate::disk::names::RECEIVED_MARK;
 use crate::disk::{ScratchDir, SyncPolicy};
+use etchd_sequencer::boot::{Conflict, Placeholder};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
 const SEGMENT: &str = "log/0000000000000001.log";
@@ -38,10 +40,22 @@ fn whole() -> Option<[String; 2]> {
     Some(["log", "records"].map(str::to_owned))
 }
 
+fn layout(data_dir: &Path) -> DataDirLayout {
+    DataDirLayout::resolve(data_dir, None)
+}
+
+fn state(data_dir: &Path) -> Result<DataDirState, Conflict> {
+    classify(&survey(&layout(data_dir)))
+}
+
 /// Runs the startup steps on the directory.
-fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, DiskError> {
-    let relocated = Relocation::begin(data_dir)?.map(Relocation::move_data).transpose()?;
-    open(&DataDirLayout::resolve(data_dir, None), SyncPolicy::On)?;
+fn start(data_dir: &Path) -> Result<Option<RelocationOutcome>, OpenError> {
+    let relocation = match state(data_dir).map_err(OpenError::Conflict)? {
+        DataDirState::FormerLayout => Relocation::begin(&layout(data_dir))?,
+        _ => None,
+    };
+    let relocated = relocation.map(Relocation::move_data).transpose()?;
+    open(&layout(data_dir), SyncPolicy::On)?;
     write_placeholder(data_dir, PlaceholderKind::Directory).expect("writes");
     Ok(relocated)
 }
@@ -52,7 +66,7 @@ fn listed(directory: &Path) -> Vec<String> {
 
 fn assert_moved(data_dir: &Path) {
     assert_eq!(served_from(&data_dir.join("member/etchd")), whole());
-    assert!(has_placeholder(data_dir) && !has_legacy_placeholder(data_dir));
+    assert_eq!(survey(&layout(data_dir)).placeholder, Placeholder::Present);
     assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
     assert_eq!(listed(&own_directory(data_dir)), ["data", "log"]);
@@ -71,7 +85,8 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
             fs::create_dir(&member).and_then(|()| symlink(&member, data_dir.join(MEMBER))).expect("links");
         }
         unmoved(data_dir);
-        let relocation = Relocation::begin(data_dir).expect("is free").expect("has the former layout");
+        let relocation =
+            Relocation::begin(&layout(data_dir)).expect("is free").expect("has the former layout");
         let mut left = steps.len();
         let mut on_step = |step| {
             left = left.checked_sub(1).unwrap_or_else(|| resume_unwind(Box::new(step)));
@@ -83,8 +98,7 @@ fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
         let step = *killed.downcast::<&str>().expect("it was killed");
         steps.push(step);
         assert_eq!(served_from(&own_directory(data_dir)), whole(), "{step}");
-        assert!(!has_two_states(data_dir) && !has_legacy_placeholder(data_dir), "{step}");
-        assert!(has_placeholder(data_dir));
+        assert_eq!(survey(&layout(data_dir)).placeholder, Placeholder::Present, "{step}");
         start(data_dir).expect("goes on");
         assert_moved(data_dir);
     }
@@ -127,7 +141,7 @@ fn the_move_excludes_a_server_of_an_earlier_release() {
     let scratch = ScratchDir::new("move");
     unmoved(&scratch.0);
     let earlier = || take_lock(&scratch.0.join("etchd/LOCK"), Duration::ZERO);
-    let relocation = Relocation::begin(&scratch.0).expect("is free").expect("has the former layout");
+    let relocation = Relocation::begin(&layout(&scratch.0)).expect("is free").expect("has the former layout");
     assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
     assert_eq!(relocation.move_data().expect("moves"), RelocationOutcome::Moved);
 }
@@ -159,21 +173,19 @@ fn data_in_both_places_is_distinguished() {
 
     // `scp -r` follows the symlink of an earlier release.
     duplicate();
-    assert!(!has_two_states(data_dir));
     start(data_dir).expect("takes either");
     assert_moved(data_dir);
 
     // An operator has put a backup into one of the two locations.
     duplicate();
     write(&former.join(SEGMENT), "gol");
-    assert!(has_two_states(data_dir));
-    assert!(matches!(start(data_dir), Err(DiskError::TwoStates(_))));
+    assert!(matches!(state(data_dir), Err(Conflict::TwoStates(_))));
+    assert!(Relocation::begin(&layout(data_dir)).expect("is free").is_none());
     assert_eq!(served_from(&moved), whole(), "nothing was changed");
 
     // An earlier release has replaced the link with a snapshot from its leader.
     fs::remove_dir_all(data_dir.join("member/snap/db")).expect("removes");
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
-    assert!(!has_two_states(data_dir));
     start(data_dir).expect("goes on with that");
     assert_eq!(fs::read_to_string(moved.join(SEGMENT)).expect("is there"), "gol");
     assert_eq!(served_from(&data_dir.join("member/etchd.1")), whole());
@@ -187,8 +199,8 @@ fn a_state_that_an_earlier_release_has_received_goes_with_the_member() {
     start(data_dir).expect("moves");
     symlink("member/etchd", data_dir.join(OWN)).expect("links");
     write(&data_dir.join(RECEIVED).join(RECEIVED_MARK), "1 2 3 4");
-    assert!(has_former_layout(data_dir), "it is installed where it is");
+    assert_eq!((state(data_dir), &layout(data_dir).paths().home), (Ok(DataDirState::Installing), data_dir));
     fs::remove_dir_all(data_dir.join(MEMBER)).expect("deletes the member");
     assert_eq!(start(data_dir).expect("begins anew"), None);
-    assert!(!has_former_layout(data_dir) && !is_there(&data_dir.join(RECEIVED)));
+    assert!(state(data_dir) == Ok(DataDirState::Empty) && !is_there(&data_dir.join(RECEIVED)));
 }
