@@ -56,9 +56,9 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     }
     let mut report = String::new();
     let layout = DataDirLayout::resolve(directory, log);
-    let found = examine(&layout, &survey(&layout), StartFlags::default(), &mut report);
+    let found = examine(&layout, &survey(&layout), StartFlags::default(), &|_| false, &mut report);
     let (verdict, code) = match found {
-        Ok(DataDirFindings::Own(verdict)) => (verdict, 0),
+        Ok(DataDirFindings::Own(verdict, _)) => (verdict, 0),
         Ok(DataDirFindings::Unchecked) => (UNCHECKED.to_owned(), 3),
         Ok(DataDirFindings::OfEtcd) => {
             ("etcd data: etchd will import it at startup and keep the original".to_owned(), 0)

@@ -7,12 +7,14 @@ use std::fmt::Write;
 
 use crate::import::{self, StartFlags};
 use crate::recovery::{self, RecoverError, RecoveryDirectory, raft_error, recover_error};
+use crate::start::StartError;
+use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::datadir::{DataDirLayout, read_only};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
-use etchd_sequencer::boot::{DataDirState, Survey, classify};
+use etchd_sequencer::boot::{BootFacts, BootPlan, DataDirState, Origin, Survey, classify, plan};
 use etchd_state::checkpoint::{CheckpointReader, Manifest, RestoredState};
 use etchd_store::files::FileName;
 
@@ -22,8 +24,8 @@ pub const UNCHECKED: &str = "not checked: too little memory is free, and reading
 
 /// What startup would find in a data directory.
 pub enum DataDirFindings {
-    /// etchd data, and what startup would do with it.
-    Own(String),
+    /// etchd data, what startup would do with it, and its plan if that is known yet.
+    Own(String, Option<BootPlan>),
     /// etchd data that was not read completely, for the reason in [`UNCHECKED`].
     Unchecked,
     /// Corrupt etchd data that peers could replace, or an unfinished repair, with a description of the problem.
@@ -34,7 +36,8 @@ pub enum DataDirFindings {
     Nothing,
 }
 
-/// Reads a surveyed data directory, and appends a description of any etchd data to `report`.
+/// Reads a surveyed data directory, and appends a description of any etchd data to `report`. `responds` queries
+/// a peer, as in [`plan`].
 ///
 /// # Errors
 /// Returns why startup would reject the directory.
@@ -42,6 +45,7 @@ pub fn examine(
     layout: &DataDirLayout,
     survey: &Survey,
     flags: StartFlags,
+    responds: &dyn Fn(&Member) -> bool,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let state = classify(survey).map_err(|conflict| {
@@ -67,11 +71,13 @@ pub fn examine(
         DataDirState::FormerLayout
         | DataDirState::Repairing
         | DataDirState::Imported
-        | DataDirState::Member => inspect(survey, &data, flags, report),
+        | DataDirState::Member => inspect(survey, &data, flags, responds, report),
     };
 
     match found {
-        Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.leaves_others => Err(problem),
+        Ok(DataDirFindings::Repairable(problem)) | Err(problem) if flags.boot.force_new_cluster => {
+            Err(problem)
+        }
         Err(problem) if survey.has_repair_marker => Ok(DataDirFindings::Repairable(problem)),
         found => found,
     }
@@ -82,6 +88,7 @@ fn inspect_install(data: &DataDirectory) -> Result<DataDirFindings, String> {
     match import::rehearse_install(data.received()) {
         Ok(()) => Ok(DataDirFindings::Own(
             "a snapshot from a peer is being installed: startup finishes that".to_owned(),
+            None,
         )),
         Err(failure)
             if failure.is_corrupt_snapshot
@@ -99,6 +106,7 @@ fn inspect(
     survey: &Survey,
     data: &DataDirectory,
     flags: StartFlags,
+    responds: &dyn Fn(&Member) -> bool,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let reported = |error: DiskError| error.to_string();
@@ -139,7 +147,7 @@ fn inspect(
     }
     let RecoveryOutcome::Log(mut log) = outcome else {
         recovery::reject_emptied_log(survey, flags.no_fsync).map_err(|error| error.to_string())?;
-        return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned()));
+        return Ok(DataDirFindings::Own("empty: startup would create a new member".to_owned(), None));
     };
     let applied = restored.applied.1;
     push_line(
@@ -151,39 +159,31 @@ fn inspect(
     if let Some(warning) = log.verdict.warning() {
         push_line(report, "warning", &warning);
     }
+
     let start = recovery::take_start(&restored, &mut log);
-    let is_doubtful = recovery::may_have_wrong_members(&restored, start.as_ref())
-        && !survey.has_checked_members
-        && !flags.leaves_others;
-    let check = || {
-        if let Some(learners_max) = flags.learners_max
-            && is_doubtful
-        {
-            recovery::check_learners(&restored, learners_max)?;
-        }
-        if let Some(start) = start.as_ref()
-            && flags.leaves_others
-        {
-            recovery::check_own_membership(&restored, start, log.identity)?;
-        }
+    let members =
+        start.as_ref().map(|start| recovery::stored_members(&restored, start, log.identity.member_id));
+    let facts = BootFacts { members, is_repairing: false, notes: survey.into() };
+    let planned = plan(flags.boot, &facts, responds).map_err(StartError::from).and_then(|plan| {
         match start.map(|start| start.check()) {
-            Some(Err(StartRejected::NoVoter)) if flags.leaves_others => Ok(()),
-            checked => checked.unwrap_or(Ok(())).map_err(raft_error),
+            Some(Err(StartRejected::NoVoter)) if plan.origin == Origin::DropOthers => Ok(plan),
+            checked => checked.unwrap_or(Ok(())).map(|()| plan).map_err(raft_error),
         }
-    };
-    if let Err(error) = check() {
-        push_line(report, "what to do", &error.advice());
-        return Err(error.to_string());
-    }
-    let condition = if is_doubtful {
+    });
+    let plan = planned
+        .inspect_err(|error| push_line(report, "what to do", &error.advice()))
+        .map_err(|error| error.to_string())?;
+
+    let condition = if plan.doubts_members {
         ", but the member serves clients only after its peers confirm its member list"
     } else {
         ""
     };
-    Ok(DataDirFindings::Own(format!(
-        "good: startup would apply {entries} WAL entries (up to index {}, term {}){condition}",
-        log.last.1.0, log.last.0.0
-    )))
+    let (term, index) = (log.last.0.0, log.last.1.0);
+    let verdict = format!(
+        "good: startup would apply {entries} WAL entries (up to index {index}, term {term}){condition}"
+    );
+    Ok(DataDirFindings::Own(verdict, Some(plan)))
 }
 
 /// Describes the state in the checkpoint, without the changes in the WAL.

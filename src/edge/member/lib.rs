@@ -30,10 +30,10 @@
 //! | Work that only the first core does | `shard/first.rs` |
 //! | Assigning new connections to threads | `shard/placement.rs` |
 //! | Minimum lease TTL | `config/sequencer.rs` computes it, and `grant` in `pure/state/apply/mod.rs` raises shorter TTLs |
-//! | Startup on an etcd data directory | `import/take_over.rs` |
+//! | The steps that startup takes before it opens the data | `import/prepare.rs`; `import/take_over.rs` for an etcd data directory |
 //! | Repairing corrupt data at startup | `recovery/repair.rs` has the steps, and `server/repair/` waits for the peers |
 //! | Listening for forgotten peers while the data loads | `server/early_listener.rs` |
-//! | A leftover `--force-new-cluster` | `server/forced.rs` |
+//! | Whether a member bootstraps, joins, resumes or drops its peers | `pure/sequencer/boot/plan.rs` decides, and `server/boot.rs` records it |
 //! | Whether a server may join the cluster, or restart without its data | `server/join.rs`; `pure/consensus/cluster/joining.rs` compares versions |
 //! | Peer discovery for a new member | `discovery/`; `pure/consensus/cluster/records.rs` and `pure/consensus/cluster/registry.rs` have the rules |
 //! | "Did you mean" suggestions | `config/hints.rs` |

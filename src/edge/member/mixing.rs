@@ -13,6 +13,7 @@ use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::releases::divergence_warning;
 use etchd_platform::grpc_client::{AuthenticatedConnection, ClientOptions};
 use etchd_platform::tls::{self, PeerTls};
+use etchd_sequencer::boot::check_no_quorum;
 use etchd_sequencer::etcd::schema::EtcdTables;
 use etchd_state::api::codec;
 use etchd_state::api::requests::RangeRequest;
@@ -80,30 +81,6 @@ pub(crate) fn responds(member: &Member, secure: Option<&PeerTls>) -> bool {
     member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
 }
 
-/// Checks that `--force-new-cluster` would not split a running cluster. The flag may be left over from an earlier
-/// start that did not record it. `is_voter` is true if this member is a voter.
-///
-/// # Errors
-/// The other members have a quorum of their own.
-pub(crate) fn check_forced_start<'a>(
-    others: impl Iterator<Item = &'a Member>,
-    is_voter: bool,
-    secure: Option<&PeerTls>,
-) -> Result<(), StartError> {
-    let voters: Vec<&Member> = others.filter(|member| !member.is_learner).collect();
-    let running = voters.iter().filter(|member| responds(member, secure)).count();
-    if 2 * running <= voters.len() + usize::from(is_voter) {
-        return Ok(());
-    }
-    Err(StartError::Preflight {
-        what: format!(
-            "--force-new-cluster is set, but {running} other voters are running, which is a quorum"
-        ),
-        advice: "remove the flag, which would split the cluster. To leave the others anyway, stop them first"
-            .to_owned(),
-    })
-}
-
 /// Checks that etchd may replace the etcd member with the ID `own`, whose database has `tables`. Fails during a
 /// downgrade, if a peer's release could diverge, or if `--force-new-cluster` would split the cluster.
 ///
@@ -122,7 +99,8 @@ pub(crate) fn check_takeover(
     let others = || tables.membership.members.iter().filter(|member| member.id != own);
     if config.cluster.force_new_cluster {
         let is_voter = tables.membership.members.iter().any(|member| member.id == own && !member.is_learner);
-        return check_forced_start(others(), is_voter, secure);
+        let others: Vec<Member> = others().cloned().collect();
+        return Ok(check_no_quorum(&others, is_voter, &|member| responds(member, secure))?);
     }
     if !checks_rules && !may_downgrade || others().all(|it| it.is_learner) {
         return Ok(());

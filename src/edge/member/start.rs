@@ -12,7 +12,7 @@ use etchd_platform::log::{FATAL, REJECTION};
 use etchd_platform::net::reason;
 use etchd_platform::os::signals::StopSignal;
 use etchd_platform::reactor::pick::ReactorKind;
-use etchd_sequencer::boot::Conflict;
+use etchd_sequencer::boot::{BootError, Conflict};
 use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
 
 /// etcd's message for any startup failure.
@@ -25,13 +25,7 @@ pub const CLIENT_ADDRESS: &str = "--listen-client-urls and --advertise-client-ur
 /// The flag that sets where other members reach it.
 pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
-pub use etchd_sequencer::boot::CORRUPTION_ADVICE;
-
-/// The advice for a member list that lacks a voter. The member may have committed entries alone, so its data can't
-/// be trusted.
-pub const WRONG_LIST_ADVICE: &str = "replace this member: run `etcdctl member remove` and `etcdctl member add` against \
-    another member, and start this member with an empty data directory. Do not start an earlier release with this \
-    data, because that can lose writes";
+pub use etchd_sequencer::boot::{CORRUPTION_ADVICE, WRONG_LIST_ADVICE};
 
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,6 +174,12 @@ impl StartError {
 impl From<Conflict> for StartError {
     fn from(conflict: Conflict) -> StartError {
         StartError::Preflight { what: conflict.to_string(), advice: conflict.advice() }
+    }
+}
+
+impl From<BootError> for StartError {
+    fn from(error: BootError) -> StartError {
+        StartError::Preflight { what: error.to_string(), advice: error.advice() }
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! | module | purpose | out of scope |
 //! |---|---|---|
-//! | `boot/` | the states of a data directory, and the conflicts that stop a start | reading and changing files |
+//! | `boot/` | the states of a data directory, the conflicts that stop a start, and how a member starts | reading and changing files |
 //! | `etcd/` | etcd's file formats (`bolt` for pages, `schema` for their contents, and its WAL), imports, and sending and receiving snapshots | etchd's own WAL and checkpoints |
 //! | `node/` | the sequencer, with one file per component, and `storage` for everything about disk space | sockets |
 //!

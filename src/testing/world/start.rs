@@ -31,6 +31,7 @@ use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
+use etchd_sequencer::boot::{self, BootFacts, BootFlags, BootNotes, Origin};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
@@ -312,15 +313,23 @@ pub(super) fn start(
         options.injected_bug == Some(InjectedBug::M81) && world.borrow().marker_of(number).is_some();
     let (mut log, marker) = recover(config, &store, identity, &mut seeds)?;
     world.borrow_mut().record_start(number, marker.is_some());
-    let (joins, has_suspect_wal_end) = (member_config.joins || marker.is_some(), log.has_suspect_end);
+    let has_suspect_wal_end = log.has_suspect_end;
     world.borrow_mut().machines[number].rotten.clear();
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
     // Some starts are like the first one after an upgrade. With two unreachable learners, such a start would wait
     // for them.
-    let doubts_members =
-        seed.is_multiple_of(4) && log.may_have_wrong_members() && plan.spares < 2 && marker.is_none();
+    let has_checked_members = !(seed.is_multiple_of(4) && plan.spares < 2 && marker.is_none());
+    let notes = BootNotes { has_checked_members, ..BootNotes::default() };
+    let facts = BootFacts { members: log.members(), is_repairing: marker.is_some(), notes };
+    let boot_flags = BootFlags {
+        joins: member_config.joins,
+        self_repair: plan.corrupts.is_some(),
+        ..BootFlags::default()
+    };
+    let boot_plan = boot::plan(boot_flags, &facts, &|_| false)
+        .expect("only a forced start or a limit on learners is rejected");
     let standard = raft::RaftConfig::standard(MemberId(identity.member_id), seed);
     let MachineFlags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
     let saved_wait = world.borrow_mut().draw_saved_wait(number, log.is_new() && marker.is_none(), seed);
@@ -328,20 +337,18 @@ pub(super) fn start(
         election_ticks,
         pre_vote,
         avoids_leading,
-        doubts_members,
         catch_up_entries,
         listened_ticks: (saved_wait * u64::from(election_ticks) / plan.election) as u32,
         repair: marker.as_ref().filter(|_| !loses_floor).map(RepairMarker::for_raft),
         ..standard
     };
     let is_new = log.is_new();
-    let raft = match is_new {
-        false => log.resume_raft(raft_config).expect("log and checkpoint fit together"),
-        true if joins => log.join_raft(raft_config),
-        true => recovery::bootstrap_raft(raft_config, &member_config.cluster),
-    };
+    let raft = log
+        .start_raft(&boot_plan, raft_config, &member_config.cluster)
+        .expect("log and checkpoint fit together");
     // The initial entries of a new log are not on disk yet.
-    let on_disk = if is_new && !joins { (0, 0) } else { (raft.term().0, raft.last_index().0) };
+    let on_disk =
+        if boot_plan.origin == Origin::Bootstrap { (0, 0) } else { (raft.term().0, raft.last_index().0) };
     world.borrow_mut().machines[number].on_disk = on_disk;
     let wall = {
         let world = world.borrow();
@@ -439,7 +446,6 @@ pub(super) fn start(
         } else {
             node::VersionPolicy::FollowEtcd
         },
-        self_repair: plan.corrupts.is_some(),
         has_suspect_wal_end,
         ..ClusterPolicy::default()
     };
@@ -447,7 +453,7 @@ pub(super) fn start(
         let (config, verdict) = world.borrow().shadow_config_and_verdict(number);
         cores.node().start_shadow(config, verdict);
     }
-    cores.node().set_policy(policy);
+    cores.node().set_policy(boot_plan.policy(policy));
     marker.into_iter().for_each(|marker| cores.node().start_repair(marker));
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);

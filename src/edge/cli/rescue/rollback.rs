@@ -178,7 +178,9 @@ fn read(
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
     start.check().map_err(|rejected| explain_start_error(raft_error(rejected)))?;
-    if recovery::may_have_wrong_members(&restored, Some(&start)) && !survey.has_checked_members {
+    if recovery::stored_members(&restored, &start, log.identity.member_id).may_be_wrong
+        && !survey.has_checked_members
+    {
         return Err(format!(
             "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
         ));

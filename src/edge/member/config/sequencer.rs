@@ -157,8 +157,7 @@ impl SequencerSettings {
     }
 
     /// The cluster policy. Without `has_data`, the member is new and skips the initial corruption check.
-    /// `leaves_others` is true if it drops its previous peers (`--force-new-cluster`).
-    pub fn policy(&self, has_data: bool, leaves_others: bool) -> ClusterPolicy {
+    pub fn policy(&self, has_data: bool) -> ClusterPolicy {
         let at_start = self.corruption_checks.at_start && has_data;
         ClusterPolicy {
             learners_max: self.learners_max,
@@ -169,7 +168,6 @@ impl SequencerSettings {
             version_policy: self.version_policy,
             learner_age_max: self.learner_age_max,
             disarms: self.disarms,
-            leaves_others,
             ..ClusterPolicy::default()
         }
     }

@@ -29,7 +29,7 @@ use crate::start::StartError;
 use etchd_platform::datadir::{DataDirLayout, retire_etcd_files, survey};
 use etchd_platform::disk::{OWN, UNFINISHED_TAKEOVER, move_directory, remove_if_there, sync_parent};
 use etchd_platform::os::memory;
-use etchd_sequencer::boot::{DataDirState, Survey, classify};
+use etchd_sequencer::boot::{BootFlags, DataDirState, Survey, classify};
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
@@ -115,14 +115,12 @@ fn check_peers(config: &ServerConfig, opened: &OpenedSource) -> Result<(), Start
 pub struct StartFlags {
     /// True with `--shadow`.
     pub is_shadow: bool,
-    /// True with `--force-new-cluster`.
-    pub leaves_others: bool,
+    /// The flags that decide how a member starts.
+    pub boot: BootFlags,
     /// True if `--v2-deprecation` allows dropping v2 keys.
     pub drops_v2_keys: bool,
     /// True with `--unsafe-no-fsync`.
     pub no_fsync: bool,
-    /// The value of `--max-learners`, if it is known.
-    pub learners_max: Option<usize>,
 }
 
 impl StartFlags {
@@ -130,10 +128,14 @@ impl StartFlags {
     pub fn of(config: &ServerConfig) -> StartFlags {
         StartFlags {
             is_shadow: config.sequencer.shadow.is_some(),
-            leaves_others: config.cluster.force_new_cluster,
+            boot: BootFlags {
+                force_new_cluster: config.cluster.force_new_cluster,
+                joins: config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins),
+                self_repair: config.sequencer.self_repair,
+                learners_max: Some(config.sequencer.learners_max),
+            },
             drops_v2_keys: config.storage.drops_v2_keys,
             no_fsync: config.storage.no_fsync,
-            learners_max: Some(config.sequencer.learners_max),
         }
     }
 
@@ -144,7 +146,11 @@ impl StartFlags {
             log: None,
             wal_dir: None,
             data_dir: data_dir.to_owned(),
-            import_as: if self.leaves_others { ImportAs::ItselfAlone } else { ImportAs::ItselfInPlace },
+            import_as: if self.boot.force_new_cluster {
+                ImportAs::ItselfAlone
+            } else {
+                ImportAs::ItselfInPlace
+            },
             skips_hash_check: false,
             revision_bump: 0,
             drops_v2_keys: self.drops_v2_keys,

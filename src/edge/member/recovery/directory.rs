@@ -13,9 +13,7 @@ use super::{
 use crate::config::ServerConfig;
 use crate::start::{CORRUPTION_ADVICE, StartError, WRONG_LIST_ADVICE, data_error};
 use bytes::Bytes;
-use etchd_consensus::cluster::Member;
-use etchd_consensus::cluster::change::apply_change;
-use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRejected};
+use etchd_consensus::raft::StartRejected;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, WalError, WalIdentity};
 use etchd_platform::disk::{DataDirectory, DiskError, load_workers};
@@ -26,10 +24,9 @@ use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::boot::Survey;
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, Manifest, RestoredState};
+use etchd_state::checkpoint::{CheckpointReader, CorruptionKind, Manifest};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::types::LogIndex;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
@@ -307,71 +304,6 @@ pub fn under_repair(data: &DataDirectory) -> StartError {
             former.unwrap_or_default()
         ),
     }
-}
-
-/// Rejects a member list stored by an earlier release if it has more learners than allowed. etcd rejects such a
-/// list too.
-///
-/// # Errors
-/// The number of learners and the limit.
-pub fn check_learners(restored: &RestoredState, learners_max: usize) -> Result<(), StartError> {
-    let learners = restored.replicated.members.iter().filter(|member| member.is_learner).count();
-    if learners <= learners_max {
-        return Ok(());
-    }
-    Err(StartError::Other {
-        what: format!(
-            "the stored member list is wrong: it has {learners} learners, but --max-learners is {learners_max} \
-             (membership: too many learner members in cluster)"
-        ),
-        advice: format!(
-            "if the other members list the same number of learners, use their --max-learners value here. Otherwise, an \
-             earlier release recorded voters as learners, so {WRONG_LIST_ADVICE}"
-        ),
-    })
-}
-
-/// The members, and the IDs of removed members, after the WAL's entries up to `last`, even uncommitted ones.
-pub(super) fn members_at(
-    restored: &RestoredState,
-    start: &raft::StartState,
-    last: LogIndex,
-) -> (Vec<Member>, Vec<u64>) {
-    let (mut members, mut removed) =
-        (restored.replicated.members.to_vec(), restored.replicated.removed_members.ids.clone());
-    let is_change = |entry: &&raft::Entry| entry.kind == EntryKind::ConfChange && entry.index > start.applied;
-    let entries = start.entries.iter().filter(is_change).take_while(|entry| entry.index <= last);
-    for change in entries.filter_map(|entry| ConfChange::decode(&entry.payload)) {
-        // An invalid change has no effect.
-        _ = apply_change(&mut members, &mut removed, &change, usize::MAX);
-    }
-    (members, removed)
-}
-
-/// Rejects `--force-new-cluster`, as `etchd recover` does, for a member that is not in its own member list after
-/// the last WAL entry. It would accept writes, and then never start again.
-///
-/// # Errors
-/// The member was removed, or never received the entry that adds it.
-pub fn check_own_membership(
-    restored: &RestoredState,
-    start: &raft::StartState,
-    identity: wal::WalIdentity,
-) -> Result<(), StartError> {
-    let (members, removed) = members_at(restored, start, LogIndex(u64::MAX));
-    if members.is_empty() || members.iter().any(|member| member.id == identity.member_id) {
-        return Ok(());
-    }
-    let why = if removed.contains(&identity.member_id) {
-        "was removed from its cluster"
-    } else {
-        "never finished joining its cluster"
-    };
-    Err(StartError::Other {
-        what: format!("--force-new-cluster: this data belongs to a member that {why}"),
-        advice: "use the newer data of another member (see `etchd recover`), or restore a snapshot"
-            .to_owned(),
-    })
 }
 
 /// The error for the operator if Raft can't resume with the data.

@@ -6,28 +6,27 @@
 
 mod directory;
 mod guarded;
+mod members;
 mod payloads;
 mod repair;
 mod replace;
 
 use std::sync::Arc;
 
-pub use self::directory::{
-    check_learners, check_memory, check_own_membership, open, raft_error, recover_error, reject_emptied_log,
-    under_repair,
-};
+pub use self::directory::{check_memory, open, raft_error, recover_error, reject_emptied_log, under_repair};
 pub use self::guarded::{is_repairable, read_if_memory_allows};
+pub use self::members::stored_members;
 use self::payloads::PayloadPolicy;
 pub use self::repair::{RepairDecision, RepairDiagnosis, RepairStore, recover_or_repair};
 pub use self::replace::replace_state;
-use crate::start::StartError;
 use bytes::Bytes;
 use etchd_consensus::cluster::{Member, conf_state, context};
-use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRejected};
+use etchd_consensus::raft::{self, ConfState, Entry, MemberId, Raft, StartRejected};
 use etchd_consensus::wal::{
     self, EndMark, FreshSegment, NoLog, RecoveredWal, RecoveryOutcome, RecoveryStart, ResumePoint,
     SegmentBlock, WalError, WalIdentity, WalRecovery, WalWriter,
 };
+use etchd_sequencer::boot::{BootPlan, Origin, StoredMembers};
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{CheckpointReader, CorruptFile, CorruptionKind, RestoredState};
 use etchd_stdx::append::{AppendBuf, PageSource};
@@ -588,62 +587,15 @@ fn fill_fresh_segment<S: RecoveryDirectory>(store: &S, fresh: &FreshSegment) -> 
     store.write_synced(fresh.number, 0, &fresh.header)
 }
 
-/// True if the member may have had peers: the checkpoint's members plus the later membership changes, of any kind,
-/// number more than one.
-fn has_others(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
-    let logged = start.iter().flat_map(|start| &start.entries);
-    // The WAL also holds entries that the checkpoint already covers.
-    let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > restored.applied.1;
-    restored.replicated.members.len() + logged.filter(is_change).count() > 1
-}
-
-/// True if the membership includes other members, and may come from a snapshot that an earlier release installed
-/// incorrectly. A membership built from the WAL alone is always correct.
-pub fn may_have_wrong_members(restored: &RestoredState, start: Option<&raft::StartState>) -> bool {
-    restored.identity.is_some() && has_others(restored, start)
-}
-
 impl RecoveredData {
-    /// True if Raft has to be bootstrapped, because the WAL has no entries yet.
+    /// True if the WAL has no entries yet.
     pub fn is_new(&self) -> bool {
         self.start.is_none()
     }
 
-    /// True if the stored data shows that there were other members.
-    pub fn has_others(&self) -> bool {
-        has_others(&self.restored, self.start.as_ref())
-    }
-
-    /// Two member lists, concatenated: the one after the whole WAL, and the one after its committed part. The
-    /// cluster may have kept or dropped the uncommitted entries.
-    fn possible_members(&self) -> impl Iterator<Item = Member> {
-        let lasts = self
-            .start
-            .iter()
-            .flat_map(|start| [LogIndex(u64::MAX), start.hard_state.commit].map(|last| (start, last)));
-        lasts.flat_map(|(start, last)| directory::members_at(&self.restored, start, last).0)
-    }
-
-    /// The other members, both with and without the WAL's uncommitted entries. A member that is a voter in either case
-    /// is listed as a voter.
-    pub(crate) fn other_members(&self) -> Vec<Member> {
-        let mut others: Vec<Member> =
-            self.possible_members().filter(|it| it.id != self.identity.member_id).collect();
-        others.sort_by_key(|member| (member.id, member.is_learner));
-        others.dedup_by_key(|member| member.id);
-        others
-    }
-
-    /// True if this member is a voter both with and without the WAL's uncommitted entries.
-    pub(crate) fn is_voter(&self) -> bool {
-        // It must be a voter in both of the possible lists.
-        self.possible_members().filter(|it| it.id == self.identity.member_id && !it.is_learner).count() == 2
-    }
-
-    /// True if the stored member list has peers, and an earlier release may have written it incorrectly. See
-    /// [`may_have_wrong_members`].
-    pub fn may_have_wrong_members(&self) -> bool {
-        may_have_wrong_members(&self.restored, self.start.as_ref())
+    /// What the data says about the members, or `None` if it is new.
+    pub fn members(&self) -> Option<StoredMembers> {
+        self.start.as_ref().map(|start| stored_members(&self.restored, start, self.identity.member_id))
     }
 
     /// The index of the last entry in the WAL.
@@ -651,38 +603,31 @@ impl RecoveredData {
         self.writer.persisted().index
     }
 
-    /// Rejects `--force-new-cluster` if this member is not in its own member list. See [`check_own_membership`].
+    /// Starts Raft according to a plan for this data. `founders` are the members of a new cluster.
     ///
     /// # Errors
-    /// The member can't continue as a single-member cluster.
-    pub fn check_own_membership(&self) -> Result<(), StartError> {
-        self.start.as_ref().map_or(Ok(()), |start| check_own_membership(&self.restored, start, self.identity))
-    }
-
-    /// Makes this member the only voter, for `--force-new-cluster`. The caller must also set `leaves_others` in the
-    /// cluster policy.
-    pub fn leave_others(&mut self) {
-        let alone = ConfState { voters: vec![MemberId(self.identity.member_id)], learners: Vec::new() };
-        self.start.as_mut().expect("a new log has no others").conf_state = alone;
-    }
-
-    /// Resumes Raft from the WAL.
-    ///
-    /// # Errors
-    /// Returns an error if the WAL and the checkpoint contradict each other, or if there is no voter.
-    ///
-    /// # Panics
-    /// Panics if the WAL is new (see [`RecoveredData::is_new`]).
-    pub fn resume_raft(&mut self, config: raft::RaftConfig) -> Result<Raft, StartRejected> {
-        let start = self.start.take().expect("a new log has nothing to resume");
-        Raft::restart(config, start)
-    }
-
-    /// Starts Raft for a joining member that has no entries. It may already have voted, and must keep that vote.
-    pub fn join_raft(&self, config: raft::RaftConfig) -> Raft {
+    /// The WAL and the checkpoint contradict each other, or there is no voter.
+    pub fn start_raft(
+        &mut self,
+        plan: &BootPlan,
+        config: raft::RaftConfig,
+        founders: &[Member],
+    ) -> Result<Raft, StartRejected> {
+        let config = plan.raft(config);
+        // A member without entries may already have voted, and must keep that vote.
         let hard_state = raft::HardState { commit: LogIndex(0), ..self.hard_state };
-        let start = raft::StartState { hard_state, ..raft::StartState::default() };
-        Raft::restart(config, start).expect("nothing can't be wrong")
+        let start =
+            self.start.take().unwrap_or(raft::StartState { hard_state, ..raft::StartState::default() });
+
+        match plan.origin {
+            Origin::Bootstrap => Ok(bootstrap_raft(config, founders)),
+            Origin::Join | Origin::Resume => Raft::restart(config, start),
+            Origin::DropOthers => {
+                let conf_state =
+                    ConfState { voters: vec![MemberId(self.identity.member_id)], learners: Vec::new() };
+                Raft::restart(config, raft::StartState { conf_state, ..start })
+            }
+        }
     }
 }
 

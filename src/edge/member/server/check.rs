@@ -18,6 +18,7 @@ use crate::config::{BootstrapConfig, ServerConfig, settings};
 use crate::examine::{DataDirFindings, UNCHECKED, examine};
 use crate::import::StartFlags;
 use crate::listeners;
+use crate::mixing::responds;
 use crate::tls_preflight::{self, ProblemScope, TlsProblem};
 use etchd_platform::datadir::{bytes_below, is_in_use, read_only, survey};
 use etchd_platform::log::LogOutput;
@@ -183,9 +184,12 @@ fn check_tls(config: &ServerConfig, data: StartupAction, report: &mut CheckRepor
 fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction {
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let survey = survey(&config.storage.layout);
-    let data = read_only(&survey);
+    let (data, secure) = (read_only(&survey), listeners::existing_peer_tls(config));
+    let (responds, mut plan) = (|member: &_| responds(member, secure.as_ref()), None);
+
     let (text, needed, data) =
-        match examine(&config.storage.layout, &survey, StartFlags::of(config), &mut String::new()) {
+        match examine(&config.storage.layout, &survey, StartFlags::of(config), &responds, &mut String::new())
+        {
             Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &survey) => {
                 if let Err(error) = repair::check_disk_health(&data)
                     && !survey.has_repair_marker
@@ -200,7 +204,10 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
                 report.problems.push(problem);
                 return StartupAction::Other;
             }
-            Ok(DataDirFindings::Own(verdict)) => (verdict, 0, StartupAction::Other),
+            Ok(DataDirFindings::Own(verdict, planned)) => {
+                plan = planned;
+                (verdict, 0, StartupAction::Other)
+            }
             Ok(DataDirFindings::Unchecked) => {
                 report.add(WARNING, format!("the data was {UNCHECKED}"));
                 ("not checked".to_owned(), 0, StartupAction::Other)
@@ -225,10 +232,10 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
         );
     }
     report.problems.extend(crate::import::rejection_by_peers(config).map(|error| error.to_string()));
-    if super::forced::is_repeated(config, &survey) {
+    if plan.is_some_and(|plan| plan.ignores_force) {
         report.add(
             WARNING,
-            "--force-new-cluster was set at the last start, too: it is ignored unless the only other voter is down",
+            "--force-new-cluster is ignored: the previous start already used it, and members were added since",
         );
     } else if config.cluster.force_new_cluster && !is_new {
         report.add(

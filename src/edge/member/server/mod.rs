@@ -15,9 +15,9 @@
 //! which they do even without a quorum.
 
 mod announce;
+mod boot;
 mod check;
 mod early_listener;
-mod forced;
 mod join;
 mod program;
 mod repair;
@@ -38,7 +38,7 @@ use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
 use crate::listeners::{self, ClientListeners, connections_max};
-use crate::recovery::{self, RecoveredData, raft_error};
+use crate::recovery::{RecoveredData, raft_error};
 use crate::shard::assemble::{CoreWiring, assemble};
 use crate::shard::{EventLoop, LoopExit, PeerLinks};
 use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE, data_error};
@@ -70,7 +70,7 @@ use etchd_platform::reactor::pick::{self, ReactorKind, ReactorPreference};
 use etchd_platform::reactor::ring::{RingFeatures, RingReactor};
 use etchd_platform::tls;
 use etchd_protocol::session;
-use etchd_sequencer::boot::{DataDirState, MirrorNote, ReceivedSnapshot, Survey, classify};
+use etchd_sequencer::boot::{BootPlan, DataDirState, MirrorNote, Origin, ReceivedSnapshot, Survey, classify};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
 use etchd_state::api::log_payload::RequestIds;
@@ -95,7 +95,7 @@ struct ProcessSettings {
 struct StoredData {
     /// A handle without the locks, which the first core holds.
     files: DataDirectory,
-    found: Survey,
+    plan: BootPlan,
     log: RecoveredData,
     /// Describes a repair in progress.
     marker: Option<RepairMarker>,
@@ -210,28 +210,21 @@ fn serve_with_backend<I: HostIo>(
     }
     let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
     let (log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
-    forced::check_upgrade(&config, &found, &log, opened.members.as_ref())?;
-    advance_generation_stamp(&config);
-    if !config.cluster.force_new_cluster {
-        // This comes early, so that the note goes even if the member never becomes ready.
-        data.remove_note(NoteKind::ForcedStart).map_err(data_error)?;
-    } else if forced::is_left_over(&config, &found, &log, opened.members.as_ref()) {
-        config.cluster.force_new_cluster = false;
-    }
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
     if !has_none && log.is_new() && marker.is_none() && (joins || config.cluster.discovery.is_some()) {
         // An earlier startup stopped right after creating the WAL, and its discovery result was lost.
         discover_members(&mut config, opened)?;
     }
+
+    let plan = boot::plan(&config, &found, &log, marker.is_some(), opened.members.as_ref())?;
+    advance_generation_stamp(&config);
     match data.record_wal_path(NoteKind::WalPath) {
         // The note only helps later startups to detect a missing WAL. On a full disk the server must still start,
         // so that data can be deleted.
         Err(error) if error.is_full() => tracing::warn!(%error, "failed to record the WAL location"),
         noted => noted.map_err(data_error)?,
     }
-    if !found.has_checked_members && !log.may_have_wrong_members() {
-        note_checked_members(&data);
-    }
+    boot::record_plan(&config, &plan, &data)?;
     if config.storage.mirror_wal {
         let mirror = WalMirror::open(&config.storage.layout.data_dir, log.identity, log.last_index());
         data.set_mirror(mirror.map_err(data_error)?);
@@ -243,7 +236,7 @@ fn serve_with_backend<I: HostIo>(
     // Set up the other cores' rings first: they are required, while the first core's extra registrations are
     // optional.
     let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
-    let stored = StoredData { files: data.share(), found, log, marker };
+    let stored = StoredData { files: data.share(), plan, log, marker };
     let receive_buffers = memory::measure().receive_buffers_max();
     let io = I::set_up(HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), Some(data)) })
         .map_err(|error| StartError::SetUp(kind, error))?;
@@ -309,25 +302,12 @@ fn advance_generation_stamp(config: &ServerConfig) {
     }
 }
 
-/// True if the member drops its previous peers (`--force-new-cluster`).
-fn leaves_others(config: &ServerConfig, log: &RecoveredData) -> bool {
-    config.cluster.force_new_cluster && !log.is_new() && log.has_others()
-}
-
-/// Records on disk that the stored member list is correct, so that later startups need not have the peers confirm it. A
-/// failure is only logged, because the check would just be repeated.
-fn note_checked_members(data: &DataDirectory) {
-    if let Err(error) = data.write_note(NoteKind::CheckedMembers, "") {
-        tracing::warn!(%error, "failed to record that the member list is confirmed");
-    }
-}
-
 /// Resumes Raft from the WAL, or starts it for a new member. `marker` describes a repair in progress, if any.
 /// `listened` is how long the peer listeners have already been open without a connection, which shortens a sole voter's
 /// wait before it elects itself.
 fn start_raft(
     config: &ServerConfig,
-    found: &Survey,
+    plan: &BootPlan,
     log: &mut RecoveredData,
     marker: Option<&RepairMarker>,
     listened: Duration,
@@ -339,37 +319,20 @@ fn start_raft(
         if is_local { config.sequencer.election.saturating_sub(raft::LOCAL_PEERS_WAIT) } else { listened };
     let standard = raft::RaftConfig {
         listened_ticks: saved.div_duration_f64(config.sequencer.heartbeat) as u32,
+        repair: marker.map(RepairMarker::for_raft),
         ..raft::RaftConfig::standard(MemberId(log.identity.member_id), Clock.entropy_u64())
     };
-    if config.cluster.force_new_cluster {
-        log.check_own_membership()?;
+
+    let is_new = log.is_new();
+    let founders = match is_new && marker.is_none() {
+        true => config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?.members,
+        false => Vec::new(),
+    };
+    let raft = log.start_raft(plan, config.sequencer.raft(standard), &founders).map_err(raft_error)?;
+    if !is_new {
+        announce::restart(&log.identity, raft.committed(), plan.origin == Origin::DropOthers);
     }
-    let is_forced = leaves_others(config, log);
-    let doubts_members = log.may_have_wrong_members() && !is_forced && !found.has_checked_members;
-    if doubts_members {
-        recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
-    }
-    let forces_sole_vote = forced::skips_listening(config, found, log);
-    let repair = marker.map(RepairMarker::for_raft);
-    let raft_config =
-        config.sequencer.raft(raft::RaftConfig { doubts_members, forces_sole_vote, repair, ..standard });
-    if is_forced {
-        log.leave_others();
-    }
-    if !log.is_new() {
-        let raft = log.resume_raft(raft_config).map_err(raft_error)?;
-        announce::restart(&log.identity, raft.committed(), is_forced);
-        return Ok(raft);
-    }
-    // A repair always joins, because the flags may list only this member, as for kubeadm's first member.
-    if marker.is_some() {
-        return Ok(log.join_raft(raft_config));
-    }
-    let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
-    if bootstrap.joins {
-        return Ok(log.join_raft(raft_config));
-    }
-    Ok(recovery::bootstrap_raft(raft_config, &bootstrap.members))
+    Ok(raft)
 }
 
 /// Sets up the peer connections. A single member needs them too, because another one may join.
@@ -416,7 +379,7 @@ fn set_up_peer_links(
 /// becomes the first core.
 fn run_member<I: HostIo>(
     config: ServerConfig,
-    (StoredData { files, found, mut log, marker }, early): (StoredData, Option<EarlyListener>),
+    (StoredData { files, plan, mut log, marker }, early): (StoredData, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
     listener_set: ClientListeners,
@@ -432,11 +395,8 @@ fn run_member<I: HostIo>(
         None => (bind_peers(&config)?, Duration::ZERO),
     };
     let links = set_up_peer_links(&config, &log, marker.as_ref(), members, jwt.clone(), io.waker(), outputs)?;
-    let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
-    let begins_cluster = !has_data
-        && marker.is_none()
-        && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
-    let raft = start_raft(&config, &found, &mut log, marker.as_ref(), listened)?;
+    let (has_data, begins_cluster) = (!log.is_new(), plan.origin == Origin::Bootstrap);
+    let raft = start_raft(&config, &plan, &mut log, marker.as_ref(), listened)?;
     let (identity, has_suspect_wal_end) = (log.identity, log.has_suspect_end);
     let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
     let mut seeds = Prng::new(Clock.entropy_u64());
@@ -472,13 +432,9 @@ fn run_member<I: HostIo>(
     if let Some((shadow, verdict)) = shadow::start(&config, &files)? {
         core.sequencer().node.start_shadow(shadow, verdict);
     }
-    core.sequencer().node.set_policy(node::ClusterPolicy {
-        is_forced: config.cluster.force_new_cluster,
-        is_restored: forced::mark_restored_if_forced(&config, &found, &files),
-        self_repair: config.sequencer.self_repair && !process.config.cluster.force_new_cluster,
-        has_suspect_wal_end,
-        ..config.sequencer.policy(has_data, leaves_others)
-    });
+    core.sequencer().node.set_policy(
+        plan.policy(node::ClusterPolicy { has_suspect_wal_end, ..config.sequencer.policy(has_data) }),
+    );
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
     core.sequencer().directories = (&files).into();
@@ -500,10 +456,10 @@ fn run_member<I: HostIo>(
     if core.sequencer().node.status().has_confirmed_members() {
         // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
         let data = files.share();
-        drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
+        drop(thread::Builder::new().spawn(move || boot::record_checked_members(&data)));
     }
-    if process.config.cluster.force_new_cluster {
-        forced::record(&files);
+    if config.cluster.force_new_cluster {
+        boot::record_forced_start(&files);
     }
     let node = &mut core.sequencer().node;
     node.set_quota(quota.choose_after_replay(node.status().data_bytes()));

@@ -1,15 +1,22 @@
-//! Decides what a data directory is, before any command acts on it.
+//! Decides what a data directory is, and how its member starts.
 //!
-//! Owns: the states of a data directory, and the conflicts that stop a start, with their messages and advice.
-//! Always true: every command gets the same verdict on the same directory.
+//! Owns: the states of a data directory, the conflicts that stop a start, with their messages and advice, and the rules
+//! for `--force-new-cluster`.
+//! Always true: every command gets the same verdict on the same directory. The server, `--check` and the simulator plan a
+//! start in the same way.
 //! Not here: reading the directory and changing its state (`platform::datadir`), and checking the contents of the WAL
 //! and the checkpoints (`member::recovery`).
 
 mod conflict;
+mod plan;
 mod state;
 mod survey;
 
 pub use conflict::{CORRUPTION_ADVICE, Conflict, Salvage};
+pub use plan::{
+    Absence, BootError, BootFacts, BootFlags, BootNotes, BootPlan, Origin, StoredMembers, WRONG_LIST_ADVICE,
+    check_no_quorum, plan,
+};
 pub use state::{DataDirState, classify, classify_for_salvage};
 pub use survey::{
     DataDirPaths, EtcdSurvey, FormerLayout, Generations, MirrorNote, Placeholder, ReceivedSnapshot,
