@@ -36,6 +36,7 @@ rules! {
     pure_sees_no_clock_thread_or_file
     no_circle_between_the_modules_of_a_crate
     no_circle_between_the_files_of_a_module
+    only_the_survey_tests_for_marker_files
     the_driven_objects_stay_small
     unsafe_stays_where_it_is_listed
     every_module_has_a_contract
@@ -291,6 +292,63 @@ fn no_circle_between_the_files_of_a_module() {
                 others.iter().filter(|other| sees.contains_key(other.as_str())).collect();
             complaints.push(format!(
                 "{file} sees {others:?}, and one of these sees it again: move what both need into a file below"
+            ));
+        }
+    }
+    complain(complaints);
+}
+
+/// A command that looks for files itself soon disagrees with the others about a data directory.
+fn only_the_survey_tests_for_marker_files() {
+    const SCOPE: [&str; 9] = [
+        "src/edge/cli/inspect.rs",
+        "src/edge/cli/rescue",
+        "src/edge/member/examine.rs",
+        "src/edge/member/housekeeping",
+        "src/edge/member/import",
+        "src/edge/member/recovery",
+        "src/edge/member/server",
+        "src/edge/platform/datadir",
+        "src/edge/platform/disk",
+    ];
+    const PROBES: [&str; 4] = [".exists()", "try_exists(", "is_there(", "symlink_metadata("];
+    const SURVEY: [&str; 2] = ["platform/datadir/survey.rs", "platform/datadir/layout.rs"];
+    /// The number of lines in a file that look for something else. Raise one only for such a reason.
+    const OTHERS: &[(&str, usize)] = &[
+        // The operator's own files, and the directories above them.
+        ("cli/rescue/export.rs", 2),
+        ("member/import/source.rs", 2),
+        ("member/server/check.rs", 2),
+        // What the step itself has left half done, or is about to replace.
+        ("member/import/installer.rs", 1),
+        ("member/import/received.rs", 1),
+        ("member/import/target.rs", 2),
+        ("platform/datadir/imported.rs", 4),
+        ("platform/datadir/placeholder.rs", 1),
+        ("platform/datadir/relocate.rs", 5),
+        ("platform/datadir/rollback.rs", 1),
+        ("platform/disk/discarded.rs", 3),
+        ("platform/disk/evidence.rs", 6),
+        ("platform/disk/paths.rs", 10),
+        ("platform/disk/received.rs", 3),
+        ("platform/disk/segments.rs", 1),
+    ];
+
+    let mut complaints = Vec::new();
+    for path in SCOPE.into_iter().flat_map(|place| files(place, "rs")) {
+        if path.ends_with("tests.rs") || SURVEY.iter().any(|survey| path.ends_with(survey)) {
+            continue;
+        }
+        let text = read(&path);
+        let lines = code(&text).take_while(|(_, line)| *line != "mod tests {");
+        let found = lines.filter(|(_, line)| PROBES.iter().any(|probe| line.contains(probe))).count();
+
+        let listed = OTHERS.iter().find(|(name, _)| path.ends_with(name)).map_or(0, |(_, count)| *count);
+        if found != listed {
+            complaints.push(format!(
+                "{}: {found} lines test whether a file exists, and tests/tidy.rs lists {listed}: take the state of a data \
+                 directory from its `Survey`",
+                path.display()
             ));
         }
     }

@@ -10,7 +10,7 @@
 //! | `tls/` | certificates, handshake threads, and encrypted connections | application protocols |
 //! | `net/` | listeners and their addresses, DNS lookups, and peer connections | HTTP |
 //! | `disk/` | WAL and checkpoint files, their lock, and write durability | file formats |
-//! | `datadir/` | the layout of a data directory, and its conversions from and to etcd | the files' contents |
+//! | `datadir/` | the layout and the survey of a data directory, and its conversions from and to etcd | what a survey means |
 //! | `log/` | log formatting, log outputs (each with a queue and a thread), and progress display | log messages |
 //! | `profile/` | CPU profiling: `sampler` samples the threads, and `format` writes the profile | HTTP |
 //! | `grpc_client.rs` | a blocking gRPC client for subcommands and startup | the requests |
@@ -55,7 +55,8 @@
 //! | WAL write and fsync failures | `disk/writes.rs` detects them, and `edge/member/server/program.rs` terminates the process |
 //! | Data directory layout | `datadir/layout.rs`, `disk/names.rs`; `datadir/relocate.rs` moves data from earlier releases under `member` |
 //! | Moving etcd's files away at a takeover, and what replaces them | `datadir/imported.rs`, `datadir/placeholder.rs` (decision 0035) |
-//! | Detecting an older copy that was unpacked over the data | `datadir/generation.rs` |
+//! | Which marker files a data directory has | `datadir/survey.rs`; `pure/sequencer/boot/state.rs` classifies the result |
+//! | The generation that reveals an older copy unpacked over the data | `datadir/generation.rs` |
 //! | The crash-safe steps of a rollback to etcd | `datadir/rollback.rs` |
 //! | Locking the data directory against a second server | `disk/lock.rs`, `datadir/lock.rs` |
 //! | Creating and opening WAL files, and when O_DIRECT is used | `disk/segments.rs` |

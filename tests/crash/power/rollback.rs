@@ -15,7 +15,7 @@ fn a_rollback_keeps_all_data_at_any_moment() {
     run("power cuts during a rollback", |space| {
         let (disk, mut files) = mount(space, format(space)?);
         let (data, wal) = (files.path.join("data"), files.path.join("wal"));
-        let has_placeholder = || survey(&DataDirLayout::resolve(&data, Some(&wal))).placeholder.exists();
+        let has_placeholder = || survey(&DataDirLayout::resolve(&data, Some(&wal))).placeholder.is_present();
         let start = || {
             let port = free_port();
             let mut command = on(&data, port);

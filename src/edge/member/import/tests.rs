@@ -100,7 +100,7 @@ fn a_server_finds_what_was_imported() {
     fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["member"]);
-    assert!(surveyed(&request.data_dir, None).placeholder.exists(), "no etcd starts there");
+    assert!(surveyed(&request.data_dir, None).placeholder.is_present(), "no etcd starts there");
     assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.contains("is not empty"), "{text}");
@@ -249,7 +249,7 @@ fn data_of_etcd_beside_that_of_etchd_is_distinguished() {
     let relocation = Relocation::begin(&layout).expect("is free").expect("it is beside member");
     assert_eq!(relocation.move_data().expect("moves"), RelocationOutcome::Moved);
     drop(open(&data_dir).expect("opens"));
-    assert!(rejection().is_none() && surveyed(&data_dir, None).placeholder.exists());
+    assert!(rejection().is_none() && surveyed(&data_dir, None).placeholder.is_present());
     let own = member.join(OWN);
     fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
     assert!(rejection().is_some_and(|text| text.contains("is missing")));

@@ -225,7 +225,7 @@ mod tests {
                 );
             }
             let found = survey(&layout);
-            assert!(found.placeholder.exists() && found.etcd.files.is_empty());
+            assert!(found.placeholder.is_present() && found.etcd.files.is_empty());
         }
         for root in ["imported", "imported.1"] {
             let snap = data.join(root).join("member/snap");

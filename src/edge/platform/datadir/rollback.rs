@@ -145,7 +145,7 @@ impl RollbackDirectory {
         let owner = FileOwner::of(&found.paths.own)?;
         let [snap, wal] = [&self.snap, &self.wal].map(|parent| parent.join(UNFINISHED_ROLLBACK));
         [&self.snap, &self.wal, &snap, &wal].into_iter().try_for_each(|path| owner.create_directory(path))?;
-        if !found.placeholder.exists() {
+        if !found.placeholder.is_present() {
             write_placeholder(&self.layout.data_dir, PlaceholderKind::Directory)?;
         }
         owner.create_file(&wal.join(SegmentName::FIRST.to_string()), |file| file.write_all(&files.wal))?;

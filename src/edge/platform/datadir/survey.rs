@@ -172,7 +172,7 @@ impl SurveyReader<'_> {
 
     fn etcd(&mut self, layout: &DataDirLayout, placeholder: Placeholder) -> EtcdSurvey {
         let (database, snap) = (&self.paths.database, snap_dir(&layout.data_dir));
-        let has_database = !placeholder.exists() && database.symlink_metadata().is_ok();
+        let has_database = !placeholder.is_present() && database.symlink_metadata().is_ok();
 
         // `cp backup.db member/snap/db` puts the file into the placeholder.
         let mut files = if has_database {

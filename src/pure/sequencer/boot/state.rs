@@ -67,7 +67,7 @@ fn is_takeover_staged(survey: &Survey) -> bool {
     }
 
     // A release up to 0.3 staged nothing: it imported the data in place, and then moved etcd's files away.
-    let is_partly_moved = survey.placeholder.exists() || !survey.etcd.has_snap_dir;
+    let is_partly_moved = survey.placeholder.is_present() || !survey.etcd.has_snap_dir;
     let is_importing =
         |former: FormerLayout| former.has_import_source && (former.has_same_source || is_partly_moved);
     survey.has_own && has_etcd_data(survey) && survey.former_layout.is_some_and(is_importing)
@@ -131,7 +131,7 @@ fn lost_data(survey: &Survey) -> [Option<Conflict>; 3] {
     [
         survey
             .placeholder
-            .exists()
+            .is_present()
             .then(|| Conflict::OwnMissing { member: member.clone(), own: own.clone() }),
         survey.unfinished_import.clone().filter(|_| has_no_data).map(Conflict::UnfinishedImport),
         any_wal

@@ -107,7 +107,7 @@ pub enum Placeholder {
 
 impl Placeholder {
     /// True if it stops etcd from starting.
-    pub fn exists(self) -> bool {
+    pub fn is_present(self) -> bool {
         matches!(self, Placeholder::OfFormerLayout | Placeholder::Present)
     }
 }
