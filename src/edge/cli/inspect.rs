@@ -14,6 +14,7 @@ use std::path::Path;
 
 use crate::rescue::{self, ExportResult, RecoverySafeguards};
 use etchd_member::examine::{DataDirFindings, UNCHECKED, examine};
+use etchd_member::former_peers::FormerPeers;
 use etchd_member::import::StartFlags;
 use etchd_platform::datadir::{DataDirLayout, survey};
 use etchd_platform::net::reason;
@@ -56,7 +57,8 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     }
     let mut report = String::new();
     let layout = DataDirLayout::resolve(directory, log);
-    let found = examine(&layout, &survey(&layout), StartFlags::default(), &|_| false, &mut report);
+    let found =
+        examine(&layout, &survey(&layout), StartFlags::default(), FormerPeers::default(), &mut report);
     let (verdict, code) = match found {
         Ok(DataDirFindings::Own(verdict, _)) => (verdict, 0),
         Ok(DataDirFindings::Unchecked) => (UNCHECKED.to_owned(), 3),

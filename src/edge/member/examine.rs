@@ -5,10 +5,10 @@
 
 use std::fmt::Write;
 
+use crate::former_peers::FormerPeers;
 use crate::import::{self, StartFlags};
 use crate::recovery::{self, RecoverError, RecoveryDirectory, raft_error, recover_error};
 use crate::start::StartError;
-use etchd_consensus::cluster::Member;
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::datadir::{DataDirLayout, read_only};
@@ -36,8 +36,7 @@ pub enum DataDirFindings {
     Nothing,
 }
 
-/// Reads a surveyed data directory, and appends a description of any etchd data to `report`. `responds` queries
-/// a peer, as in [`plan`].
+/// Reads a surveyed data directory, and appends a description of any etchd data to `report`.
 ///
 /// # Errors
 /// Returns why startup would reject the directory.
@@ -45,7 +44,7 @@ pub fn examine(
     layout: &DataDirLayout,
     survey: &Survey,
     flags: StartFlags,
-    responds: &dyn Fn(&Member) -> bool,
+    peers: FormerPeers<'_>,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let state = classify(survey).map_err(|conflict| {
@@ -71,7 +70,7 @@ pub fn examine(
         DataDirState::FormerLayout
         | DataDirState::Repairing
         | DataDirState::Imported
-        | DataDirState::Member => inspect(survey, &data, flags, responds, report),
+        | DataDirState::Member => inspect(survey, &data, flags, peers, report),
     };
 
     match found {
@@ -106,7 +105,7 @@ fn inspect(
     survey: &Survey,
     data: &DataDirectory,
     flags: StartFlags,
-    responds: &dyn Fn(&Member) -> bool,
+    peers: FormerPeers<'_>,
     report: &mut String,
 ) -> Result<DataDirFindings, String> {
     let reported = |error: DiskError| error.to_string();
@@ -164,12 +163,12 @@ fn inspect(
     let members =
         start.as_ref().map(|start| recovery::stored_members(&restored, start, log.identity.member_id));
     let facts = BootFacts { members, is_repairing: false, notes: survey.into() };
-    let planned = plan(flags.boot, &facts, responds).map_err(StartError::from).and_then(|plan| {
-        match start.map(|start| start.check()) {
+    let planned = plan(flags.boot, &facts, &|peer| peers.query(log.identity, peer))
+        .map_err(StartError::from)
+        .and_then(|plan| match start.map(|start| start.check()) {
             Some(Err(StartRejected::NoVoter)) if plan.origin == Origin::DropOthers => Ok(plan),
             checked => checked.unwrap_or(Ok(())).map(|()| plan).map_err(raft_error),
-        }
-    });
+        });
     let plan = planned
         .inspect_err(|error| push_line(report, "what to do", &error.advice()))
         .map_err(|error| error.to_string())?;

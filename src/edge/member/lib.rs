@@ -17,6 +17,7 @@
 //! | `discovery/` | queries DNS or a discovery service for the initial members | interpreting the responses |
 //! | `import/` | `etchd import`, and startup from etcd data or a leader's snapshot | formats |
 //! | `peer_client.rs` | blocking requests to other members before this one serves | Raft's connections |
+//! | `former_peers.rs` | queries the members that `--force-new-cluster` or `etchd recover` would leave | the decision |
 //! | `mixing.rs` | rejects a takeover or a join next to etcd members from which etchd would diverge | the list of etcd's bugs |
 //! | `housekeeping/` | records the quota, and deletes `imported` when it expires | finding and removing files |
 //! | `tls_preflight.rs` | finds TLS settings that would cut a member off, for `--check`, startup and a takeover | verifying certificates |
@@ -61,6 +62,7 @@
 pub mod config;
 pub mod discovery;
 pub mod examine;
+pub mod former_peers;
 pub mod housekeeping;
 pub mod import;
 pub mod listeners;

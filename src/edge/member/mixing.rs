@@ -7,13 +7,15 @@
 use serde_json::Value as Json;
 
 use crate::config::ServerConfig;
-use crate::peer_client::{SHORT_TIMEOUT, get, request};
+use crate::former_peers::FormerPeers;
+use crate::peer_client::{SHORT_TIMEOUT, get};
 use crate::start::StartError;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::releases::divergence_warning;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::grpc_client::{AuthenticatedConnection, ClientOptions};
 use etchd_platform::tls::{self, PeerTls};
-use etchd_sequencer::boot::check_no_quorum;
+use etchd_sequencer::boot::{BootError, running_quorum_without};
 use etchd_sequencer::etcd::schema::EtcdTables;
 use etchd_state::api::codec;
 use etchd_state::api::requests::RangeRequest;
@@ -76,19 +78,14 @@ impl<'a> EtcdPeers<'a> {
     }
 }
 
-/// True if any of the member's peer URLs returns an HTTP response, whatever its status.
-pub(crate) fn responds(member: &Member, secure: Option<&PeerTls>) -> bool {
-    member.peer_urls.iter().any(|url| request("GET", url, "/version", secure, SHORT_TIMEOUT).is_ok())
-}
-
-/// Checks that etchd may replace the etcd member with the ID `own`, whose database has `tables`. Fails during a
+/// Checks that etchd may replace the etcd member `own`, whose database has `tables`. Fails during a
 /// downgrade, if a peer's release could diverge, or if `--force-new-cluster` would split the cluster.
 ///
 /// # Errors
 /// The reason why the member must stay with etcd.
 pub(crate) fn check_takeover(
     config: &ServerConfig,
-    own: u64,
+    own: WalIdentity,
     tables: &EtcdTables,
     secure: Option<&PeerTls>,
 ) -> Result<(), StartError> {
@@ -96,11 +93,11 @@ pub(crate) fn check_takeover(
     let conditions = DivergenceConditions { has_users: tables.auth.is_enabled, has_no_space };
     let checks_rules = !config.cluster.allows_older_etcd && (conditions.has_users || has_no_space);
     let may_downgrade = tables.downgrade.as_ref().is_some_and(|downgrade| downgrade.is_enabled);
-    let others = || tables.membership.members.iter().filter(|member| member.id != own);
+    let others = || tables.membership.members.iter().filter(|member| member.id != own.member_id);
     if config.cluster.force_new_cluster {
-        let is_voter = tables.membership.members.iter().any(|member| member.id == own && !member.is_learner);
-        let others: Vec<Member> = others().cloned().collect();
-        return Ok(check_no_quorum(&others, is_voter, &|member| responds(member, secure))?);
+        let query = |peer: &Member| FormerPeers::of(config, secure).query(own, peer);
+        let running = running_quorum_without(own.member_id, &tables.membership.members, &query);
+        return running.map_or(Ok(()), |running| Err(BootError::QuorumRunning(running).into()));
     }
     if !checks_rules && !may_downgrade || others().all(|it| it.is_learner) {
         return Ok(());

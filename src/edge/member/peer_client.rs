@@ -4,7 +4,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use etchd_consensus::cluster::urls;
+use etchd_consensus::cluster::context::decode_list;
+use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::net::{Deadline, DeadlineStream, dial, reason};
 use etchd_platform::tls::{PeerTls, TlsFailure};
@@ -23,6 +24,23 @@ pub(crate) fn get(
 ) -> Result<(ResponseHead, Vec<u8>), TlsFailure> {
     let (head, body) = request("GET", url, path, secure, timeout)?;
     if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
+}
+
+/// Requests the cluster ID and the member list from a member.
+pub(crate) fn request_members(
+    url: &str,
+    secure: Option<&PeerTls>,
+    timeout: Duration,
+) -> Result<(u64, Vec<Member>), TlsFailure> {
+    let (response, members) = get(url, "/members", secure, timeout)?;
+    decode_cluster(&response, &members).ok_or_else(not_a_member)
+}
+
+/// Extracts the cluster ID and the member list from a response to `/members`. `None` if it is malformed.
+pub(crate) fn decode_cluster(response: &ResponseHead, members: &[u8]) -> Option<(u64, Vec<Member>)> {
+    let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
+    let cluster = u64::from_str_radix(cluster, 16).ok()?;
+    Some((cluster, decode_list(members)?))
 }
 
 /// Sends a request without a body to a member, and returns the response's headers and body. `timeout` limits the

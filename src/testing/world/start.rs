@@ -31,7 +31,7 @@ use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
-use etchd_sequencer::boot::{self, BootFacts, BootFlags, BootNotes, Origin};
+use etchd_sequencer::boot::{self, BootFacts, BootFlags, BootNotes, Origin, PeerReply};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
@@ -328,7 +328,7 @@ pub(super) fn start(
         self_repair: plan.corrupts.is_some(),
         ..BootFlags::default()
     };
-    let boot_plan = boot::plan(boot_flags, &facts, &|_| false)
+    let boot_plan = boot::plan(boot_flags, &facts, &|_| PeerReply::Silent)
         .expect("only a forced start or a limit on learners is rejected");
     let standard = raft::RaftConfig::standard(MemberId(identity.member_id), seed);
     let MachineFlags { election_ticks, pre_vote, catch_up_entries, .. } = flags;

@@ -764,6 +764,55 @@ def swapped_with_force(options, origin):
         node.check("a start after the others have stopped")
 
 
+def leaving_a_quorum(options, how):
+    """A member that makes itself a cluster must not stop the healthy ones, which would exit as removed."""
+    with cluster_of(*[options.server] * 3) as (node, *others):
+        node.write()
+        node.stop()
+        recover, flags = [options.server, "recover", node.data, "--yes"], [FORCE] if how.startswith("flag") else []
+        if how == "flag without peer URLs":
+            node.flags = [flag for flag in node.flags if not flag.startswith("--initial-")]
+        elif how == "recover":
+            before, (code, output) = node.fingerprint(), run(recover)
+            check_rejection(code, output, before, node.fingerprint(), ["which is a quorum"])
+            # The command cannot reach members that require TLS, either.
+            for other in others:
+                other.stop()
+            succeed("recover", run([*recover, "--bump-revision=0"]))
+            for other in others:
+                other.launch(options.server)
+            require(all(other.api.await_start(other.member.process) for other in others), "the others do not restart")
+
+        code, output = run([options.server, *node.flags, *flags, "--check"])
+        require(code == 1 and "which is a quorum" in output, f"--check exits with {code}: {output}")
+        require(not node.try_start(options.server, *flags), "the start is not rejected")
+        require("which is a quorum" in node.output() and not has_fatal(node.output()), errors(node.output())[:300])
+        others[0].write()
+
+        for other in others:
+            other.stop()
+        node.session("a start after the others have stopped", options.server, *flags)
+        for other in others:
+            other.launch(options.server)
+        require(all(other.api.await_start(other.member.process) for other in others), "the others do not restart")
+        code, output = run([options.server, *node.flags, "--check"])
+        require(code == 0, f"a later restart would be rejected: {output}")
+
+
+def clone(options, how):
+    """A copy becomes a cluster of its own at another address, while its original runs."""
+    with cluster_of(*[options.server] * 3) as (node, *_), empty_node() as copied:
+        node.write()
+        node.stop()
+        copy(node.data, copied.data)
+        node.start("a restart", options.server)
+        copied.written, copied.counter = dict(node.written), itertools.count(1)
+        if how == "recover":
+            succeed("recover", run([options.server, "recover", copied.data, "--yes", "--bump-revision=0"]))
+        copied.session("the clone", options.server, *[FORCE] * (how == "flag"))
+        node.check("the original")
+
+
 def upgrade_with_linked_snap(options, release):
     """0.6.0 could not put its placeholder on another file system, which must not look like a deletion."""
     with empty_node() as node, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
@@ -827,6 +876,8 @@ CASES = {
     missing_half: [("snap deleted", "data deleted", "own data deleted", "two WALs")],
     older_wal: [],
     swapped_with_force: [("etcd", "0.6.0")],
+    leaving_a_quorum: [("flag", "flag without peer URLs", "recover")],
+    clone: [("flag", "recover")],
     upgrade_with_linked_snap: [RELEASES],
     placeholder_file: [],
     older_rollback: [],

@@ -11,11 +11,12 @@ use etchd_consensus::cluster::survivors::{InvalidSurvivors, Survivor, SurvivorVe
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
 use etchd_consensus::wal;
+use etchd_member::former_peers::FormerPeers;
 use etchd_member::recovery::{self, DataDirContent, recover_error, replace_state};
 use etchd_platform::datadir::{DataDirLayout, Relocation, open};
 use etchd_platform::disk::{NoteKind, SyncPolicy, is_inside};
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::boot::SecondCopy;
+use etchd_sequencer::boot::{SecondCopy, running_quorum_without};
 use etchd_state::apply::Applier;
 use etchd_state::auth::AuthState;
 use etchd_stdx::text::quoted;
@@ -128,6 +129,8 @@ fn recover(
         return Err(format!("{} belongs to a member that was removed from its cluster", directory.display()));
     };
     let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
+    check_quorum_is_lost(survivor)?;
+
     let (auth, may_lack_writes) = (&auths[verdict.newest], !verdict.is_complete || has_outdated_copy);
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
@@ -157,6 +160,20 @@ fn recover(
     remove_other_members(offline, own, &others, &plan)?;
     print(&next_steps(directory, own, &others, chown_command(directory, &wal).as_deref()));
     Ok(())
+}
+
+/// Fails if the other members are running as a cluster, because the recovered member would make them exit. Peers that
+/// require TLS cannot be queried from here, so the member's first start checks again.
+fn check_quorum_is_lost(survivor: &Survivor) -> Result<(), String> {
+    let own = wal::WalIdentity { cluster_id: survivor.cluster, member_id: survivor.id };
+    let query = |peer: &Member| FormerPeers::default().query(own, peer);
+    match running_quorum_without(survivor.id, &survivor.members, &query) {
+        None => Ok(()),
+        Some(running) => Err(format!(
+            "nothing was changed: {running} other voters are running, which is a quorum. To bring this member back, start it \
+             as usual, or run `etchd member replace`. To leave the others anyway, stop them first"
+        )),
+    }
 }
 
 /// The summary of a member's data that is kept after the data is unloaded.
@@ -281,7 +298,8 @@ fn remove_other_members(
         }
         plan.apply(state);
     };
-    data.write_note(NoteKind::Restored, "").map_err(|error| error.to_string())?;
+    let former: Vec<Member> = others.iter().copied().chain([own]).cloned().collect();
+    data.write_note(NoteKind::Restored, &context::encode_list(&former)).map_err(|error| error.to_string())?;
     replace_state(&data, *log, lease_ttl_min(), edit).map_err(|error| error.to_string())
 }
 

@@ -27,6 +27,8 @@ pub struct AddressConfig {
     pub listen_peer_urls: Vec<String>,
     /// The URLs advertised to peers (`--initial-advertise-peer-urls`), sorted.
     pub advertise_peer_urls: Vec<String>,
+    /// False if those are only the default. They matter only to a new member, so settings often omit them later.
+    pub names_peer_urls: bool,
     /// The source address of outgoing peer connections (the feature gate `SetMemberLocalAddr`).
     pub peer_source: Option<IpAddr>,
     /// Whether another process may listen on the same ports (`--socket-reuse-port`).
@@ -91,6 +93,7 @@ impl AddressConfig {
             advertise_client_urls: url_strings(&advertise_client),
             listen_peer_urls: url_strings(&listen_peer),
             advertise_peer_urls: url_strings(&advertise_peer),
+            names_peer_urls: options.is_set("initial-advertise-peer-urls"),
             peer_source: first_routable_ip(&advertise_peer).filter(|_| options.gate("SetMemberLocalAddr")),
             shares_ports: options.bool("socket-reuse-port"),
         }

@@ -26,6 +26,7 @@ use crate::config::ServerConfig;
 use crate::listeners::{self, while_unready};
 use crate::mixing;
 use crate::start::StartError;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::datadir::{DataDirLayout, retire_etcd_files, survey};
 use etchd_platform::disk::{OWN, UNFINISHED_TAKEOVER, move_directory, remove_if_there, sync_parent};
 use etchd_platform::os::memory;
@@ -107,7 +108,8 @@ pub(crate) fn etcd_member_count(layout: &DataDirLayout) -> Option<usize> {
 /// Rejects the takeover if etchd could not safely share a cluster with the other members, which it queries.
 fn check_peers(config: &ServerConfig, opened: &OpenedSource) -> Result<(), StartError> {
     let Some(EtcdSource { member: Some(own), tables, .. }) = read(opened) else { return Ok(()) };
-    mixing::check_takeover(config, own.member.0, &tables, listeners::existing_peer_tls(config).as_ref())
+    let own = WalIdentity { cluster_id: own.cluster, member_id: own.member.0 };
+    mixing::check_takeover(config, own, &tables, listeners::existing_peer_tls(config).as_ref())
 }
 
 /// The flags that decide whether startup accepts a data directory.

@@ -23,6 +23,7 @@ pub fn stored_members(restored: &RestoredState, start: &StartState, own: u64) ->
     let is_absent = !latest.is_empty() && latest.iter().all(|member| member.id != own);
 
     StoredMembers {
+        id: own,
         others,
         is_voter: is_voter_in(&latest) && is_voter_in(&committed),
         had_others,

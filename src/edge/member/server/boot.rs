@@ -4,8 +4,8 @@
 //! logged.
 
 use crate::config::ServerConfig;
+use crate::former_peers::FormerPeers;
 use crate::import::StartFlags;
-use crate::mixing::responds;
 use crate::recovery::RecoveredData;
 use crate::start::{StartError, data_error};
 use etchd_platform::disk::{DataDirectory, NoteKind};
@@ -24,7 +24,8 @@ pub(super) fn plan(
     secure: Option<&PeerTls>,
 ) -> Result<BootPlan, StartError> {
     let facts = BootFacts { members: log.members(), is_repairing, notes: survey.into() };
-    let plan = boot::plan(StartFlags::of(config).boot, &facts, &|member| responds(member, secure))?;
+    let peers = FormerPeers::of(config, secure);
+    let plan = boot::plan(StartFlags::of(config).boot, &facts, &|peer| peers.query(log.identity, peer))?;
 
     if plan.ignores_force {
         tracing::error!(
@@ -53,11 +54,11 @@ pub(super) fn record_plan(
     if plan.records_checked_members {
         record_checked_members(data);
     }
-    if plan.is_forced
+    if plan.records_restore
         && let Err(error) = data.update_note(NoteKind::Restored, "")
     {
-        let what_to_do = "stop the old members before you start this one without --force-new-cluster";
-        tracing::error!(%error, what_to_do, "failed to record that the data comes from a forced start");
+        let what_to_do = "stop the old members before you restart this one";
+        tracing::error!(%error, what_to_do, "failed to record that the data comes from a forced start or a recovery");
     }
     Ok(())
 }

@@ -16,9 +16,9 @@ use super::repair;
 use crate::config::options::{CheckFormat, FlagOptions};
 use crate::config::{BootstrapConfig, ServerConfig, settings};
 use crate::examine::{DataDirFindings, UNCHECKED, examine};
+use crate::former_peers::FormerPeers;
 use crate::import::StartFlags;
 use crate::listeners;
-use crate::mixing::responds;
 use crate::tls_preflight::{self, ProblemScope, TlsProblem};
 use etchd_platform::datadir::{bytes_below, is_in_use, read_only, survey};
 use etchd_platform::log::LogOutput;
@@ -185,11 +185,10 @@ fn check_data(config: &ServerConfig, report: &mut CheckReport) -> StartupAction 
     let (directory, log) = (&config.storage.layout.data_dir, config.storage.layout.wal_dir.as_deref());
     let survey = survey(&config.storage.layout);
     let (data, secure) = (read_only(&survey), listeners::existing_peer_tls(config));
-    let (responds, mut plan) = (|member: &_| responds(member, secure.as_ref()), None);
+    let (peers, mut plan) = (FormerPeers::of(config, secure.as_ref()), None);
 
     let (text, needed, data) =
-        match examine(&config.storage.layout, &survey, StartFlags::of(config), &responds, &mut String::new())
-        {
+        match examine(&config.storage.layout, &survey, StartFlags::of(config), peers, &mut String::new()) {
             Ok(DataDirFindings::Repairable(problem)) if repair::is_allowed(config, &survey) => {
                 if let Err(error) = repair::check_disk_health(&data)
                     && !survey.has_repair_marker

@@ -13,16 +13,14 @@ use crate::config::{BootstrapConfig, ServerConfig, first_address, have_same_urls
 use crate::discovery;
 use crate::listeners::ClientListeners;
 use crate::mixing;
-use crate::peer_client::{SHORT_TIMEOUT, get, not_a_member, request};
+use crate::peer_client::{SHORT_TIMEOUT, get, request, request_members};
 use crate::start::StartError;
-use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::cluster::joining::{JoinError, MemberVersions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_platform::datadir::survey;
 use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
-use etchd_platform::tls::{PeerTls, TlsFailure};
-use etchd_protocol::wire::http1::ResponseHead;
+use etchd_platform::tls::PeerTls;
 use etchd_sequencer::boot::{DataDirState, classify};
 
 /// The timeout for a request to a member, as in etcd.
@@ -239,21 +237,4 @@ const ADVICE: &str = "add this member with `etcdctl member add` first, and start
 
 fn join_error(what: &str, advice: &str) -> StartError {
     StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
-}
-
-/// Requests the cluster ID and the member list from a member.
-pub(super) fn request_members(
-    url: &str,
-    secure: Option<&PeerTls>,
-    timeout: Duration,
-) -> Result<(u64, Vec<Member>), TlsFailure> {
-    let (response, members) = get(url, "/members", secure, timeout)?;
-    decode_cluster(&response, &members).ok_or_else(not_a_member)
-}
-
-/// Extracts the cluster ID and the member list from a response to `/members`. `None` if it is malformed.
-fn decode_cluster(response: &ResponseHead, members: &[u8]) -> Option<(u64, Vec<Member>)> {
-    let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
-    let cluster = u64::from_str_radix(cluster, 16).ok()?;
-    Some((cluster, decode_list(members)?))
 }

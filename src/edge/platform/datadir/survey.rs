@@ -20,6 +20,7 @@ use crate::disk::names::{
 use crate::disk::paths::{is_absence, is_mount_point, partial_path};
 use crate::disk::segments::segment_number;
 use crate::disk::{DataDirectory, LogFiles, MIRROR_TEXT_START, NoteKind, SyncPolicy, advice_on};
+use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::wal::REPAIR_SEGMENT;
 use etchd_sequencer::boot::{
     DataDirPaths, EtcdSurvey, FormerLayout, Generations, MirrorNote, Placeholder, ReceivedSnapshot,
@@ -48,12 +49,14 @@ pub fn survey(layout: &DataDirLayout) -> Survey {
 
     let checkpoints = reader.list(data.files().path());
     let checkpoints: Vec<FileName> = checkpoints.iter().filter_map(|name| FileName::parse(name)).collect();
+    let restored = reader.text(data.note(NoteKind::Restored).path());
     let mut has_note = |kind| reader.exists(data.note(kind).path());
 
     Survey {
         has_checked_members: has_note(NoteKind::CheckedMembers),
-        is_restored: has_note(NoteKind::Restored),
         was_forced: has_note(NoteKind::ForcedStart),
+        is_restored: restored.is_some(),
+        recovered_from: restored.and_then(|text| decode_list(text.as_bytes())).unwrap_or_default(),
         is_managed_by_rke2: is_managed_by_rke2(&paths.data_dir),
         is_rolling_back,
         mirror_note,

@@ -41,6 +41,13 @@ pub fn decode(id: u64, context: &[u8]) -> Option<MemberContext> {
     Some(MemberContext { member: decode_member(id, &[&context])?, is_promotion })
 }
 
+/// Encodes a member list as in a response to `/members`.
+pub fn encode_list(members: &[Member]) -> String {
+    let members: Vec<String> =
+        members.iter().map(|member| String::from_utf8_lossy(&encode(member)).into_owned()).collect();
+    format!("[{}]", members.join(","))
+}
+
 /// Decodes a member's response to `/members`; `None` if it is malformed.
 pub fn decode_list(body: &[u8]) -> Option<Vec<Member>> {
     let Json::Array(members) = serde_json::from_slice(body).ok()? else { return None };

@@ -14,8 +14,8 @@ mod survey;
 
 pub use conflict::{CORRUPTION_ADVICE, Conflict, Salvage};
 pub use plan::{
-    Absence, BootError, BootFacts, BootFlags, BootNotes, BootPlan, Origin, StoredMembers, WRONG_LIST_ADVICE,
-    check_no_quorum, plan,
+    Absence, BootError, BootFacts, BootFlags, BootNotes, BootPlan, Origin, PeerReply, QueryPeer,
+    StoredMembers, WRONG_LIST_ADVICE, plan, running_quorum_without,
 };
 pub use state::{DataDirState, classify, classify_for_salvage};
 pub use survey::{

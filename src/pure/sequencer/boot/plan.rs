@@ -46,8 +46,8 @@ pub struct BootNotes {
     pub is_restored: bool,
     /// See [`Survey::was_forced`].
     pub was_forced: bool,
-    /// False if the last server was a release that does not record `--force-new-cluster`.
-    pub records_forced_starts: bool,
+    /// See [`Survey::recovered_from`].
+    pub recovered_from: Vec<Member>,
 }
 
 impl From<&Survey> for BootNotes {
@@ -56,7 +56,7 @@ impl From<&Survey> for BootNotes {
             has_checked_members: survey.has_checked_members,
             is_restored: survey.is_restored,
             was_forced: survey.was_forced,
-            records_forced_starts: survey.generations.stored.is_some(),
+            recovered_from: survey.recovered_from.clone(),
         }
     }
 }
@@ -65,6 +65,8 @@ impl From<&Survey> for BootNotes {
 /// entries, so there are two possible lists.
 #[derive(Clone, Debug, Default)]
 pub struct StoredMembers {
+    /// The ID of this member.
+    pub id: u64,
     /// The other members in either list. One that is a voter in either is listed as a voter.
     pub others: Vec<Member>,
     /// True if this member is a voter in both lists.
@@ -106,7 +108,7 @@ pub enum Origin {
 pub struct BootPlan {
     /// Where its Raft state comes from.
     pub origin: Origin,
-    /// True if `--force-new-cluster` applies. The member must then record that its data counts as restored.
+    /// True if `--force-new-cluster` applies.
     pub is_forced: bool,
     /// True if `--force-new-cluster` is left over from the previous start, and does not apply.
     pub ignores_force: bool,
@@ -114,6 +116,8 @@ pub struct BootPlan {
     pub doubts_members: bool,
     /// True if the member list is known to be right, and that is not recorded yet.
     pub records_checked_members: bool,
+    /// True if the member has to record that its data counts as restored, and that it has left the former members.
+    pub records_restore: bool,
     /// True if the member elects itself without first listening for a leader.
     skips_listening: bool,
     is_restored: bool,
@@ -144,6 +148,8 @@ impl BootPlan {
 pub enum BootError {
     /// `--force-new-cluster` would split a cluster in which this many other voters are running.
     QuorumRunning(usize),
+    /// `etchd recover` has made this member a cluster of its own, but this many of its former peers are running.
+    RecoveredBesideQuorum(usize),
     /// `--force-new-cluster` would let a member accept writes, and then never start again.
     NotAMember(Absence),
     /// An earlier release stored more learners than allowed. etcd rejects such a list, too.
@@ -161,6 +167,11 @@ impl BootError {
         match self {
             BootError::QuorumRunning(_) => {
                 "remove the flag, which would split the cluster. To leave the others anyway, stop them first"
+                    .to_owned()
+            }
+            BootError::RecoveredBesideQuorum(_) => {
+                "if that cluster is the one to keep, move this data directory aside and run `etchd member replace`. Otherwise, \
+                 stop those members and move their data aside"
                     .to_owned()
             }
             BootError::NotAMember(_) => {
@@ -183,6 +194,11 @@ impl fmt::Display for BootError {
                     "--force-new-cluster is set, but {running} other voters are running, which is a quorum"
                 )
             }
+            BootError::RecoveredBesideQuorum(running) => write!(
+                formatter,
+                "`etchd recover` has made this member a cluster of its own, but {running} voters of its former cluster are \
+                 running, which is a quorum"
+            ),
             BootError::NotAMember(absence) => {
                 let why = match absence {
                     Absence::Removed => "was removed from its cluster",
@@ -199,26 +215,42 @@ impl fmt::Display for BootError {
     }
 }
 
-/// Plans a start. `responds` queries a peer, and is called only if `--force-new-cluster` depends on the result.
+/// What a former peer says about this member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerReply {
+    /// It does not respond.
+    Silent,
+    /// It responds, but belongs to another cluster, has removed this member, or expects it at another address.
+    Unrelated,
+    /// It belongs to the same cluster, and lists this member's address. If this member removed it, it would exit.
+    ListsUs,
+}
+
+/// Queries a former peer.
+pub type QueryPeer<'a> = &'a dyn Fn(&Member) -> PeerReply;
+
+/// Plans a start. `query` is called only for `--force-new-cluster`, and at the first start after `etchd recover`.
 ///
 /// # Errors
 /// Why the member must not start.
-pub fn plan(
-    flags: BootFlags,
-    facts: &BootFacts,
-    responds: &dyn Fn(&Member) -> bool,
-) -> Result<BootPlan, BootError> {
+pub fn plan(flags: BootFlags, facts: &BootFacts, query: QueryPeer<'_>) -> Result<BootPlan, BootError> {
     let (notes, none) = (&facts.notes, StoredMembers::default());
     let (has_entries, members) = (facts.members.is_some(), facts.members.as_ref().unwrap_or(&none));
 
-    // Only after a release that kept no record can a leftover flag go unrecognized.
-    if flags.force_new_cluster && !notes.was_forced && !notes.records_forced_starts {
-        check_no_quorum(&members.others, members.is_voter, responds)?;
-    }
-    let ignores_force = flags.force_new_cluster && notes.was_forced && !needs_force_again(members, responds);
+    let ignores_force = flags.force_new_cluster && notes.was_forced && !needs_force_again(members, query);
     let is_forced = flags.force_new_cluster && !ignores_force;
     if let Some(absence) = members.absence.filter(|_| is_forced) {
         return Err(BootError::NotAMember(absence));
+    }
+
+    if is_forced && let Some(running) = running_quorum(&members.others, members.is_voter, query) {
+        return Err(BootError::QuorumRunning(running));
+    }
+    // A recovery that was killed before it had removed the others has changed nothing.
+    if !members.had_others
+        && let Some(running) = running_quorum_without(members.id, &notes.recovered_from, query)
+    {
+        return Err(BootError::RecoveredBesideQuorum(running));
     }
 
     let origin = match has_entries {
@@ -240,6 +272,7 @@ pub fn plan(
         ignores_force,
         doubts_members,
         records_checked_members: !members.may_be_wrong && !notes.has_checked_members,
+        records_restore: is_forced || !notes.recovered_from.is_empty(),
         // A repeated flag with nobody to drop may be on an old copy of the disk.
         skips_listening: is_forced && has_entries && (members.had_others || !notes.was_forced),
         // Old members with the same cluster ID may still be running.
@@ -250,44 +283,54 @@ pub fn plan(
 
 /// True if a flag that the previous start has already used applies again: there is no other member, or this is one of two
 /// voters and the other is down. Two-node cluster managers use the flag for every failover.
-fn needs_force_again(members: &StoredMembers, responds: &dyn Fn(&Member) -> bool) -> bool {
+fn needs_force_again(members: &StoredMembers, query: QueryPeer<'_>) -> bool {
     match &members.others.iter().filter(|member| !member.is_learner).collect::<Vec<_>>()[..] {
         [] => members.others.is_empty(),
-        [only] => members.is_voter && !responds(only),
+        [only] => members.is_voter && query(only) == PeerReply::Silent,
         _ => false,
     }
 }
 
-/// Checks that a member which leaves the `others` does not split a running cluster. `is_voter` is true if it was a voter.
-///
-/// # Errors
-/// The others have a quorum of their own.
-pub fn check_no_quorum(
-    others: &[Member],
-    is_voter: bool,
-    responds: &dyn Fn(&Member) -> bool,
-) -> Result<(), BootError> {
+/// The number of voters among `others` that are running with this member's address in their list, if they are a quorum
+/// without it. `is_voter` is true if this member is a voter, too.
+fn running_quorum(others: &[Member], is_voter: bool, query: QueryPeer<'_>) -> Option<usize> {
     let voters: Vec<&Member> = others.iter().filter(|member| !member.is_learner).collect();
-    let running = voters.iter().filter(|member| responds(member)).count();
-    if 2 * running > voters.len() + usize::from(is_voter) {
-        Err(BootError::QuorumRunning(running))
-    } else {
-        Ok(())
+    let quorum = (voters.len() + usize::from(is_voter)) / 2 + 1;
+
+    // A lost member takes a timeout, so stop as soon as too many are missing.
+    let mut possible = voters.len();
+    for voter in voters {
+        if possible >= quorum && query(voter) != PeerReply::ListsUs {
+            possible -= 1;
+        }
     }
+    (possible >= quorum).then_some(possible)
+}
+
+/// The number of running voters in a cluster that the member `own` is about to leave, if they are a quorum without it.
+pub fn running_quorum_without(own: u64, members: &[Member], query: QueryPeer<'_>) -> Option<usize> {
+    let (own, others): (Vec<Member>, Vec<Member>) =
+        members.iter().cloned().partition(|member| member.id == own);
+    running_quorum(&others, own.iter().any(|member| !member.is_learner), query)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Plans the start that the words describe, and describes the plan in words. Each `up`, `down` and `learner` is a peer.
+    /// Plans the start that the words describe, and describes the plan in words. Each `up`, `down`, `unrelated` and
+    /// `learner` is a peer, or a former one with `recovered`.
     fn planned(words: &str) -> String {
         let has = |word| words.split(' ').any(|found| found == word);
-        let peers = words.split(' ').filter(|word| ["up", "down", "learner"].contains(word));
+        let peers = words.split(' ').filter(|word| ["up", "down", "unrelated", "learner"].contains(word));
         let others: Vec<Member> = peers
             .map(|name| Member { name: name.to_owned(), is_learner: name == "learner", ..Member::default() })
             .collect();
+        let all = others.iter().cloned().chain([Member { id: 1, ..Member::default() }]);
+        let recovered_from = if has("recovered") { all.collect() } else { Vec::new() };
+        let others = if has("recovered") && !has("killed") { Vec::new() } else { others };
         let members = StoredMembers {
+            id: 1,
             is_voter: true,
             had_others: !others.is_empty(),
             may_be_wrong: !others.is_empty(),
@@ -297,9 +340,9 @@ mod tests {
         };
         let notes = BootNotes {
             has_checked_members: !has("unchecked"),
-            is_restored: has("restored"),
+            is_restored: has("restored") || has("recovered"),
             was_forced: has("again"),
-            records_forced_starts: !has("upgraded"),
+            recovered_from,
         };
         let facts =
             BootFacts { members: (!has("new")).then_some(members), is_repairing: has("repairing"), notes };
@@ -310,7 +353,13 @@ mod tests {
             learners_max: Some(1),
         };
 
-        match plan(flags, &facts, &|member| member.name == "up") {
+        let query = |member: &Member| match &*member.name {
+            "up" | "learner" => PeerReply::ListsUs,
+            "unrelated" => PeerReply::Unrelated,
+            _ => PeerReply::Silent,
+        };
+
+        match plan(flags, &facts, &query) {
             Err(error) => format!("{error:?}"),
             Ok(plan) => {
                 let marks = [
@@ -348,9 +397,17 @@ mod tests {
             ("force", "Resume forced at-once restored no-repair"),
             ("force unchecked down down", "DropOthers forced at-once restored no-repair"),
             ("force removed down", "NotAMember(Removed)"),
-            ("force upgraded up up", "QuorumRunning(2)"),
-            ("force upgraded up down", "DropOthers forced at-once restored no-repair"),
-            ("force upgraded up", "DropOthers forced at-once restored no-repair"),
+            ("force up up", "QuorumRunning(2)"),
+            ("force up down", "DropOthers forced at-once restored no-repair"),
+            ("force up", "DropOthers forced at-once restored no-repair"),
+            ("force up unrelated", "DropOthers forced at-once restored no-repair"),
+            ("force up learner learner down", "DropOthers forced at-once restored no-repair"),
+            ("force down up up up", "QuorumRunning(3)"),
+            ("recovered up up", "RecoveredBesideQuorum(2)"),
+            ("recovered up down", "Resume restored"),
+            ("recovered unrelated unrelated", "Resume restored"),
+            ("recovered killed up up", "Resume restored"),
+            ("force again unrelated", "Resume ignored no-repair"),
             ("force again", "Resume forced restored no-repair"),
             ("force again down", "DropOthers forced at-once restored no-repair"),
             ("force again up", "Resume ignored no-repair"),

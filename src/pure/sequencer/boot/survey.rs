@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use etchd_consensus::cluster::Member;
+
 /// Where the parts of a data directory are, whether or not they exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataDirPaths {
@@ -62,6 +64,8 @@ pub struct Survey {
     pub has_checked_members: bool,
     /// True if the data comes from a restore, a recovery or a forced start, and has had a single voter since.
     pub is_restored: bool,
+    /// The members before `etchd recover`, until the recovered member has started once.
+    pub recovered_from: Vec<Member>,
     /// True if the last start had `--force-new-cluster`.
     pub was_forced: bool,
 }

@@ -13,10 +13,9 @@ use std::time::Duration;
 
 use self::listener::PeerListener;
 use super::early_listener::EarlyListener;
-use super::join::request_members;
 use crate::config::ServerConfig;
 use crate::listeners::{ClientListeners, UnreadyReason};
-use crate::peer_client::SHORT_TIMEOUT;
+use crate::peer_client::{SHORT_TIMEOUT, request_members};
 use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore};
 use crate::start::{CORRUPTION_ADVICE, StartError, data_error};
 use crate::status::http::REPAIRING;
