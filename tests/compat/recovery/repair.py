@@ -153,9 +153,9 @@ def roles(cluster):
     return leader, *(member for member in cluster.members if member is not leader)
 
 
-def is_listening(member):
+def is_listening(url):
     with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", int(member.client.rpartition(":")[2]))) == 0
+        return probe.connect_ex(("127.0.0.1", int(url.rpartition(":")[2]))) == 0
 
 
 def check_no_leader(member, behind):
@@ -165,7 +165,7 @@ def check_no_leader(member, behind):
         return metric(member, "etchd_repair_in_progress") == 1
 
     until("the start of the repair", is_repairing)
-    until(f"the client port of {behind.name}", lambda: is_listening(behind))
+    until(f"the client port of {behind.name}", lambda: is_listening(behind.client))
 
     # A member that has had no leader since its start lets its clients wait.
     error = error_of(behind, "kv/put", 3, key=text(b"elected"))
@@ -297,6 +297,28 @@ def waiting(server):
             assert metric(member, "etchd_repair_in_progress") == 1 and fingerprint(member) == before
             peer.again()
         await_repair(cluster, member)
+        cluster.check_equal()
+
+
+def passing_fault(server):
+    """A fault that passes while the member waits for its peers costs it no data."""
+    with Cluster(server, server, server, flags=FAST) as cluster:
+        fill(cluster)
+        member, *peers = cluster.members
+        for one in cluster.members:
+            one.kill()
+        path = files(member, "revision file")[0]
+        flip(path, 5000)
+        member.again()
+
+        # The member reads its files again after this line, and then listens for peers for four seconds.
+        until("its wait", lambda: "waits-for" in member.log())
+        until("its next wait", lambda: is_listening(member.peer))
+        flip(path, 5000)
+        for peer in peers:
+            peer.again()
+        write(member, b"after", b"the fault")
+        assert not list(home(member).glob("corrupt.*")), "intact data was set aside"
         cluster.check_equal()
 
 
@@ -611,7 +633,7 @@ def main():
 
     plain = (
         every_file, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members,
-        lost_tail, erased_tail, copies, mismatch,
+        passing_fault, lost_tail, erased_tail, copies, mismatch,
     )  # fmt: skip
     default = {"load": functools.partial(under_load, corruptions=12, seed=options.seed)}
     default |= {case.__name__: case for case in plain}

@@ -2,11 +2,13 @@
 //!
 //! Owns: the record of recent repairs.
 //! Always true: while it waits, the data directory is unchanged, liveness probes pass, and readiness probes
-//! fail. A disk that needs a third repair within a day stops the member.
+//! fail. Data is set aside only on a diagnosis made after the last wait. A disk that needs a third repair within a
+//! day stops the member.
 //! Not here: the steps of a repair (`recovery::repair`).
 
 mod listener;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -60,6 +62,7 @@ pub(super) fn open(
         is_allowed: is_allowed(config, survey),
         listeners,
         heard: Vec::new(),
+        confirming: None,
         recheck: RECHECK_MIN,
         has_begun: false,
     };
@@ -163,6 +166,9 @@ pub(super) fn check_disk_health(data: &DataDirectory) -> Result<(), StartError> 
     })
 }
 
+/// The member list from each peer URL, or `None` where this cluster did not respond.
+type MemberLists = BTreeMap<String, Option<Vec<Member>>>;
+
 /// Waits at startup for the peers to confirm a repair.
 struct RepairWaiter<'a> {
     config: &'a ServerConfig,
@@ -172,6 +178,8 @@ struct RepairWaiter<'a> {
     listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
     heard: Vec<Member>,
+    /// The responses that confirmed a repair only after a wait. They apply to the next diagnosis.
+    confirming: Option<MemberLists>,
     /// How long the next call of [`RepairWaiter::decide`] waits for known peers. It doubles after each wait.
     recheck: Duration,
     /// True once this start has begun a new repair, as opposed to resuming one.
@@ -179,15 +187,15 @@ struct RepairWaiter<'a> {
 }
 
 impl RepairWaiter<'_> {
-    /// Polls the peers for a limited time, and rejects clients meanwhile. Returns `Repair` once they confirm the
-    /// repair, `Stop` if it is not allowed or no peers could complete it, and otherwise `Recheck`.
+    /// Polls the peers for a limited time, and rejects clients meanwhile. Returns `Repair` if they confirm the repair
+    /// at once, `Stop` if it is not allowed or no peers could complete it, and otherwise `Recheck`.
     fn decide(
         &mut self,
         RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis,
     ) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
         // Log this only on the first attempt.
-        if is_new && self.recheck == RECHECK_MIN {
+        if is_new && self.recheck == RECHECK_MIN && self.confirming.is_none() {
             tracing::error!(error = marker.reason, "found corrupt data");
         }
         let flags = config.cluster.bootstrap.iter().flat_map(|bootstrap| {
@@ -204,10 +212,18 @@ impl RepairWaiter<'_> {
         let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
         let until =
             Clock.now() + if has_peers { self.recheck } else { config.sequencer.election * elections };
-        let mut listener = None;
+
+        let (diagnosed, mut listener) = (Clock.now(), None);
         let blocked = loop {
             let members = [&self.heard[..], &marker.members, &flags].concat();
-            let blocked = match self.confirm(&RepairMarker { members, ..marker.clone() }) {
+            let (is_confirming, mut lists) =
+                (self.confirming.is_some(), self.confirming.take().unwrap_or_default());
+            let blocked = match self.confirm(&RepairMarker { members, ..marker.clone() }, &mut lists) {
+                // The fault may have passed during the wait, and intact data must not be set aside.
+                Ok(_) if is_new && !is_confirming && Clock.now().since(diagnosed) >= POLL => {
+                    self.confirming = Some(lists);
+                    return Ok(RepairDecision::Recheck);
+                }
                 Ok(confirmed) => return self.begin(confirmed),
                 Err(blocked) => blocked,
             };
@@ -252,17 +268,18 @@ impl RepairWaiter<'_> {
         Ok(RepairDecision::Recheck)
     }
 
-    /// Fetches the member lists from the marker's peer URLs, except this member's own, and checks that they permit the
-    /// repair. See [`RepairMarker::confirm`].
-    fn confirm(&self, marker: &RepairMarker) -> Result<RepairMarker, RepairBlocker> {
-        marker.confirm(|url| {
-            if self.config.addresses.advertise_peer_urls.iter().any(|own| own == url) {
+    /// Checks that the member lists at the marker's peer URLs permit the repair, and adds those that it has to fetch to
+    /// `lists`. See [`RepairMarker::confirm`].
+    fn confirm(&self, marker: &RepairMarker, lists: &mut MemberLists) -> Result<RepairMarker, RepairBlocker> {
+        let fetch = |url: &String| {
+            if self.config.addresses.advertise_peer_urls.contains(url) {
                 return None;
             }
             let (cluster_id, members) =
                 request_members(url, self.listeners.members.as_ref(), SHORT_TIMEOUT).ok()?;
             (cluster_id == marker.identity.cluster_id).then_some(members)
-        })
+        };
+        marker.confirm(|url| lists.entry(url.to_owned()).or_insert_with_key(fetch).clone())
     }
 
     /// Returns the decision to repair with `marker`. A new repair must first pass [`check_disk`].
