@@ -14,7 +14,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use super::directory::DataDirectory;
-use super::error::{classify_file_error, is_unreadable};
+use super::error::{advice_on, classify_file_error, is_unreadable};
 use super::incoming::ReceiveRunner;
 use super::notes::NoteKind;
 use super::throttle::{JobThrottle, WalPacer};
@@ -164,22 +164,27 @@ fn run_job(
     }
 }
 
-/// Verifies a file, and classifies a failure as a missing file, corruption, or another I/O error. `bytes` is a
-/// checkpoint file's size if it is known, or a WAL segment's durable length.
+/// Verifies a file, and fails if it is missing or corrupt. `bytes` is a checkpoint file's size if it is known, or a WAL
+/// segment's durable length.
 fn check_file(
     data: &DataDirectory,
     file: StoredFile,
     bytes: Option<u64>,
     throttle: &JobThrottle,
 ) -> Result<(), FileError> {
-    verify(data, file, bytes, throttle).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => FileError::Missing([file].into()),
-        io::ErrorKind::UnexpectedEof => FileError::Corrupt("it is truncated".to_owned()),
+    let Err(error) = verify(data, file, bytes, throttle) else { return Ok(()) };
+    match error.kind() {
+        io::ErrorKind::NotFound => Err(FileError::Missing([file].into())),
+        io::ErrorKind::UnexpectedEof => Err(FileError::Corrupt("it is truncated".to_owned())),
         kind if kind == io::ErrorKind::InvalidData || is_unreadable(&error) => {
-            FileError::Corrupt(error.to_string())
+            Err(FileError::Corrupt(error.to_string()))
         }
-        _ => FileError::Failed(error),
-    })
+        // A lack of descriptors, memory or permission says nothing about the file.
+        _ => {
+            tracing::warn!(%file, %error, what_to_do = advice_on(&error), "cannot verify a file; the next pass tries again");
+            Ok(())
+        }
+    }
 }
 
 /// Fails with a list of the missing `files`. Succeeds if a directory cannot be listed, because the next write reports
@@ -190,4 +195,23 @@ fn check_files_exist(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> R
     let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));
     names.into_iter().map(StoredFile::Checkpoint).chain(segments).for_each(|found| _ = files.remove(&found));
     if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::ScratchDir;
+
+    #[test]
+    fn a_file_that_cannot_be_opened_for_now_is_not_a_failure() {
+        let scratch = ScratchDir::new("scrub");
+        let data = scratch.open();
+        let check = || check_file(&data, StoredFile::Wal(1), Some(4_096), &JobThrottle::default());
+        assert!(matches!(check(), Err(FileError::Missing(_))));
+
+        // Unlike EACCES, this error also hits root.
+        let path = data.log().segment_path(1);
+        std::os::unix::fs::symlink(&path, &path).expect("links to itself");
+        assert!(check().is_ok());
+    }
 }
