@@ -813,6 +813,25 @@ def clone(options, how):
         node.check("the original")
 
 
+def added_config_file(options):
+    """A configuration file overrides every flag, also one that it does not repeat."""
+    with empty_node() as node, contextlib.chdir(node.scratch):
+        node.session("the first start", options.server)
+        file, default = node.scratch / "etcd.yaml", node.scratch / "default.etcd"
+        settings = f"listen-client-urls: {node.member.client}\nlisten-peer-urls: {node.member.peer}\nelection-timeout: 500\n"
+
+        file.write_text(settings)
+        before = node.fingerprint()
+        require(not node.try_start(options.server, f"--config-file={file}") and not default.exists(), "it starts empty")
+        node.check_rejected("the start", before, "data-dir")
+
+        file.write_text(f"{settings}data-dir: {default}\n")
+        node.written = {}
+        node.session("a start in the directory that the file names", options.server, f"--config-file={file}")
+        file.write_text(settings)
+        node.session("a restart in the default directory", options.server, f"--config-file={file}")
+
+
 def upgrade_with_linked_snap(options, release):
     """0.6.0 could not put its placeholder on another file system, which must not look like a deletion."""
     with empty_node() as node, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
@@ -878,6 +897,7 @@ CASES = {
     swapped_with_force: [("etcd", "0.6.0")],
     leaving_a_quorum: [("flag", "flag without peer URLs", "recover")],
     clone: [("flag", "recover")],
+    added_config_file: [],
     upgrade_with_linked_snap: [RELEASES],
     placeholder_file: [],
     older_rollback: [],

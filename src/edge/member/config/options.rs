@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::file;
@@ -42,6 +43,8 @@ pub struct FlagOptions {
     set: BTreeMap<&'static str, FlagValue>,
     /// True if the values come from a configuration file.
     from_file: bool,
+    /// See [`FlagOptions::ignored_data_dir`].
+    ignored_data_dir: Option<PathBuf>,
 }
 
 /// The action that the command line requests.
@@ -185,6 +188,19 @@ impl FlagOptions {
     /// True if the values come from a configuration file, for which some rules differ.
     pub fn is_from_file(&self) -> bool {
         self.from_file
+    }
+
+    /// The data directory, which is `NAME.etcd` by default.
+    pub fn data_dir(&self) -> PathBuf {
+        match self.text("data-dir") {
+            text if text.is_empty() => PathBuf::from(format!("{}.etcd", self.text("name"))),
+            text => PathBuf::from(text),
+        }
+    }
+
+    /// The data directory that flags or variables specify, if a configuration file overrides them without naming one.
+    pub fn ignored_data_dir(&self) -> Option<PathBuf> {
+        self.ignored_data_dir.clone().filter(|_| self.text("data-dir").is_empty())
     }
 
     /// The value of a string flag.
@@ -406,13 +422,14 @@ fn merge_flags_beside_file<'a>(
     variable: &dyn Fn(&str) -> Option<&'a str>,
     notices: &mut Vec<ConfigNotice>,
 ) -> Vec<String> {
-    let mut errors = Vec::new();
+    let (mut errors, mut ignored) = (Vec::new(), FlagOptions::default());
     for flag in FLAGS.iter().filter(|flag| !OF_THE_COMMAND.contains(&flag.name)) {
         let (source, value) = match (arguments.set.get(flag.name), variable(&flag.variable())) {
             (Some(value), _) => (format!("--{}", flag.name), Ok(value.clone())),
             (None, Some(text)) if !text.is_empty() => (flag.variable(), read(flag, text)),
             (None, _) => continue,
         };
+        ignored.set.extend(value.iter().map(|value| (flag.name, value.clone())));
         let no_effect = |source: &str| format!("{source} has no effect when a configuration file is used");
         match value {
             Ok(value) if settings.set.get(flag.name) == Some(&value) => {}
@@ -432,12 +449,15 @@ fn merge_flags_beside_file<'a>(
             _ => {}
         }
     }
+
+    settings.ignored_data_dir =
+        (ignored.is_set("data-dir") || ignored.is_set("name")).then(|| ignored.data_dir());
     errors
 }
 
 /// True if `value`, an ignored setting of `flag`, is more secure than the `effective` settings.
 fn is_stricter(flag: &Flag, value: FlagValue, effective: &FlagOptions) -> bool {
-    let alone = FlagOptions { set: BTreeMap::from([(flag.name, value)]), from_file: false };
+    let alone = FlagOptions { set: BTreeMap::from([(flag.name, value)]), ..FlagOptions::default() };
     ignored::is_stricter(flag.name, &alone, effective)
 }
 

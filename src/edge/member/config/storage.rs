@@ -36,13 +36,12 @@ impl StorageConfig {
                 LIMIT_BYTES_MIN >> 20
             )));
         }
-        let data_dir = match options.text("data-dir") {
-            text if text.is_empty() => PathBuf::from(format!("{}.etcd", options.text("name"))),
-            text => PathBuf::from(text),
-        };
         let wal_dir = Some(options.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from);
         StorageConfig {
-            layout: DataDirLayout::resolve(&data_dir, wal_dir.as_deref()),
+            layout: DataDirLayout {
+                ignored_data_dir: options.ignored_data_dir(),
+                ..DataDirLayout::resolve(&options.data_dir(), wal_dir.as_deref())
+            },
             placeholder: if options.bool("placeholder-file") {
                 PlaceholderKind::File
             } else {

@@ -35,6 +35,8 @@ pub struct DataDirLayout {
     pub etcd_wal_dir: PathBuf,
     /// Where etchd has its WAL, unless that is in its own directory.
     pub wal_dir: Option<PathBuf>,
+    /// The data directory that would apply without the configuration file, if that file names none.
+    pub ignored_data_dir: Option<PathBuf>,
 }
 
 impl DataDirLayout {
@@ -57,6 +59,7 @@ impl DataDirLayout {
             data_dir: data_dir.to_owned(),
             wal_dir: is_separate.then(|| wal.clone()),
             etcd_wal_dir: wal,
+            ignored_data_dir: None,
         }
     }
 

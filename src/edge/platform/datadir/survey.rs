@@ -72,6 +72,10 @@ pub fn survey(layout: &DataDirLayout) -> Survey {
         has_manifest: checkpoints.iter().any(|name| matches!(name, FileName::Manifest(_))),
         received: reader.received(),
         has_repair_marker: data.evidence().marker_paths().iter().any(|path| reader.exists(path)),
+        ignored: layout
+            .ignored_data_dir
+            .as_ref()
+            .map(|ignored| Box::new(survey(&DataDirLayout::resolve(ignored, None)))),
         unreadable: reader.unreadable,
         paths: paths.clone(),
     }

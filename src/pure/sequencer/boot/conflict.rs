@@ -78,6 +78,13 @@ pub enum Conflict {
         /// Where the WAL was at the last start.
         recorded: WalLocation,
     },
+    /// A configuration file without `data-dir` overrides the flag or variable that leads to the data.
+    HiddenData {
+        /// The directory with the data.
+        ignored: PathBuf,
+        /// The default directory, which has none.
+        effective: PathBuf,
+    },
 }
 
 /// What an export can save from a directory with a [`Conflict`].
@@ -113,6 +120,7 @@ impl Conflict {
             | Conflict::UnfinishedImport(_)
             | Conflict::WalWithoutData { .. }
             | Conflict::TwoStates(_)
+            | Conflict::HiddenData { .. }
             | Conflict::ForeignWal(_) => Salvage::Impossible,
         }
     }
@@ -167,6 +175,9 @@ impl Conflict {
                 quoted_bytes(paths.database.as_os_str().as_encoded_bytes())
             ),
             Conflict::TwoStates(_) => "Move the copy that you do not want elsewhere",
+            Conflict::HiddenData { .. } => {
+                "Set data-dir in the configuration file: to that directory to keep the data, or to another one to start without it"
+            }
             Conflict::ForeignWal(_) => "Move the old files out of the --wal-dir",
             // The recorded path is not used instead: in a copy, it leads to the WAL of the original or of another member.
             Conflict::WalMissing { paths, recorded } if lacks_wal_flag(paths, recorded) => {
@@ -247,6 +258,12 @@ impl fmt::Display for Conflict {
             Conflict::PlaceholderDeleted(paths) => {
                 format!("{} was deleted, but {} still has this member's data", shown(&paths.database), shown(&paths.own))
             }
+            Conflict::HiddenData { ignored, effective } => format!(
+                "the configuration file has no data-dir and overrides all flags and variables, so the member would start empty \
+                 in {}, although {} has data",
+                shown(effective),
+                shown(ignored)
+            ),
             Conflict::TwoStates(data_dir) => {
                 format!("data directory {data_dir:?} has conflicting etchd data in member/etchd and in etchd")
             }

@@ -117,7 +117,18 @@ fn conflicts(survey: &Survey) -> Vec<Conflict> {
             found.extend(takeover_obstacles(survey));
         }
     }
+    found.push(hidden_data(survey));
     found.into_iter().flatten().collect()
+}
+
+/// Detects a member that would start empty only because a configuration file was added to its settings.
+fn hidden_data(survey: &Survey) -> Option<Conflict> {
+    let has_data = |survey: &Survey| state(survey) != DataDirState::Empty;
+    let ignored = survey.ignored.as_deref().filter(|ignored| has_data(ignored) && !has_data(survey))?;
+    Some(Conflict::HiddenData {
+        ignored: ignored.paths.data_dir.clone(),
+        effective: survey.paths.data_dir.clone(),
+    })
 }
 
 /// The signs that a directory without etchd's data is not new.

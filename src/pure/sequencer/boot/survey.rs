@@ -68,6 +68,8 @@ pub struct Survey {
     pub recovered_from: Vec<Member>,
     /// True if the last start had `--force-new-cluster`.
     pub was_forced: bool,
+    /// The data directory that would apply without the configuration file, if that file names none.
+    pub ignored: Option<Box<Survey>>,
 }
 
 /// A file or directory that may exist, but could not be read.
