@@ -82,13 +82,14 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, CommandFailure> {
         if state.table.users().enabled { "on" } else { "off" },
         if stale.is_some() { "; later changes to them are missing" } else { "" }
     );
-    text += "next       Stop all members and move their data aside. Then run this command on each member. \
-        In a cluster, add the member's --name, --initial-cluster and --initial-advertise-peer-urls. \
-        etcdutl snapshot restore takes the same arguments.\n";
+    text += "next       Stop all members and move their data aside. Then run one of these commands on each member, with \
+        that member's settings. etcdutl snapshot restore takes the arguments of the second.\n";
     // With its old ID, the cluster would appear to have gone back to an earlier term, which Patroni rejects.
     let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
     Ok(print(&format!(
-        "{}\n  etchd import {file} --data-dir DIR \\\n    --initial-cluster-token {token}\n\n\
+        "{}\n  etchd import {file} --config-file FILE \\\n    --initial-cluster-token {token}\n\n  \
+         etchd import {file} --data-dir DIR --name NAME \\\n    --initial-cluster MEMBERS --initial-advertise-peer-urls URLS \\\n    \
+         --initial-cluster-token {token}\n\n\
          last       Start the members. All must report the same hash:\n\n  etcdctl endpoint hashkv --cluster\n",
         wrapped(&text, 11)
     )))

@@ -832,6 +832,32 @@ def added_config_file(options):
         node.session("a restart in the default directory", options.server, f"--config-file={file}")
 
 
+def restored_cluster(options):
+    """A snapshot that is imported on each member without the cluster's settings must not become three clusters."""
+    with cluster_of(*[options.server] * 3) as nodes:
+        first, snapshot = nodes[0], nodes[0].scratch / "snapshot.db"
+        first.write()
+        first.ctl("snapshot", "save", str(snapshot))
+        for node in nodes:
+            node.stop()
+            node.erase()
+
+        succeed("the import", run([options.server, "import", snapshot, f"--data-dir={first.data}", "--initial-cluster-token=new"]))
+        for attempt in ("the first start", "a second attempt"):
+            require(not first.try_start(options.server), f"{attempt} serves alone")
+            require("imported as a single-member" in first.output() and not has_fatal(first.output()), errors(first.output()))
+        first.erase()
+
+        for node in nodes:
+            file = node.scratch / "etcd.yaml"
+            file.write_text("".join("{}: {}\n".format(*flag.removeprefix("--").split("=", 1)) for flag in node.flags))
+            succeed("the import", run([options.server, "import", snapshot, f"--config-file={file}", "--initial-cluster-token=new"]))
+            node.launch(options.server)
+        require(all(node.api.await_start(node.member.process) for node in nodes), "a restored member exits")
+        first.write()
+        require(all(node.api.keys() == first.written for node in nodes), "the members have different keys")
+
+
 def upgrade_with_linked_snap(options, release):
     """0.6.0 could not put its placeholder on another file system, which must not look like a deletion."""
     with empty_node() as node, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
@@ -898,6 +924,7 @@ CASES = {
     leaving_a_quorum: [("flag", "flag without peer URLs", "recover")],
     clone: [("flag", "recover")],
     added_config_file: [],
+    restored_cluster: [],
     upgrade_with_linked_snap: [RELEASES],
     placeholder_file: [],
     older_rollback: [],

@@ -15,7 +15,7 @@ use etchd_platform::tls;
 use etchd_protocol::wire::grpc::status::quote;
 
 const NAME_DEFAULT: &str = "default";
-pub(super) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
+pub(crate) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
 
 /// This member and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +27,8 @@ pub struct ClusterConfig {
     pub bootstrap: Result<BootstrapConfig, ConfigError>,
     /// How to discover the initial members if no flag lists them. Until then, `bootstrap` is an error.
     pub discovery: Option<DiscoveryConfig>,
+    /// True if `--initial-cluster` names several members, whether or not the other flags agree with it.
+    pub names_others: bool,
     /// Whether the member restarts as a single-member cluster (`--force-new-cluster`).
     pub force_new_cluster: bool,
     /// Whether etchd may enter a cluster whose etcd members could diverge from it (`--allow-older-etcd`).
@@ -62,7 +64,10 @@ impl ClusterConfig {
         let name = options.text("name");
         let (bootstrap, discovery) =
             initial_members(options, &name, &addresses.advertise_peer_urls, source, host);
+        let listed = options.text("initial-cluster");
+        let mut names = listed.split(',').filter_map(|entry| Some(entry.split_once('=')?.0));
         ClusterConfig {
+            names_others: names.next().is_some_and(|first| names.any(|name| name != first)),
             name,
             bootstrap,
             discovery,

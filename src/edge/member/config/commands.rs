@@ -310,6 +310,12 @@ pub const COMMANDS: &[Command] = &[
                  the same SOURCE, which is then resumed.",
             ),
             Word(
+                "--config-file",
+                "FILE",
+                "The server's configuration file. Its directories, and for a snapshot its name and cluster, apply \
+                 unless flags override them.",
+            ),
+            Word(
                 "--force-new-cluster",
                 "",
                 "Import as a single-member cluster, even if the source cluster has other members.",

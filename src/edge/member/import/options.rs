@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use crate::config::BootstrapConfig;
-use crate::config::arguments::from_arguments;
+use crate::config::arguments::{from_arguments, read_config_file};
+use crate::config::options::FlagOptions;
 use etchd_consensus::raft::MemberId;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_stdx::types::Revision;
@@ -25,15 +26,28 @@ pub(super) struct ImportRequest {
 }
 
 /// Flags that the server also has. The server's own parser checks them.
-const OF_SERVER: [&str; 5] =
-    ["data-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+const FOR_STORAGE: [&str; 3] = ["data-dir", "wal-dir", "v2-deprecation"];
+/// Those that define a new cluster.
+const FOR_CLUSTER: [&str; 4] =
+    ["name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+
+/// The server's arguments for those `names` that are set on the command line, or else in the configuration `file`.
+fn server_flags(
+    line: &CommandLine,
+    file: Option<&FlagOptions>,
+    names: &[&'static str],
+) -> Result<Vec<String>, String> {
+    let mut flags = Vec::new();
+    for name in names {
+        let in_file = file.filter(|file| file.is_set(name)).map(|file| file.display_value(name));
+        let value = line.text(name)?.or(in_file.as_ref().and_then(|value| value.as_str()));
+        flags.extend(value.map(|value| format!("--{name}={value}")));
+    }
+    Ok(flags)
+}
 
 /// Reads the arguments of an import.
 pub(super) fn parse(line: &CommandLine) -> Result<ImportRequest, String> {
-    let mut for_server = Vec::new();
-    for name in OF_SERVER {
-        for_server.extend(line.text(name)?.map(|value| format!("--{name}={value}")));
-    }
     let bump = line.text("bump-revision")?.unwrap_or("0");
     let revision_bump = bump.parse().ok().filter(|number: &Revision| *number >= 0);
     let revision_bump = revision_bump.ok_or_else(|| format!("--bump-revision {bump:?} is not a number"))?;
@@ -41,8 +55,16 @@ pub(super) fn parse(line: &CommandLine) -> Result<ImportRequest, String> {
         [source] => PathBuf::from(source),
         ref sources => return Err(format!("expected one source, got {}", sources.len())),
     };
-    line.value("data-dir").ok_or("--data-dir is required")?;
-    let (is_new, is_forced) = (for_server.len() > 1, line.is_set("force-new-cluster")?);
+
+    let file = line.text("config-file")?.map(read_config_file).transpose()?;
+    let for_storage = server_flags(line, file.as_deref(), &FOR_STORAGE)?;
+    if !for_storage.iter().any(|flag| flag.starts_with("--data-dir=")) {
+        return Err("--data-dir is required".to_owned());
+    }
+    // A member's directory keeps its identity, unless the command line itself gives it another.
+    let for_cluster = server_flags(line, file.as_deref().filter(|_| source.is_file()), &FOR_CLUSTER)?;
+
+    let (is_new, is_forced) = (!for_cluster.is_empty(), line.is_set("force-new-cluster")?);
     if line.is_set("mark-compacted")? != (revision_bump > 0) {
         return Err("--bump-revision and --mark-compacted must be used together".to_owned());
     }
@@ -51,10 +73,8 @@ pub(super) fn parse(line: &CommandLine) -> Result<ImportRequest, String> {
             "--force-new-cluster keeps the member's identity, so it cannot be combined with flags that define a new cluster".to_owned()
         );
     }
-    for name in ["wal-dir", "v2-deprecation"] {
-        for_server.extend(line.text(name)?.map(|value| format!("--{name}={value}")));
-    }
-    let config = from_arguments(&for_server)?;
+
+    let config = from_arguments(&[for_storage, for_cluster].concat())?;
     let import_as = if is_new || source.is_file() {
         let BootstrapConfig { member_id, members, .. } =
             config.cluster.bootstrap.map_err(|error| error.to_string())?;

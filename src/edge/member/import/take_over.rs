@@ -133,6 +133,7 @@ impl StartFlags {
             boot: BootFlags {
                 force_new_cluster: config.cluster.force_new_cluster,
                 joins: config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins),
+                names_others: config.cluster.names_others,
                 self_repair: config.sequencer.self_repair,
                 learners_max: Some(config.sequencer.learners_max),
             },

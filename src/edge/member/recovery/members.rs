@@ -1,5 +1,6 @@
 //! What a checkpoint and the WAL after it say about the members.
 
+use crate::config::cluster::INITIAL_CLUSTER_DEFAULT;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{ConfChange, Entry, EntryKind, StartState};
@@ -18,12 +19,16 @@ pub fn stored_members(restored: &RestoredState, start: &StartState, own: u64) ->
     others.sort_by_key(|member| (member.id, member.is_learner));
     others.dedup_by_key(|member| member.id);
 
+    let is_default = |member: &Member| {
+        format!("{}={}", member.name, member.peer_urls.join(",")) == INITIAL_CLUSTER_DEFAULT
+    };
     let checkpointed = &restored.replicated.members;
     let had_others = checkpointed.len() + changes(start).count() > 1;
     let is_absent = !latest.is_empty() && latest.iter().all(|member| member.id != own);
 
     StoredMembers {
         id: own,
+        has_default_identity: latest.iter().any(|member| member.id == own && is_default(member)),
         others,
         is_voter: is_voter_in(&latest) && is_voter_in(&committed),
         had_others,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::state::{DataDirState, classify};
 use super::survey::Survey;
 use crate::node::ClusterPolicy;
 use etchd_consensus::cluster::Member;
@@ -20,6 +21,8 @@ pub struct BootFlags {
     pub force_new_cluster: bool,
     /// True if a new member joins a cluster that already exists.
     pub joins: bool,
+    /// True if `--initial-cluster` names other members.
+    pub names_others: bool,
     /// `--self-repair`.
     pub self_repair: bool,
     /// `--max-learners`, if it is known.
@@ -44,6 +47,8 @@ pub struct BootNotes {
     pub has_checked_members: bool,
     /// See [`Survey::is_restored`].
     pub is_restored: bool,
+    /// True if no server has run since an import wrote the data.
+    pub is_imported: bool,
     /// See [`Survey::was_forced`].
     pub was_forced: bool,
     /// See [`Survey::recovered_from`].
@@ -55,6 +60,7 @@ impl From<&Survey> for BootNotes {
         BootNotes {
             has_checked_members: survey.has_checked_members,
             is_restored: survey.is_restored,
+            is_imported: classify(survey) == Ok(DataDirState::Imported),
             was_forced: survey.was_forced,
             recovered_from: survey.recovered_from.clone(),
         }
@@ -69,6 +75,8 @@ pub struct StoredMembers {
     pub id: u64,
     /// The other members in either list. One that is a voter in either is listed as a voter.
     pub others: Vec<Member>,
+    /// True if this member has the name and the peer URL of one that was created without cluster flags.
+    pub has_default_identity: bool,
     /// True if this member is a voter in both lists.
     pub is_voter: bool,
     /// True if there may have been other members since the checkpoint, even if they are in neither list.
@@ -152,6 +160,8 @@ pub enum BootError {
     RecoveredBesideQuorum(usize),
     /// `--force-new-cluster` would let a member accept writes, and then never start again.
     NotAMember(Absence),
+    /// A snapshot was imported without cluster flags, so each member named in the flags would be a cluster of its own.
+    ImportedAlone,
     /// An earlier release stored more learners than allowed. etcd rejects such a list, too.
     TooManyLearners {
         /// The number in the checkpoint.
@@ -172,6 +182,12 @@ impl BootError {
             BootError::RecoveredBesideQuorum(_) => {
                 "if that cluster is the one to keep, move this data directory aside and run `etchd member replace`. Otherwise, \
                  stop those members and move their data aside"
+                    .to_owned()
+            }
+            BootError::ImportedAlone => {
+                "remove this data directory, and import the snapshot on every member with its --config-file, or with its --name, \
+                 --initial-cluster and --initial-advertise-peer-urls. To continue with this member alone, start it once with \
+                 --force-new-cluster"
                     .to_owned()
             }
             BootError::NotAMember(_) => {
@@ -198,6 +214,10 @@ impl fmt::Display for BootError {
                 formatter,
                 "`etchd recover` has made this member a cluster of its own, but {running} voters of its former cluster are \
                  running, which is a quorum"
+            ),
+            BootError::ImportedAlone => formatter.write_str(
+                "this data was imported as a single-member cluster, but --initial-cluster names other members, which would each \
+                 serve their own copy",
             ),
             BootError::NotAMember(absence) => {
                 let why = match absence {
@@ -251,6 +271,12 @@ pub fn plan(flags: BootFlags, facts: &BootFacts, query: QueryPeer<'_>) -> Result
         && let Some(running) = running_quorum_without(members.id, &notes.recovered_from, query)
     {
         return Err(BootError::RecoveredBesideQuorum(running));
+    }
+
+    let is_imported_alone =
+        notes.is_imported && notes.is_restored && members.has_default_identity && !members.had_others;
+    if is_imported_alone && flags.names_others && !is_forced {
+        return Err(BootError::ImportedAlone);
     }
 
     let origin = match has_entries {
@@ -331,6 +357,7 @@ mod tests {
         let others = if has("recovered") && !has("killed") { Vec::new() } else { others };
         let members = StoredMembers {
             id: 1,
+            has_default_identity: has("default"),
             is_voter: true,
             had_others: !others.is_empty(),
             may_be_wrong: !others.is_empty(),
@@ -341,6 +368,7 @@ mod tests {
         let notes = BootNotes {
             has_checked_members: !has("unchecked"),
             is_restored: has("restored") || has("recovered"),
+            is_imported: has("imported"),
             was_forced: has("again"),
             recovered_from,
         };
@@ -349,6 +377,7 @@ mod tests {
         let flags = BootFlags {
             force_new_cluster: has("force"),
             joins: has("joins"),
+            names_others: has("cluster"),
             self_repair: true,
             learners_max: Some(1),
         };
@@ -408,6 +437,12 @@ mod tests {
             ("recovered unrelated unrelated", "Resume restored"),
             ("recovered killed up up", "Resume restored"),
             ("force again unrelated", "Resume ignored no-repair"),
+            ("imported restored default cluster", "ImportedAlone"),
+            ("imported restored default cluster force", "Resume forced at-once restored no-repair"),
+            ("imported restored default", "Resume restored"),
+            ("imported restored cluster", "Resume restored"),
+            ("imported default cluster", "Resume"),
+            ("restored default cluster", "Resume restored"),
             ("force again", "Resume forced restored no-repair"),
             ("force again down", "DropOthers forced at-once restored no-repair"),
             ("force again up", "Resume ignored no-repair"),
