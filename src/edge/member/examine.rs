@@ -22,6 +22,10 @@ use etchd_store::files::FileName;
 pub const UNCHECKED: &str = "not checked: too little memory is free, and reading the data could get a running server OOM-killed. \
                              Run this outside the server's cgroup, on a copy elsewhere, or after stopping the server";
 
+/// The advice for [`DataDirFindings::Repairable`].
+const REPAIR_ADVICE: &str = "check the disk, and start the member as usual: it repairs itself from its peers. If it cannot, its \
+    log says what to do";
+
 /// What startup would find in a data directory.
 pub enum DataDirFindings {
     /// etchd data, what startup would do with it, and its plan if that is known yet.
@@ -136,9 +140,12 @@ fn inspect(
         Err(error) => {
             let is_repairable = recovery::is_repairable(data, &error);
             let error = recover_error(error, data);
+            if is_repairable || survey.has_repair_marker {
+                push_line(report, "what to do", REPAIR_ADVICE);
+                return Ok(DataDirFindings::Repairable(error.to_string()));
+            }
             push_line(report, "what to do", &error.advice());
-            let problem = error.to_string();
-            return if is_repairable { Ok(DataDirFindings::Repairable(problem)) } else { Err(problem) };
+            return Err(error.to_string());
         }
     };
     if restored.identity.is_some() {

@@ -347,7 +347,8 @@ fn next_steps(directory: &Path, own: &Member, others: &[&Member], chown: Option<
 3. The data belongs to {own}. On another machine, update its peer URL:
 {updates}{elsewhere}4. Add the other machines again, one at a time:
 {additions}   Start each with an empty data directory, the settings that this prints, and
-   --auto-promote.
+   --auto-promote. A configuration file overrides flags, so there they have to
+   be keys, such as auto-promote: true.
 ",
         directory = directory.display(),
         own = name(own)

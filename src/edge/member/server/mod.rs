@@ -670,10 +670,14 @@ fn fatal_stop(invalid: &FatalError) -> StopReason {
                 "part of this member's WAL is lost: the member acknowledged entries up to {acknowledged}, but its WAL \
                  ends at {last} (tocommit({acknowledged}) is out of range [lastIndex({last})])"
             ),
-            "do not restart the member with this data, which is an older copy or is corrupt: remove the member with \
-             `etcdctl member remove`, remove its data directory, and add it again with `etcdctl member add`. If you \
-             have just restored it on purpose, stop the old members instead"
-                .to_owned(),
+            if *last == 0 {
+                "this member has started without its data, for example on an empty volume: mount the right volume, or run `etchd \
+                 member replace`"
+            } else {
+                "do not restart the member with this data, which is an older copy or is corrupt: run `etchd member replace`. If you \
+                 have just restored it on purpose, stop the old members instead"
+            }
+            .to_owned(),
         ),
         FatalError::OtherList { reporter: MemberId(reporter), member: MemberId(member) } => (
             format!(
