@@ -196,6 +196,13 @@ fn begin_import<'a>(
     }
     check_v2_keys(&source, request.drops_v2_keys)?;
     let import_as = request.import_as.clone();
+    if let Some(end) = source.early_wal_end.filter(|_| import_as == import::ImportAs::ItselfAlone) {
+        eprintln!(
+            "etcd's WAL ends at entry {}, before its database: any writes after entry {} are lost",
+            end.0, source.applied.1.0
+        );
+    }
+
     let options =
         import::ImportOptions { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
     EtcdImport::new(source, options).map_err(rejected(&request.source))
@@ -232,6 +239,10 @@ fn rejected(path: &Path) -> impl FnOnce(import::ImportError) -> ImportFailure {
             }
             import::ImportError::Removed => {
                 "Nothing was changed. Add a new member with `etcdctl member add`, and start it with an empty data directory."
+            }
+            import::ImportError::WalEndsEarly { .. } => {
+                "Nothing was changed. If etcd has crashed, start it once beside its peers, and stop it when it has caught up. If the \
+                 other members are lost, use --force-new-cluster."
             }
             import::ImportError::RevisionBump => "Choose a smaller --bump-revision.",
             import::ImportError::NoMember | import::ImportError::Record(_) => CORRUPTION_ADVICE,

@@ -207,6 +207,34 @@ fn a_failed_import_leaves_nothing() {
     assert_eq!(names(&request.data_dir), ["member"]);
 }
 
+#[test]
+fn a_database_ahead_of_its_wal_is_enough_for_a_forced_cluster() {
+    let scratch = ScratchDir::new("ahead");
+    let (plain, forced) = (request(&scratch, &[]), request(&scratch, &["--force-new-cluster"]));
+    let path = plain.source.join("member/wal/0000000000000000-0000000000000000.wal");
+    let mut wal = fs::read(&path).expect("reads");
+    let is_ahead = || {
+        let opened = source::open(&plain.source, None).unwrap_or_else(|failure| panic!("{}", failure.what));
+        take_over::read(&opened).is_some_and(|source| source.early_wal_end.is_some())
+    };
+    while !is_ahead() {
+        wal.truncate(wal.iter().rposition(|byte| *byte != 0).expect("the database has entries") / 8 * 8);
+        fs::write(&path, &wal).expect("writes");
+    }
+
+    let ImportFailure { what, advice, .. } = run_import(&plain).expect_err("the WAL may have lost entries");
+    assert!(what.contains("the WAL ends at entry") && advice.contains("start it once"), "{what}: {advice}");
+    let report = run_import(&forced).unwrap_or_else(|failure| panic!("{}", failure.what));
+    assert!(report.contains("all up to revision 32"), "{report}");
+    let found = recovery::recover(
+        wal::WalConfig::standard(),
+        &open(&forced.data_dir).expect("opens"),
+        1,
+        &mut |_, _, _| (),
+    );
+    assert!(matches!(found, Ok(DataDirContent::Log(_))));
+}
+
 /// etcd's data may remain next to etchd's, unchanged since the import, if 0.6.0 was killed before moving it. Any
 /// other state is rejected, and so is the same state if it reappears later.
 #[test]

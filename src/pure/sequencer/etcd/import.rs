@@ -73,6 +73,13 @@ pub enum ImportError {
     Removed,
     /// The source is a snapshot, which belongs to no member.
     NoMember,
+    /// The WAL ends before the last entry in the database.
+    WalEndsEarly {
+        /// The last entry in the database.
+        database: LogIndex,
+        /// The last entry in the WAL.
+        wal: LogIndex,
+    },
     /// The revision would exceed the greatest possible one.
     RevisionBump,
     /// A record is corrupt.
@@ -96,6 +103,13 @@ impl fmt::Display for ImportError {
                 write!(f, "its cluster has other members and runs version {version}")
             }
             ImportError::NoMember => write!(f, "a snapshot does not identify its member"),
+            ImportError::WalEndsEarly { database, wal } => {
+                write!(
+                    f,
+                    "the WAL ends at entry {}, but the database has entries up to {}",
+                    wal.0, database.0
+                )
+            }
             ImportError::RevisionBump => write!(f, "the revision bump is too large"),
             ImportError::Record(error) => write!(f, "the database is corrupt: {error}"),
         }
@@ -164,6 +178,11 @@ impl<'a> EtcdImport<'a> {
     /// # Errors
     /// The source cannot be imported with these options.
     pub fn new(source: EtcdSource<'a>, options: ImportOptions) -> Result<EtcdImport<'a>, ImportError> {
+        // A member that leaves its cluster has promised nothing to it, so the database is enough.
+        if let Some(wal) = source.early_wal_end.filter(|_| options.import_as != ImportAs::ItselfAlone) {
+            return Err(ImportError::WalEndsEarly { database: source.applied.1, wal });
+        }
+
         let EtcdSource {
             member,
             mut tables,

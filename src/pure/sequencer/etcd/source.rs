@@ -58,6 +58,9 @@ pub struct EtcdSource<'a> {
     pub members_before: EtcdMembership,
     /// The file and offset of a torn record at the end of the WAL. It was never acknowledged.
     pub torn: Option<(SegmentName, u64)>,
+    /// The WAL's last entry, if the database has later ones. A follower that crashes can leave that, because it applies
+    /// committed entries while it writes them. A WAL that has lost entries looks the same.
+    pub early_wal_end: Option<LogIndex>,
     /// True if the newest Raft snapshot has v2 keys, or the WAL after it sets one.
     pub has_v2_keys: bool,
 }
@@ -88,13 +91,6 @@ pub enum SourceError {
         database: LogIndex,
         /// The last entry before the WAL begins.
         snapshot: LogIndex,
-    },
-    /// The WAL ends before the last entry in the database.
-    LogEnds {
-        /// The last entry in the database.
-        database: LogIndex,
-        /// The last entry in the WAL.
-        log: LogIndex,
     },
     /// A snapshot has no checksum at its end.
     NoChecksum,
@@ -130,11 +126,6 @@ impl fmt::Display for SourceError {
                 f,
                 "the database has entries only up to {}, but the WAL begins after {}: entries are missing",
                 database.0, snapshot.0
-            ),
-            SourceError::LogEnds { database, log } => write!(
-                f,
-                "the WAL ends at entry {}, but the database has entries up to {}: part of the WAL is missing",
-                log.0, database.0
             ),
             SourceError::NoChecksum => {
                 write!(f, "the snapshot has no checksum at its end: it is truncated, or is a copied db file")
@@ -180,6 +171,7 @@ impl<'a> EtcdSource<'a> {
             tail: Vec::new(),
             members_before: EtcdMembership::default(),
             torn: None,
+            early_wal_end: None,
             has_v2_keys: false,
         })
     }
@@ -206,10 +198,7 @@ impl<'a> EtcdSource<'a> {
                 received.ok_or(SourceError::Behind { database: source.applied.1, snapshot: cut })?;
             source = EtcdSource::from_database(database)?;
         }
-        // Everything in the database was written to the WAL first.
-        if log.last_index() < source.applied.1 {
-            return Err(SourceError::LogEnds { database: source.applied.1, log: log.last_index() });
-        }
+        source.early_wal_end = Some(log.last_index()).filter(|last| *last < source.applied.1);
         source.has_v2_keys = store.is_some_and(has_v2_keys);
         source.replay_log(&log, snapshot)?;
         source.torn = log.torn;

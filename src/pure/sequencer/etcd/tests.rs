@@ -185,7 +185,7 @@ fn a_corrupt_log_is_rejected() {
         let mut corrupt = case.clone();
         corrupt.log[at] ^= 4;
         // A record with a wrong length may look like an incomplete last record.
-        if let Ok(found) = EtcdSource::of_member(&corrupt.files()) {
+        if let Ok(found @ EtcdSource { early_wal_end: None, .. }) = EtcdSource::of_member(&corrupt.files()) {
             assert_eq!(found.entries, whole.entries[..found.entries.len()], "byte {at}");
             accepted += usize::from(found.entries.len() < whole.entries.len());
         }
