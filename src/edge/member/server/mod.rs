@@ -536,12 +536,14 @@ fn become_ready<I: HostIo>(
         } else if applied < committed {
             progress.show_waiting("waiting for a peer to send the data that this member is missing");
         } else if status.repair().is_some_and(|repair| repair.floor().is_none()) {
-            progress.show_waiting(
+            progress.warn_waiting(
                 "waiting for all other voters to report their terms, which this member has lost",
+                "start those voters. If one is lost, or has lost its WAL too, run `etcdctl member remove` on it, and restart this member",
             );
         } else if status.repair().is_some() && !status.has_leader() {
-            progress.show_waiting(
+            progress.warn_waiting(
                 "waiting for a leader that has every entry which this member had before its repair",
+                "start the members that are down. If no intact member has those entries, stop all members and run `etchd recover`",
             );
         } else if status.doubts_members() {
             progress.show_waiting(

@@ -110,9 +110,18 @@ impl ProgressDisplay {
 
     /// Shows that the work is waiting for other members, and so has nothing to count.
     pub fn show_waiting(&mut self, what: &'static str) {
+        self.log_wait(what, || tracing::info!("{what}"));
+    }
+
+    /// Like [`ProgressDisplay::show_waiting`], for a wait that may not end until the operator acts.
+    pub fn warn_waiting(&mut self, what: &'static str, what_to_do: &str) {
+        self.log_wait(what, || tracing::warn!(what_to_do, "{what}"));
+    }
+
+    fn log_wait(&mut self, what: &'static str, log: impl FnOnce()) {
         let now = Clock.now();
         if self.is_due(what, 0, now, LINE_EVERY) {
-            tracing::info!("{what}");
+            log();
             self.shown = Some(now);
         }
         self.notify_systemd(what, 0, now);

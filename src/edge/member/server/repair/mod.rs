@@ -240,6 +240,10 @@ impl RepairWaiter<'_> {
             RepairBlocker::NotListed => {
                 "if this member was removed, stop it and move its data aside".to_owned()
             }
+            RepairBlocker::SilentVoters(_) => format!(
+                "start those members. If one is lost or corrupt too, and the rest have a quorum, run `etcdctl member remove` on it. \
+                 Otherwise: {CORRUPTION_ADVICE}"
+            ),
             _ => format!("start those members. If they are lost or corrupt too: {CORRUPTION_ADVICE}"),
         };
         let waits_for = match blocked {
