@@ -348,6 +348,7 @@ def more_faults() -> Iterator[Job]:
     yield from script("recovery/all-mistakes", "recovery/mistakes", "--twin --only '*'", 600, configs=HALVES[:1], shards=4)
     yield from script("recovery/elections", "recovery/mistakes", "--only '*-leader-old-*'", 60, load=Load.ALONE)
     yield from script("recovery/corruptions", "recovery/repair", "--only corruptions --corruptions 150", 400, weight=2)
+    yield from script("recovery/verdicts", "recovery/verdicts", "", 200, load=Load.CPU, inputs=("tests/crash/released",))
     yield from script("recovery/rescue", "recovery/rescue", "", 120, shards=2)
 
     yield from script("resources/memory", "resources/memory", "--runs 21", 900, load=Load.CPU, weight=2, shards=3)
