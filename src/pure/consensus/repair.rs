@@ -186,7 +186,7 @@ mod tests {
             floor,
             members: members(&[1, 2, 3]),
             reason: "two\nlines".to_owned(),
-            file: floor.map(|_| "0.log".to_owned()),
+            file: floor.map(|_| "0.entries".to_owned()),
             is_mismatch: floor.is_some(),
             stage: if floor.is_some() { RepairStage::CreatingWal } else { RepairStage::Rebuilding },
         }

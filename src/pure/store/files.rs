@@ -16,6 +16,9 @@ use etchd_stdx::limits::files::{BATCH_BYTES, BATCH_FILES_MAX};
 /// Name of the file that reserves space on the disk.
 pub const RESERVE: &str = "reserve";
 
+/// The extension of a WAL segment. Cleanup jobs and backups skip or destroy `*.log`, and tools take `*.wal` for etcd's.
+pub const WAL_EXTENSION: &str = "entries";
+
 /// The name of a file that belongs to a checkpoint. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FileName {
@@ -81,7 +84,7 @@ impl fmt::Display for StoredFile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StoredFile::Checkpoint(name) => name.fmt(formatter),
-            StoredFile::Wal(number) => write!(formatter, "{number:016x}.log"),
+            StoredFile::Wal(number) => write!(formatter, "{number:016x}.{WAL_EXTENSION}"),
         }
     }
 }
@@ -320,7 +323,7 @@ mod tests {
         ] {
             assert_eq!(FileName::parse(&name.to_string()), Some(name));
         }
-        for stranger in ["1.records", "00000000000000A1.records", "0000000000000001.log", "0000000000000001"]
+        for stranger in ["1.records", "00000000000000A1.records", "0000000000000001.entries", "0000000000000001"]
         {
             assert_eq!(FileName::parse(stranger), None, "{stranger}");
         }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::machine::segment_name;
+use super::machine::{segment_name, segment_number};
 use super::network::peer_url;
 use super::plan::{FaultKind, RunPlan};
 use super::received::{CONVERTED, OWN, RECEIVED};
@@ -154,11 +154,6 @@ impl RunPlan {
             (self.faults[FaultKind::Part as usize], self.faults[FaultKind::Kill as usize]) = (2, 1);
         }
     }
-}
-
-/// Parses a WAL segment's number from its file name. `None` for any other file.
-fn segment_number(name: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_suffix(".log")?, 16).ok()
 }
 
 /// The file names of the two copies of the repair marker. The first one is a WAL segment's name.
@@ -365,7 +360,7 @@ impl World {
             Some(FileName::Manifest(_)) => Some(2),
             _ if name.strip_prefix(CONVERTED).and_then(FileName::parse).is_some() => Some(5),
             _ => (!name.contains('/')
-                && name.ends_with(".log")
+                && segment_number(name).is_some()
                 && *name <= *segment_name(machine.last_write?.0))
             .then_some(3),
         };
@@ -430,7 +425,7 @@ impl World {
             self.forget_votes(number, |_| true);
             Some(HIDDEN)
         } else if has_checkpoint && !machine.has_install_mark() && self.later.chance(1, 3) {
-            let is_segment = |name: &&str| name.ends_with(".log") && *name != marker_names()[0];
+            let is_segment = |name: &&str| segment_number(name).is_some() && *name != marker_names()[0];
             let segments: Vec<String> =
                 machine.disk.names_in(OWN).filter(is_segment).map(str::to_owned).collect();
             segments.iter().for_each(|name| machine.disk.lose(name, None));
@@ -451,7 +446,7 @@ impl World {
         let machine = &mut self.machines[number];
         let mark = EndMark::decode(machine.disk.read(END_MARK_FILE).ok()?)?;
         let segments =
-            machine.disk.names_in(OWN).filter(|it| it.ends_with(".log") && *it != marker_names()[0]);
+            machine.disk.names_in(OWN).filter(|it| segment_number(it).is_some() && *it != marker_names()[0]);
         let segments: Vec<String> = segments.map(str::to_owned).collect();
         let find = |name: &String| {
             let content = machine.disk.read(name).ok()?;

@@ -28,7 +28,7 @@ use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::StoredFile;
-use etchd_store::files::{FileJob, RESERVE, ReceiveJob, SyncBatch};
+use etchd_store::files::{FileJob, RESERVE, ReceiveJob, SyncBatch, WAL_EXTENSION};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +140,12 @@ pub(super) struct SimMachine {
 
 /// The file name of a WAL segment.
 pub(super) fn segment_name(number: u64) -> String {
-    format!("{number:016x}.log")
+    StoredFile::Wal(number).to_string()
+}
+
+/// Parses a WAL segment's number from its file name. `None` for any other file.
+pub(super) fn segment_number(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.strip_suffix(WAL_EXTENSION)?.strip_suffix('.')?, 16).ok()
 }
 
 impl SimMachine {

@@ -23,7 +23,7 @@ use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::simulated_disk::{DiskError, DiskFaults};
 use etchd_stdx::types::{LogIndex, Term};
-use etchd_store::files::{FileContent, FileJob, FileName, JobToken, ReceiveJob, SyncBatch};
+use etchd_store::files::{FileContent, FileJob, FileName, JobToken, ReceiveJob, SyncBatch, WAL_EXTENSION};
 
 /// The directory of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";
@@ -378,7 +378,7 @@ impl StateReplacer for SimMemberFiles<'_> {
         self.own.step(|machine| {
             // These describe the old WAL.
             machine.last_write = None;
-            machine.rotten.retain(|(name, ..)| !name.ends_with(".log"));
+            machine.rotten.retain(|(name, ..)| !name.ends_with(WAL_EXTENSION));
             Ok(())
         })?;
         let writer = steps::reset_log(config, &self.own, mark, position, self.salt)?;
@@ -412,7 +412,7 @@ impl StateReplacer for SimMemberFiles<'_> {
     /// Deletes the member's old files except the WAL, and moves the converted checkpoint into their place.
     fn replace_checkpoint(&self, _: &InstallMark) -> Result<(), NotStarted> {
         self.own.step(|machine| {
-            let is_of_wal = |name: &str| name.contains(".log");
+            let is_of_wal = |name: &str| name.contains(WAL_EXTENSION);
             machine.rotten.retain(|(name, ..)| is_of_wal(name));
             let old: Vec<_> =
                 machine.disk.names_in(OWN).filter(|name| !is_of_wal(name)).map(str::to_owned).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::cores::SimCores;
 use super::corruption::marker_names;
 use super::flags::MachineFlags;
-use super::machine::{SimMachine, segment_name};
+use super::machine::{SimMachine, segment_name, segment_number};
 use super::network::peer_url;
 use super::operations::{SMALL_QUOTA, TestedFeature};
 use super::operator::GUEST;
@@ -172,9 +172,7 @@ impl RecoveryDirectory for SimDataDirectory<'_> {
         self.step(|machine| {
             let mut segments = Vec::new();
             for name in machine.disk.names_in(self.directory) {
-                let Some(digits) = name.strip_suffix(".log") else { continue };
-                let number = u64::from_str_radix(digits, 16).expect("segments have such names");
-                if number != wal::REPAIR_SEGMENT {
+                if let Some(number) = segment_number(name).filter(|number| *number != wal::REPAIR_SEGMENT) {
                     segments.push((number, machine.disk.read(&self.path_of(name))?.len() as u64));
                 }
             }

@@ -1,4 +1,4 @@
-//! `etchd rollback` converts a stopped member's data directory to etcd's format, in place.
+//! `etchd rollback` converts a stopped member's data directory in place: to etcd's format, or to that of etchd 0.7.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -13,7 +13,7 @@ use etchd_member::housekeeping::quota;
 use etchd_member::import::etcd_cluster_version;
 use etchd_member::recovery::{self, raft_error, recover_error};
 use etchd_member::start::StartError;
-use etchd_platform::datadir::{DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, survey};
+use etchd_platform::datadir::{DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, restore_former_wal_names, survey};
 use etchd_platform::disk::DiskError;
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::boot::{Conflict, DataDirState, MirrorNote, classify};
@@ -39,7 +39,7 @@ struct TargetRelease<'a> {
     allows_older_etcd: bool,
 }
 
-/// Runs the command and returns the exit code: 0 if the directory is in etcd's format, and 1 if not.
+/// Runs the command and returns the exit code: 0 if the directory has the requested format, and 1 if not.
 ///
 /// # Errors
 /// The arguments are invalid.
@@ -49,6 +49,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let path = |flag| line.value(flag).filter(|value| !value.is_empty()).map(Path::new);
     let data_dir = path("data-dir").ok_or("--data-dir is required")?;
     let to = line.text("to")?.ok_or("--to is required, as in --to 3.6.18")?;
+    let layout = DataDirLayout::resolve(data_dir, path("wal-dir"));
+    if ["0.7", "0.7.0"].contains(&to.strip_prefix('v').unwrap_or(to)) {
+        return Ok(report(&layout, roll_back_to_previous_release(&layout)));
+    }
+
     let quota = line
         .text("quota-backend-bytes")?
         .map(|bytes| from_arguments(&[format!("--quota-backend-bytes={bytes}")]));
@@ -58,20 +63,33 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         quota: quota.transpose()?.map(|config| config.sequencer.quota_bytes),
         allows_older_etcd: line.is_set("allow-older-etcd")?,
     };
+    Ok(report(&layout, roll_back(&layout, &successor)))
+}
 
-    let layout = DataDirLayout::resolve(data_dir, path("wal-dir"));
-    Ok(match roll_back(&layout, &successor) {
+/// Prints the outcome, and returns the exit code.
+fn report(layout: &DataDirLayout, outcome: Result<String, String>) -> i32 {
+    match outcome {
         Ok(report) => print(&report),
         Err(problem) => {
             complain(&format!("etchd rollback: {problem}"));
-            if survey(&layout).is_rolling_back {
+            if survey(layout).is_rolling_back {
                 complain(
                     "The rollback is unfinished. Neither etcd nor etchd starts until this command succeeds.",
                 );
             }
             1
         }
-    })
+    }
+}
+
+/// Gives the WAL the names that etchd 0.7.0 expects, and returns the report. The content is the same in both releases.
+fn roll_back_to_previous_release(layout: &DataDirLayout) -> Result<String, String> {
+    let _directory = RollbackDirectory::lock(layout).map_err(explain_disk_error)?;
+    let offline = lock_and_check(layout)?;
+    restore_former_wal_names(&offline.survey.paths.own, layout.wal_dir.as_deref()).map_err(explain_disk_error)?;
+
+    let data_dir = visible(layout.data_dir.as_os_str().as_encoded_bytes());
+    Ok(format!("{data_dir} is ready for etchd 0.7.0. A start of this release converts it again.\n"))
 }
 
 /// Parses `--to`, such as `v3.6.18`, into a minor version. Fails unless etchd can roll back to that version.
@@ -79,7 +97,7 @@ fn parse_target(text: &str) -> Result<MinorVersion, String> {
     let (oldest, newest) = (MinorVersion::OLDEST, MinorVersion::own());
     let target = MinorVersion::parse(text.strip_prefix('v').unwrap_or(text));
     let target = target.filter(|target| (oldest..=newest).contains(target));
-    target.ok_or_else(|| format!("--to: {text:?} is not an etcd version from {oldest} to {newest}"))
+    target.ok_or_else(|| format!("--to: {text:?} is neither an etcd version from {oldest} to {newest} nor etchd's 0.7"))
 }
 
 /// Converts the directory or resumes an interrupted conversion, verifies the result, and returns the report. A
@@ -134,8 +152,8 @@ fn verify_etcd_files(
     }
 }
 
-/// Opens a data directory, which must contain only etchd's current layout.
-fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
+/// Locks servers out of a data directory. Fails unless one would start there with the WAL that it last used.
+fn lock_and_check(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
     let offline = OfflineDataDir::lock(layout.clone())?;
     // etcd would find no WAL of its own in the server's directory, and delete etchd's.
     if let Some(other) = &offline.survey.wal.other {
@@ -145,7 +163,12 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
         ));
     }
 
-    offline.check()?;
+    offline.check().map(|()| offline)
+}
+
+/// Opens a data directory, which must contain only etchd's current layout.
+fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
+    let offline = lock_and_check(layout)?;
     if offline.survey.former_layout.is_some() {
         return Err("the data is not in member/etchd. If --data-dir is the server's, start this etchd release once, which \
                     moves the data there or logs why it cannot."
@@ -342,9 +365,9 @@ mod tests {
             ("--to 3.6", "--data-dir is required"),
             ("--to 3.6 --data-dir=", "--data-dir is required"),
             ("--data-dir d", "--to is required, as in --to 3.6.18"),
-            ("--data-dir d --to 3.4.37", "--to: \"3.4.37\" is not an etcd version from 3.5 to 3.7"),
-            ("--data-dir d --to 0.5.0", "--to: \"0.5.0\" is not an etcd version from 3.5 to 3.7"),
-            ("--data-dir d --to 3.8", "--to: \"3.8\" is not an etcd version from 3.5 to 3.7"),
+            ("--data-dir d --to 3.4.37", "--to: \"3.4.37\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
+            ("--data-dir d --to 0.5.0", "--to: \"0.5.0\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
+            ("--data-dir d --to 3.8", "--to: \"3.8\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
         ] {
             assert_eq!(run(&line_of(&format!("rollback {arguments}")).unwrap()), Err(text.to_owned()));
         }

@@ -364,7 +364,7 @@ pub const COMMANDS: &[Command] = &[
         name: "rollback",
         arguments: "--to VERSION --data-dir DIR",
         summary: "Convert a stopped member's data directory to etcd's format.",
-        examples: &["--to 3.6 --data-dir /var/lib/etcd"],
+        examples: &["--to 3.6 --data-dir /var/lib/etcd", "--to 0.7 --data-dir /var/lib/etchd/data"],
         rows: &[
             Text(
                 "etcd then starts with its usual flags and rejoins the cluster as the same member. Roll back \
@@ -372,7 +372,12 @@ pub const COMMANDS: &[Command] = &[
                  command exits with 1 and changes nothing. If it is interrupted, run it again with the same \
                  flags.",
             ),
-            Word("--to", "VERSION", "The etcd version that you will start, such as 3.6 or 3.6.4."),
+            Word(
+                "--to",
+                "VERSION",
+                "The etcd version that you will start, such as 3.6 or 3.6.4. With 0.7, the command only renames the WAL files \
+                 for that release of etchd.",
+            ),
             Word(
                 "--data-dir",
                 "DIR",

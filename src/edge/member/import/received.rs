@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! db                         the snapshot is arriving, or never arrived completely
-//! db, ready                  Raft has accepted it; etchd/log is being replaced
+//! db, ready                  Raft has accepted it; the WAL is being replaced
 //! db, ready, etchd/data/     it is being converted
 //! ready, etchd/data/         it is converted
 //! ready                      it has replaced the member's etchd/data

@@ -18,7 +18,7 @@ use super::steps::{self, StepError};
 use super::writer::{ImportWriter, SegmentPolicy, copy};
 use super::{ImportFailure, disk_failed, failed, rejected};
 use etchd_consensus::wal;
-use etchd_platform::datadir::{DataDirLayout, is_legacy_etchd_symlink, survey};
+use etchd_platform::datadir::{DataDirLayout, is_legacy_etchd_symlink, survey, use_current_wal_names};
 use etchd_platform::disk::{
     DataDirectory, DiskError, IMPORT_SOURCE, IMPORTED, MEMBER, NoteKind, OWN, SyncPolicy, UNFINISHED_IMPORT,
     UNFINISHED_TAKEOVER, create_directory, is_inside, is_there, move_directory, sync_directory, sync_parent,
@@ -117,7 +117,7 @@ impl ImportTarget {
             let what = format!("{} contains the WAL of another etchd data directory", wal_dir.display());
             return Err(ImportFailure::new(
                 what,
-                "Move its .log files elsewhere, or choose another --wal-dir",
+                "Move its WAL files elsewhere, or choose another --wal-dir",
             ));
         }
         create_directory(&self.path).map_err(failed("create", &self.path))?;
@@ -154,6 +154,7 @@ impl ImportTarget {
             data.record_wal_path(NoteKind::ImportedWalPath).map_err(disk_failed)?;
         }
         data.write_note(NoteKind::CheckedMembers, "").map_err(disk_failed)?;
+        use_current_wal_names(&self.unfinished.join(OWN), self.wal_dir.as_deref()).map_err(disk_failed)?;
         self.rename_into_place()?;
         Ok(format!("{} is {filled}", self.shown.display()))
     }

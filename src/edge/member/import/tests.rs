@@ -101,7 +101,7 @@ fn a_server_finds_what_was_imported() {
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["member"]);
     assert!(surveyed(&request.data_dir, None).placeholder.is_present(), "no etcd starts there");
-    assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
+    assert!(request.data_dir.join("member/etchd/raft").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.contains("is not empty"), "{text}");
     // The placeholder at `member/snap/db` is not a database.
@@ -488,7 +488,7 @@ fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
         let start = |wal_dir: &Path| first(open_with(data_dir, Some(wal_dir)).expect("opens"));
         let checked = first(read_only(&surveyed(data_dir, Some(&wal_dir))));
         assert!(
-            is_given || start(&data_dir.join("member/etchd/log")) == checked,
+            is_given || start(&data_dir.join("member/etchd/raft")) == checked,
             "it is not moved onto itself"
         );
         assert!(checked.is_some() && start(&wal_dir) == checked);

@@ -15,9 +15,12 @@ use etchd_sequencer::boot::{Generations, MirrorNote, Survey};
 
 pub(super) const FILE: &str = "generation";
 
+/// A name that is ahead of every generation. It stops 0.7.0, which takes it for the sign of an older copy.
+pub(super) const LOCKOUT: &str = "generation-18446744073709551615";
+
 /// The number in a name of the form `generation-NUMBER`.
 pub(super) fn number_in_name(name: &str) -> Option<u64> {
-    name.strip_prefix("generation-")?.parse().ok()
+    name.strip_prefix("generation-").filter(|_| name != LOCKOUT)?.parse().ok()
 }
 
 /// Increases the surveyed generation. The caller holds the lock. The number follows the clock where it can, so that data

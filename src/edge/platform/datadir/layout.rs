@@ -21,9 +21,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use crate::disk::names::{DATABASE, MEMBER, OWN, RECEIVED, RECEIVED_MARK, REPLACED, UNFINISHED_IMPORT, WAL};
+use crate::disk::names::{DATABASE, MEMBER, OWN, RECEIVED, RECEIVED_MARK, REPLACED, UNFINISHED_IMPORT};
 use crate::disk::paths::{is_stored_separately, is_there};
-use crate::disk::segments::has_segments;
+use crate::disk::segments::{has_segments, wal_dir_in};
 use etchd_sequencer::boot::DataDirPaths;
 
 /// A data directory with its WAL directories.
@@ -49,7 +49,7 @@ impl DataDirLayout {
         let is_named_outside =
             absolute(&wal).is_ok_and(|wal| !wal.starts_with(absolute(&member).unwrap_or_default()));
         // A WAL that exists stays where it is, unless the operator names a directory outside `member`.
-        let is_separate = if has_segments(&own_directory(data_dir).join(WAL)) {
+        let is_separate = if has_segments(&wal_dir_in(&own_directory(data_dir))) {
             is_named_outside && is_stored_separately(&wal, &member)
                 || wal_dir_flag.is_some() && has_segments(&wal)
         } else {
@@ -71,7 +71,7 @@ impl DataDirLayout {
             data_dir: self.data_dir.clone(),
             member: self.data_dir.join(MEMBER),
             database: snap_dir(&self.data_dir).join(DATABASE),
-            wal: self.wal_dir.clone().unwrap_or_else(|| own.join(WAL)),
+            wal: self.wal_dir.clone().unwrap_or_else(|| wal_dir_in(&own)),
             has_separate_wal: self.wal_dir.is_some(),
             home,
             own,

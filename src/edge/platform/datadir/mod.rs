@@ -18,6 +18,7 @@ mod placeholder;
 mod relocate;
 mod rollback;
 mod survey;
+mod wal_names;
 
 pub use foreign::{fingerprint, has_wal_of_etcd};
 pub use generation::advance_generation;
@@ -29,3 +30,4 @@ pub use placeholder::{PlaceholderKind, write_placeholder};
 pub use relocate::{Relocation, RelocationOutcome, bytes_below};
 pub use rollback::{EtcdFiles, RollbackDirectory};
 pub use survey::survey;
+pub use wal_names::{restore_former_wal_names, use_current_wal_names};

@@ -10,6 +10,7 @@ use super::lock::lock_member;
 use super::relocate::remove_leftovers;
 use super::rollback::discard_staged;
 use super::survey::survey;
+use super::wal_names::use_current_wal_names;
 use crate::disk::lock::LOCK_TIMEOUT;
 use crate::disk::names::{UNFINISHED_IMPORT, UNFINISHED_TAKEOVER};
 use crate::disk::paths::{make_private_directory, remove_durably};
@@ -47,8 +48,8 @@ impl From<DiskError> for OpenError {
     }
 }
 
-/// Creates missing directories and takes the locks. Then moves an imported WAL to `--wal-dir`, and removes what
-/// finished operations have left. The survey is the one made under the locks.
+/// Creates missing directories and takes the locks. Then renames the WAL of an earlier release, moves an imported WAL
+/// to `--wal-dir`, and removes what finished operations have left. The survey is the one made under the locks.
 pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<(DataDirectory, Survey), OpenError> {
     // Without this lock, a rollback could move the data after the check, and the member would start empty.
     let _member = lock_member(&layout.data_dir, LOCK_TIMEOUT)?;
@@ -65,6 +66,15 @@ pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<(DataDirectory,
 
     // The previous holder of the locks may have changed anything during the wait for them.
     let mut found = survey_own(layout)?;
+    if use_current_wal_names(&found.paths.own, layout.wal_dir.as_deref())? {
+        if layout.wal_dir.is_none() {
+            data.follow_renamed_wal();
+        }
+        found = survey_own(layout)?;
+        let what_to_do = "to go back to 0.7.0, stop this member and run `etchd rollback --to 0.7`";
+        tracing::info!(wal_dir = %data.log().path().display(), what_to_do, "renamed the WAL files of an earlier release");
+    }
+
     if found.wal.awaits_move {
         let imported = read_only(&found);
         let failed = DiskError::on("move the WAL to --wal-dir from", imported.log().path());
@@ -135,7 +145,7 @@ mod tests {
         let data_dir = scratch.0.join("data");
         assert!(open_at(&data_dir).expect("opens").warnings().is_empty());
         for (path, mode) in
-            [("", 0o700), ("member", 0o700), ("member/etchd/log", 0o700), ("member/etchd/LOCK", 0o600)]
+            [("", 0o700), ("member", 0o700), ("member/etchd/raft", 0o700), ("member/etchd/LOCK", 0o600)]
         {
             let found = fs::metadata(data_dir.join(path)).expect("exists").permissions().mode();
             assert_eq!(found & 0o777, mode, "{path}");

@@ -28,11 +28,11 @@ use super::layout::DataDirLayout;
 use super::placeholder::{PlaceholderKind, write_placeholder};
 use super::survey::survey;
 use crate::disk::lock::{LOCK_TIMEOUT, take_lock};
-use crate::disk::names::{CHECKPOINTS, DISCARDED, IMPORTED, LOCK, MEMBER, OWN, RECEIVED, WAL};
+use crate::disk::names::{CHECKPOINTS, DISCARDED, IMPORTED, LOCK, MEMBER, OWN, RECEIVED};
 use crate::disk::paths::{
     is_stored_separately, is_there, move_directory, remove_if_there, rename_to_numbered,
 };
-use crate::disk::segments::disable_copy_on_write;
+use crate::disk::segments::{disable_copy_on_write, segment_number, wal_dir_in};
 use crate::disk::{DiskError, sync_directory};
 use crate::os::system;
 use etchd_sequencer::boot::{DataDirState, MirrorNote, SecondCopy, classify};
@@ -161,7 +161,7 @@ impl Relocation {
     /// Fails without a change if the data is behind a symlink or a mount point.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
-        for directory in [self.from.clone(), self.from.join(WAL), self.from.join(CHECKPOINTS)] {
+        for directory in [self.from.clone(), wal_dir_in(&self.from), self.from.join(CHECKPOINTS)] {
             if directory.is_symlink() || is_stored_separately(&directory, &self.data_dir) {
                 return Err(io::Error::other(format!(
                     "{} is a symlink or a mount point",
@@ -257,7 +257,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     }
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
-    if from.extension().is_some_and(|extension| extension == "log") {
+    if from.file_name().and_then(|name| segment_number(name.to_str()?)).is_some() {
         disable_copy_on_write(&target)?;
     }
     while read_part(&source, &mut part)? {

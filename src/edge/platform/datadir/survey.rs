@@ -14,11 +14,11 @@ use super::imported_log::{are_distinct_wals, needs_move};
 use super::layout::{DataDirLayout, default_wal_dir, has_own_outside_member, home_candidates, snap_dir};
 use super::placeholder;
 use crate::disk::names::{
-    DATABASE, IMPORT_SOURCE, MIRROR_NOTE, OWN, RECEIVED, RECEIVED_MARK, ROLLED_BACK, UNFINISHED_IMPORT,
+    DATABASE, FORMER_WAL, IMPORT_SOURCE, MIRROR_NOTE, OWN, RECEIVED, RECEIVED_MARK, ROLLED_BACK, UNFINISHED_IMPORT,
     UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, WAL,
 };
 use crate::disk::paths::{is_absence, is_mount_point, partial_path};
-use crate::disk::segments::segment_number;
+use crate::disk::segments::{segment_number, wal_dir_in};
 use crate::disk::{DataDirectory, LogFiles, MIRROR_TEXT_START, NoteKind, SyncPolicy, advice_on};
 use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::wal::REPAIR_SEGMENT;
@@ -27,7 +27,7 @@ use etchd_sequencer::boot::{
     SecondCopy, Survey, Unreadable, WalLocation, WalSurvey,
 };
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_store::files::FileName;
+use etchd_store::files::{FileName, StoredFile};
 
 /// Surveys a data directory. It reads only names and small files, unless there are two copies to compare.
 pub fn survey(layout: &DataDirLayout) -> Survey {
@@ -239,9 +239,9 @@ impl SurveyReader<'_> {
 
     fn wal(&mut self, data: &DataDirectory) -> WalSurvey {
         let mut path_in = |kind| self.text(data.note(kind).path()).map(|text| PathBuf::from(text.trim_end()));
-        let default_end = Path::new(OWN).join(WAL);
+        let is_default = |path: &Path| [WAL, FORMER_WAL].iter().any(|name| path.ends_with(Path::new(OWN).join(name)));
         let recorded = path_in(NoteKind::WalPath)
-            .map(|path| WalLocation { is_default: path.ends_with(default_end), path });
+            .map(|path| WalLocation { is_default: is_default(&path), path });
         let written_to = match &recorded {
             Some(recorded) => (!recorded.is_default).then(|| recorded.path.clone()),
             None => path_in(NoteKind::ImportedWalPath),
@@ -250,14 +250,26 @@ impl SurveyReader<'_> {
         // Before the first start, the WAL directory may have copies of the imported segments.
         let at = |path| LogFiles::new(path, SyncPolicy::On);
         let is_movable = |source: &LogFiles| recorded.is_none() && needs_move(source, data.log());
-        let default = at(self.paths.own.join(WAL));
+        let default = at(wal_dir_in(&self.paths.own));
         let awaits_move = is_movable(&default);
         let other = Some(written_to.map_or(default, at))
             .filter(|other| are_distinct_wals(other, data.log()) && !is_movable(other));
 
         let numbers: Vec<u64> =
             self.list(&self.paths.wal).iter().filter_map(|name| segment_number(name)).collect();
+
+        let [current, former] = [WAL, FORMER_WAL].map(|name| at(self.paths.own.join(name)));
+        let twice = numbers.array_windows().find(|[one, next]| one == next);
+        let doubled = match twice {
+            Some([number, _]) => {
+                let current = self.paths.wal.join(StoredFile::Wal(*number).to_string());
+                Some([current.with_extension(FORMER_WAL), current])
+            }
+            None => are_distinct_wals(&former, &current).then(|| [former, current].map(|log| log.path().to_owned())),
+        };
+
         WalSurvey {
+            doubled,
             recorded,
             awaits_move,
             has_segments: awaits_move || numbers.iter().any(|number| *number != REPAIR_SEGMENT),

@@ -14,11 +14,11 @@ use super::files::DataFiles;
 use super::incoming::{ReceiveRunner, SnapshotInstall};
 use super::lock::{LOCK_TIMEOUT, take_lock};
 use super::mirror::WalMirror;
-use super::names::{CHECKPOINTS, LOCK, OWN, WAL};
+use super::names::{CHECKPOINTS, LOCK, OWN};
 use super::notes::{NoteFile, NoteKind};
 use super::paths::make_private_directory;
 use super::received::ReceivedFiles;
-use super::segments::LogFiles;
+use super::segments::{LogFiles, wal_dir_in};
 use etchd_store::files::FileName;
 
 /// The files of one member. Only a handle from [`DataDirectory::create`] holds the locks.
@@ -44,7 +44,7 @@ impl DataDirectory {
         DataDirectory {
             locks: Vec::new(),
             home: home.to_owned(),
-            log: LogFiles::new(wal_dir.map_or_else(|| own.join(WAL), Path::to_owned), syncs),
+            log: LogFiles::new(wal_dir.map_or_else(|| wal_dir_in(&own), Path::to_owned), syncs),
             files: DataFiles::new(own.join(CHECKPOINTS), syncs),
             received: ReceivedFiles::new(home),
             installer: None,
@@ -81,6 +81,11 @@ impl DataDirectory {
         }
         data.log.remove_unfinished()?;
         Ok(data)
+    }
+
+    /// Follows the WAL directory inside etchd's own to its current name.
+    pub(crate) fn follow_renamed_wal(&mut self) {
+        self.log.path = wal_dir_in(&self.home.join(OWN));
     }
 
     /// Returns warnings about the directory that the operator should see once.
@@ -135,7 +140,7 @@ impl DataDirectory {
 
     /// Returns a handle to the corrupt files that are preserved for the operator, and to the marker file of a repair.
     pub fn evidence(&self) -> CorruptionEvidence {
-        CorruptionEvidence::new(&self.home, self.files.path(), self.log.path())
+        CorruptionEvidence::new(&self.home, self.files.path(), self.log.clone())
     }
 
     /// The directory that stores a snapshot received from a peer.
@@ -287,16 +292,16 @@ mod tests {
         log.create_segment(11, 5 << 20).expect("creates");
         log.create_segment(2, 8192).expect("creates");
         fs::write(log.path().join("0000000000000003.tmp"), "half").expect("leaves a half segment");
-        fs::write(log.path().join("3.log"), "not ours").expect("writes a stranger");
+        fs::write(log.path().join("3.entries"), "not ours").expect("writes a stranger");
         assert_eq!(log.segments().expect("lists"), [(2, 8192), (11, 5 << 20)]);
         assert_eq!(log.bytes().expect("adds"), (5 << 20) + 8192);
         log.write_synced(2, 4096, b"abc").expect("writes");
         let content = log.read_segment(2).expect("reads");
         assert_eq!((content.len(), &content[4096..4100]), (8192, &b"abc\0"[..]));
         let error = log.create_segment(2, 8192).expect_err("exists").to_string();
-        assert!(error.contains("0000000000000002.log"), "{error}");
+        assert!(error.contains("0000000000000002.entries"), "{error}");
         assert_eq!(&log.read_segment(2).expect("reads")[4096..4099], b"abc", "the old one is untouched");
-        assert!(scratch.0.join("elsewhere").join("0000000000000002.log").exists());
+        assert!(scratch.0.join("elsewhere").join("0000000000000002.entries").exists());
 
         let error = open("other").expect_err("the log is in use");
         assert!(matches!(error, DiskError::Locked { .. }), "{error}");
@@ -304,7 +309,7 @@ mod tests {
         let data = DataDirectory::create(&scratch.0.join("data"), Some(&wal_dir), SyncPolicy::On)
             .expect("opens again");
         assert!(!data.log().path().join("0000000000000003.tmp").exists(), "half segments are removed");
-        assert!(data.log().path().join("3.log").exists(), "strangers are left alone");
+        assert!(data.log().path().join("3.entries").exists(), "strangers are left alone");
     }
 
     #[test]

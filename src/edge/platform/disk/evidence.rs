@@ -3,10 +3,10 @@
 //! ```text
 //! member/repair                      the marker; the WAL directory has a copy as segment 0
 //! member/corrupt.N/report            what was found; its `keep:` lines name what outlasts the repair
-//! member/corrupt.N/member/etchd/     `data` and `log`, so that `corrupt.N` can be read as a data directory
+//! member/corrupt.N/member/etchd/     `data` and `raft`, so that `corrupt.N` can be read as a data directory
 //! ```
 //!
-//! Files are only renamed or linked. If `data` or `log` is on another file system, its files move to a `corrupt.N`
+//! Files are only renamed or linked. If `data` or `raft` is on another file system, its files move to a `corrupt.N`
 //! inside that directory, and a symlink points there.
 
 use std::fs::{self, File};
@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use super::durable::{sync_directory, sync_parent, write_file};
 use super::error::is_unreadable;
-use super::names::{CHECKPOINTS, MEMBER, OWN, RECEIVED, WAL};
+use super::names::{CHECKPOINTS, MEMBER, OWN, RECEIVED};
 use super::paths::{create_directory, entries, is_stored_separately, is_there, remove_if_there};
-use super::segments::segment_number;
+use super::segments::{LogFiles, segment_number, wal_dir_in};
 use crate::os::system;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{END_MARK_FILE, REPAIR_SEGMENT};
@@ -41,6 +41,7 @@ pub struct CorruptionEvidence {
     home: PathBuf,
     /// The member's checkpoint directory and WAL directory.
     sources: [PathBuf; 2],
+    wal: LogFiles,
 }
 
 /// True for the name of a checkpoint file, the end mark, or a WAL segment other than the repair marker.
@@ -51,7 +52,8 @@ fn is_data(name: &str) -> bool {
 
 /// The checkpoint directory and WAL directory inside one `corrupt.N`.
 fn checkpoint_and_wal_dirs(evidence: &Path) -> [PathBuf; 2] {
-    [CHECKPOINTS, WAL].map(|name| evidence.join(MEMBER).join(OWN).join(name))
+    let own = evidence.join(MEMBER).join(OWN);
+    [own.join(CHECKPOINTS), wal_dir_in(&own)]
 }
 
 /// The `keep:` values in a `corrupt.N` directory's report, which name the files to preserve after the repair.
@@ -85,13 +87,13 @@ fn remove(evidence: &Path) -> io::Result<()> {
 }
 
 impl CorruptionEvidence {
-    pub(super) fn new(home: &Path, checkpoints: &Path, wal: &Path) -> CorruptionEvidence {
-        CorruptionEvidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.to_owned()] }
+    pub(super) fn new(home: &Path, checkpoints: &Path, wal: LogFiles) -> CorruptionEvidence {
+        CorruptionEvidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.path().to_owned()], wal }
     }
 
     /// The paths of the repair marker's two copies. Either shows that a repair has begun if the other is lost.
     pub fn marker_paths(&self) -> [PathBuf; 2] {
-        [self.sources[1].join(StoredFile::Wal(REPAIR_SEGMENT).to_string()), self.home.join(MARKER)]
+        [self.wal.segment_path(REPAIR_SEGMENT), self.home.join(MARKER)]
     }
 
     /// True if a repair has begun and not finished.

@@ -4,7 +4,7 @@
 //! checkpoint, and the WAL mirror for tests.
 //! Takes: resolved paths, segment numbers and sizes, and the bytes that recovery writes.
 //! Gives: segment contents, segments that are ready for writes, and errors that say what to do.
-//! Always true: a file is named `*.log` only once it is complete, zero-filled and synced, and its directory is
+//! Always true: a file has the name of a WAL segment only once it is complete, zero-filled and synced, and its directory is
 //! then synced. Only one process at a time uses a directory.
 //! Not here: the segment format, how a write is executed (`platform::reactor::ring`, `platform::reactor::epoll`),
 //! and where a data directory keeps these files (`platform::datadir`).

@@ -10,7 +10,9 @@ pub const OWN: &str = "etchd";
 /// The checkpoint directory inside [`OWN`].
 pub(crate) const CHECKPOINTS: &str = "data";
 /// The WAL directory inside [`OWN`].
-pub(crate) const WAL: &str = "log";
+pub(crate) const WAL: &str = "raft";
+/// The name of that directory, and the extension of its segments, in releases up to 0.7.0.
+pub(crate) const FORMER_WAL: &str = "log";
 /// The file that a server locks, in [`OWN`] and in a separate WAL directory.
 pub const LOCK: &str = "LOCK";
 /// The file that says what `member/wal` holds.

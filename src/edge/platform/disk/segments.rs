@@ -11,7 +11,8 @@ use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
 use super::durable::SyncPolicy;
 use super::error::{DiskError, classify_file_error, ignore_failed_cleanup};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
-use super::paths::{entries, remove_if_there};
+use super::names::{FORMER_WAL, WAL};
+use super::paths::{entries, is_there, remove_if_there};
 use super::throttle::JobThrottle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
@@ -19,7 +20,7 @@ use crate::os::system;
 use etchd_consensus::wal;
 use etchd_stdx::limits::files::WRITE_BYTES_MAX;
 use etchd_stdx::limits::log::BLOCK_BYTES;
-use etchd_store::files::StoredFile;
+use etchd_store::files::{StoredFile, WAL_EXTENSION};
 
 /// The WAL directory and its segment files. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
@@ -279,9 +280,10 @@ impl LogFiles {
         self.open_segment(newest).ok().map(|segment| segment.direct)
     }
 
-    /// Returns the path of a segment's file.
+    /// Returns the path of a segment's file. Commands that only read leave an earlier release's names as they are.
     pub fn segment_path(&self, number: u64) -> PathBuf {
-        self.path.join(StoredFile::Wal(number).to_string())
+        let current = self.path.join(StoredFile::Wal(number).to_string());
+        Some(current.with_extension(FORMER_WAL)).filter(|former| is_there(former)).unwrap_or(current)
     }
 
     /// Removes segments that did not get their final names because of a crash.
@@ -291,7 +293,7 @@ impl LogFiles {
             let path = entry.map_err(failed)?.path();
             let is_unfinished = path.extension().is_some_and(|extension| extension == "tmp")
                 && path
-                    .with_extension("log")
+                    .with_extension(WAL_EXTENSION)
                     .file_name()
                     .and_then(|name| name.to_str())
                     .is_some_and(|name| segment_number(name).is_some());
@@ -330,9 +332,16 @@ pub(crate) fn has_segments(directory: &Path) -> bool {
     !entries(directory, |name| segment_number(name).is_some()).is_empty()
 }
 
-/// Parses the number in a name of the form `%016x.log`.
+/// The WAL directory inside `own`, which is etchd's directory. It has its former name until startup renames it.
+pub(crate) fn wal_dir_in(own: &Path) -> PathBuf {
+    let (current, former) = (own.join(WAL), own.join(FORMER_WAL));
+    let is_former = !has_segments(&current) && (has_segments(&former) || former.is_dir() && !current.is_dir());
+    if is_former { former } else { current }
+}
+
+/// Parses the number in the current or the former name of a segment.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".log")?;
+    let (digits, _) = name.split_once('.').filter(|(_, extension)| [WAL_EXTENSION, FORMER_WAL].contains(extension))?;
     let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?
 }

@@ -185,7 +185,7 @@ impl WalEnd {
             WalEnd::Torn { segment, offset } => (segment, offset),
         };
         Some(format!(
-            "the WAL ends with a torn write in {segment:016x}.log at byte {offset}, which is discarded. This is \
+            "the WAL ends with a torn write in segment {segment:016x} at byte {offset}, which is discarded. This is \
              expected after a power failure during a write, in which case the write was never acknowledged. If there \
              was no power failure, the disk corrupted the write, and the last change before the server stopped may be \
              lost"

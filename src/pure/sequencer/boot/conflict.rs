@@ -65,6 +65,8 @@ pub enum Conflict {
         /// A file that remains of the newer data.
         proof: PathBuf,
     },
+    /// A copy has left a WAL with the names of releases up to 0.7.0 beside one with the current names.
+    TwoWals([PathBuf; 2]),
     /// `member/snap/db` was deleted, but etchd's data was not.
     PlaceholderDeleted(Box<DataDirPaths>),
     /// `etchd` and `member/etchd` in this data directory differ, and it is unknown which is current.
@@ -120,6 +122,7 @@ impl Conflict {
             | Conflict::UnfinishedImport(_)
             | Conflict::WalWithoutData { .. }
             | Conflict::TwoStates(_)
+            | Conflict::TwoWals(_)
             | Conflict::HiddenData { .. }
             | Conflict::ForeignWal(_) => Salvage::Impossible,
         }
@@ -162,9 +165,9 @@ impl Conflict {
             }
             Conflict::OlderWal { .. } => {
                 "Restore both directories from the same copy. If the cluster has other members, replace this member \
-                 instead. If you have moved the current .log files there, delete that file"
+                 instead. If you have moved the current WAL files there, delete that file"
             }
-            Conflict::OlderCopy { .. } => {
+            Conflict::OlderCopy { .. } | Conflict::TwoWals(_) => {
                 "Move the member directory and the files in a separate --wal-dir elsewhere, and unpack the copy again. If \
                  the cluster has other members, replace this member instead"
             }
@@ -254,6 +257,11 @@ impl fmt::Display for Conflict {
                 "an older copy was unpacked over {}, which still has newer files, such as {}",
                 shown(member),
                 shown(proof)
+            ),
+            Conflict::TwoWals([former, current]) => format!(
+                "a copy was unpacked over the data of another release, so the WAL exists twice: as {} and as {}",
+                shown(former),
+                shown(current)
             ),
             Conflict::PlaceholderDeleted(paths) => {
                 format!("{} was deleted, but {} still has this member's data", shown(&paths.database), shown(&paths.own))

@@ -160,7 +160,7 @@ fn takeover_obstacles(survey: &Survey) -> [Option<Conflict>; 2] {
 }
 
 /// The signs that a reset or restore has put files beside etchd's, or has replaced only some of them.
-fn mixed_files(survey: &Survey) -> [Option<Conflict>; 5] {
+fn mixed_files(survey: &Survey) -> [Option<Conflict>; 6] {
     let Survey { paths, etcd, generations, mirror_note, placeholder, .. } = survey;
     let beside = has_etcd_data(survey).then(|| Conflict::EtcdBesideOwn {
         paths: Box::new(paths.clone()),
@@ -190,6 +190,7 @@ fn mixed_files(survey: &Survey) -> [Option<Conflict>; 5] {
         beside,
         older_wal.map(|(_, proof)| Conflict::OlderWal { member: paths.member.clone(), proof }),
         newer_file.map(|(_, proof)| Conflict::OlderCopy { member: paths.member.clone(), proof }),
+        survey.wal.doubled.clone().map(Conflict::TwoWals),
         is_deleted.then(|| Conflict::PlaceholderDeleted(Box::new(paths.clone()))),
         has_two_states.then(|| Conflict::TwoStates(paths.data_dir.clone())),
     ]

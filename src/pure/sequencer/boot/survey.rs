@@ -183,6 +183,8 @@ pub struct WalSurvey {
     pub has_repair_marker: bool,
     /// The directory to which the last server or import wrote, if both it and the WAL directory have their own WAL.
     pub other: Option<PathBuf>,
+    /// A segment or a WAL directory that exists under both its name in releases up to 0.7.0 and its current one.
+    pub doubled: Option<[PathBuf; 2]>,
 }
 
 /// A recorded WAL directory.

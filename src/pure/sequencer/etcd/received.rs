@@ -35,6 +35,8 @@ const SNAPSHOTS_REJECTED_UNSEEN_MAX: u32 = 12;
 /// The first line of a marker whose WAL already follows the snapshot. Releases up to 0.6 cannot parse it, which
 /// keeps them from resetting that WAL.
 const KEEP_WAL: &str = "keep-wal\n";
+/// The marker's last line. 0.7.0 cannot parse it, and so does not finish the install with a WAL of its own.
+const FORMAT: &str = "format 2\n";
 
 /// The result of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,7 +189,7 @@ impl fmt::Display for InstallMark {
         let wal::WalIdentity { cluster_id, member_id } = self.identity;
         formatter.write_str(if self.keeps_wal { KEEP_WAL } else { "" })?;
         writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)?;
-        let Some(RaftSnapshot { metadata, membership }) = &self.message else { return Ok(()) };
+        let Some(RaftSnapshot { metadata, membership }) = &self.message else { return formatter.write_str(FORMAT) };
         writeln!(formatter, "{} {}", metadata.term.0, metadata.index.0)?;
         let ConfState { voters, learners } = metadata.conf_state.clone().unwrap_or_default();
         for ids in [voters, learners] {
@@ -196,7 +198,7 @@ impl fmt::Display for InstallMark {
         let store = membership.as_ref().map(|it| {
             encode_store(&it.members, &it.removed, it.cluster_version.as_deref().unwrap_or_default())
         });
-        writeln!(formatter, "{}", String::from_utf8_lossy(&store.unwrap_or_default()))
+        write!(formatter, "{}\n{FORMAT}", String::from_utf8_lossy(&store.unwrap_or_default()))
     }
 }
 
@@ -206,7 +208,7 @@ impl InstallMark {
         let numbers =
             |line: &str| line.split_whitespace().map(|word| word.parse().ok()).collect::<Option<Vec<u64>>>();
         let ids = |line| Some(numbers(line)?.into_iter().map(MemberId).collect());
-        let keeps_wal = text.starts_with(KEEP_WAL);
+        let (keeps_wal, text) = (text.starts_with(KEEP_WAL), text.strip_suffix(FORMAT).unwrap_or(text));
         let lines: Vec<&str> = text.lines().skip(usize::from(keeps_wal)).collect();
         let [cluster_id, member_id, term, vote] = numbers(lines.first()?)?[..] else { return None };
         let message = match lines[1..] {
