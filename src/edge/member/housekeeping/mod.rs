@@ -15,7 +15,7 @@ use std::time::Duration;
 use self::expiry::CopyExpiry;
 use self::quota::QuotaNote;
 use crate::config::ServerConfig;
-use etchd_platform::disk::{CorruptionEvidence, DataDirectory, NoteFile, NoteKind};
+use etchd_platform::disk::{DataDirectory, NoteKind};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 
@@ -48,9 +48,8 @@ pub(crate) struct Housekeeping {
 struct HousekeepingWorker {
     events: Receiver<MemberEvent>,
     quota: QuotaNote,
-    restored: NoteFile,
     expiry: Option<CopyExpiry>,
-    evidence: CorruptionEvidence,
+    data: DataDirectory,
 }
 
 impl Housekeeping {
@@ -61,8 +60,7 @@ impl Housekeeping {
         let worker = HousekeepingWorker {
             events,
             quota: QuotaNote::new(config, data),
-            restored: data.note(NoteKind::Restored),
-            evidence: data.evidence(),
+            data: data.share(),
             expiry: CopyExpiry::find(config, data.note(NoteKind::Expiry), revision),
         };
         let mut housekeeping = Housekeeping { events: sender, idle: Some(worker) };
@@ -85,7 +83,7 @@ impl Housekeeping {
             tracing::warn!(%error, "cannot start the thread that records the quota and deletes imported data");
         }
         if self.idle.is_none() {
-            // This fails only if the thread did not start, which was logged.
+            // This fails only if the thread did not start, which was logged, or if the data directory is gone.
             _ = self.events.send(event);
         }
     }
@@ -98,9 +96,10 @@ impl HousekeepingWorker {
         loop {
             match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {
                 (Err(RecvTimeoutError::Disconnected), _) => return,
+                _ if self.data.lost_lock().is_some() => return,
                 (Ok(MemberEvent::QuotaChanged(quota)), _) => self.quota.record(quota),
                 (Ok(MemberEvent::RestoredClusterGrew), _) => {
-                    if let Err(error) = self.restored.remove() {
+                    if let Err(error) = self.data.note(NoteKind::Restored).remove() {
                         tracing::warn!(%error, "failed to remove the record of a restore; the next start retries");
                     }
                 }
@@ -109,7 +108,7 @@ impl HousekeepingWorker {
                 _ => {}
             }
             self.expiry.take_if(|expiry| expiry.is_due()).into_iter().for_each(CopyExpiry::delete);
-            if let Err(error) = self.evidence.prune(Clock.unix_time()) {
+            if let Err(error) = self.data.evidence().prune(Clock.unix_time()) {
                 tracing::warn!(%error, "failed to delete corrupt data that is no longer needed");
             }
         }

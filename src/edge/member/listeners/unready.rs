@@ -23,6 +23,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_platform::tls;
 use etchd_protocol::session::{self, Code, Session, SessionEvent, Transmit};
+use etchd_state::api::status::NOT_HERE;
 use etchd_stdx::limits::shard::{SEND_BYTES_MAX, SEND_PIECES_MAX, UNREADY_CLIENTS_MAX};
 use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
@@ -37,6 +38,8 @@ pub(crate) enum UnreadyReason {
     Starting(&'static str),
     /// It is repairing corrupt data, which health checks and metrics show.
     Repairing,
+    /// Its data directory was deleted or replaced, and it waits to be stopped.
+    Displaced,
 }
 
 /// Runs slow startup work, and meanwhile rejects clients with the reason `why`. The addresses are released
@@ -346,11 +349,16 @@ impl EarlyClient {
         why: UnreadyReason,
         now: Monotonic,
     ) {
-        let (why, is_repairing) = match why {
-            UnreadyReason::Starting(text) => (text, false),
-            UnreadyReason::Repairing => (http::REPAIRING, true),
+        let (is_repairing, is_displaced) = (why == UnreadyReason::Repairing, why == UnreadyReason::Displaced);
+        let why = match why {
+            UnreadyReason::Starting(text) => text,
+            UnreadyReason::Repairing => http::REPAIRING,
+            UnreadyReason::Displaced => "the data directory was deleted or replaced",
         };
-        let unavailable = || format!("etcdserver: not ready: {why}");
+        // With this text, etcd's Go client retries even a write at another member.
+        let unavailable =
+            || if is_displaced { NOT_HERE.message.to_string() } else { format!("etcdserver: not ready: {why}") };
+
         match event {
             SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
                 self.session.send_status(stream, Code::Unavailable, &unavailable());

@@ -17,6 +17,7 @@
 mod announce;
 mod boot;
 mod check;
+mod displaced;
 mod early_listener;
 mod join;
 mod program;
@@ -114,6 +115,10 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     // Another start with `--force-new-cluster` could remove the members that were added since this one.
     let for_install = !config.cluster.force_new_cluster;
     restart::enable(restart::AllowedRestarts { for_repair: config.sequencer.self_repair, for_install });
+    if restart::must_stay_idle() {
+        return displaced::stay_idle(&config, connections_max);
+    }
+
     background::start().map_err(|error| StartError::Other {
         what: format!("cannot start a background thread: {error}"),
         advice: "raise the process limit".to_owned(),
@@ -490,7 +495,7 @@ fn run_member<I: HostIo>(
     };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
-    if matches!(stopped, LoopExit::Requested) {
+    if matches!(stopped, LoopExit::Requested) && files.lost_lock().is_none() {
         // This covers the copies that were made while the member ran.
         advance_generation_stamp(&config);
     }
@@ -604,6 +609,11 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
 /// Converts the exit of the first core's event loop to the server's stop reason. If the data is corrupt, it first
 /// prepares a repair and restarts the process, where possible.
 fn finish_serving<I: HostIo>(files: &DataDirectory, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
+    // This explains any failure.
+    if let Some(lock) = files.lost_lock() {
+        return displaced::leave(lock);
+    }
+
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(files, &marker) {
             return StopReason::Failed { what: error.to_string(), advice: error.advice() };

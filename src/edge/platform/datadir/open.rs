@@ -68,7 +68,7 @@ pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<(DataDirectory,
     let mut found = survey_own(layout)?;
     if use_current_wal_names(&found.paths.own, layout.wal_dir.as_deref())? {
         if layout.wal_dir.is_none() {
-            data.follow_renamed_wal();
+            data.follow_renamed_wal()?;
         }
         found = survey_own(layout)?;
         let what_to_do = "to go back to 0.7.0, stop this member and run `etchd rollback --to 0.7`";

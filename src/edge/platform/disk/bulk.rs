@@ -1,16 +1,17 @@
 //! Writes large files in chunks, so that a WAL write never queues behind more than one chunk of each.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::fs::OFlags;
 
 use super::durable::SyncPolicy;
 use super::file_systems::HAS_RANGE_WRITEBACK;
+use super::held::HeldDirectory;
 use super::throttle::JobThrottle;
 use crate::os::system::{self, WritebackMode};
 use etchd_stdx::limits::files::{WRITE_BYTES, WRITE_BYTES_MAX};
@@ -45,10 +46,10 @@ pub(super) struct BulkFile {
 }
 
 impl BulkFile {
-    /// Creates an empty file, replacing any file at `path`.
-    pub(super) fn create(path: &Path, cache: PageCache, syncs: SyncPolicy) -> io::Result<BulkFile> {
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        let open_direct = || OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+    /// Creates an empty file, replacing any with this name.
+    pub(super) fn create(directory: &HeldDirectory, name: &str, cache: PageCache, syncs: SyncPolicy) -> io::Result<BulkFile> {
+        let file = directory.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
+        let open_direct = || directory.open(name, OFlags::WRONLY | OFlags::DIRECT).ok();
         let direct = (cache == PageCache::Bypass).then(open_direct).flatten();
         let has_range_writeback = HAS_RANGE_WRITEBACK.contains(&system::file_system_kind(file.as_fd())?);
         Ok(BulkFile { file, direct, has_range_writeback, syncs, len: 0, dirty_bytes: 0 })

@@ -1,8 +1,9 @@
 //! A handle to a member's WAL, checkpoints and notes.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,21 +12,24 @@ use super::durable::SyncPolicy;
 use super::error::DiskError;
 use super::evidence::CorruptionEvidence;
 use super::files::DataFiles;
+use super::held::HeldDirectory;
 use super::incoming::{ReceiveRunner, SnapshotInstall};
 use super::lock::{LOCK_TIMEOUT, take_lock};
 use super::mirror::WalMirror;
 use super::names::{CHECKPOINTS, LOCK, OWN};
 use super::notes::{NoteFile, NoteKind};
-use super::paths::make_private_directory;
+use super::paths::{is_absence, make_private_directory};
 use super::received::ReceivedFiles;
 use super::segments::{LogFiles, wal_dir_in};
-use etchd_store::files::FileName;
+use etchd_store::files::{FileName, StoredFile};
 
 /// The files of one member. Only a handle from [`DataDirectory::create`] holds the locks.
 #[derive(Debug)]
 pub struct DataDirectory {
     /// The locks of etchd's directory and of a separate WAL directory.
     locks: Vec<File>,
+    /// The path, the device and the inode of each lock, also in a handle that does not hold them.
+    lock_identities: Vec<(PathBuf, (u64, u64))>,
     /// The parent of etchd's directory.
     home: PathBuf,
     log: LogFiles,
@@ -43,6 +47,7 @@ impl DataDirectory {
         let own = home.join(OWN);
         DataDirectory {
             locks: Vec::new(),
+            lock_identities: Vec::new(),
             home: home.to_owned(),
             log: LogFiles::new(wal_dir.map_or_else(|| wal_dir_in(&own), Path::to_owned), syncs),
             files: DataFiles::new(own.join(CHECKPOINTS), syncs),
@@ -77,15 +82,43 @@ impl DataDirectory {
         }
 
         for directory in [&*own].into_iter().chain(wal_dir) {
-            data.locks.push(take_lock(&directory.join(LOCK), timeout)?);
+            let path = directory.join(LOCK);
+            let lock = take_lock(&path, timeout)?;
+            let found = lock.metadata().map_err(DiskError::on("stat", &path))?;
+            data.locks.push(lock);
+            data.lock_identities.push((path, (found.dev(), found.ino())));
+        }
+
+        for directory in [&mut data.log.directory, &mut data.files.directory] {
+            directory.hold(&own).map_err(DiskError::on("open", directory.path()))?;
         }
         data.log.remove_unfinished()?;
         Ok(data)
     }
 
     /// Follows the WAL directory inside etchd's own to its current name.
-    pub(crate) fn follow_renamed_wal(&mut self) {
-        self.log.path = wal_dir_in(&self.home.join(OWN));
+    pub(crate) fn follow_renamed_wal(&mut self) -> Result<(), DiskError> {
+        let own = self.home.join(OWN);
+        self.log.directory = HeldDirectory::at(wal_dir_in(&own));
+        self.log.directory.hold(&own).map_err(DiskError::on("open", &own))
+    }
+
+    /// The path of a lock that was deleted or replaced since it was taken, alone or with its directory. Whatever is
+    /// there now belongs to the operator, and nothing more may be written.
+    pub fn lost_lock(&self) -> Option<&Path> {
+        let is_lost = |(path, identity): &&(PathBuf, (u64, u64))| match fs::metadata(path) {
+            Ok(found) => (found.dev(), found.ino()) != *identity,
+            Err(error) => is_absence(&error),
+        };
+        self.lock_identities.iter().find(is_lost).map(|(path, _)| &**path)
+    }
+
+    /// The directory that has this file.
+    pub(super) fn directory_of(&self, file: StoredFile) -> &HeldDirectory {
+        match file {
+            StoredFile::Checkpoint(_) => &self.files.directory,
+            StoredFile::Wal(_) => &self.log.directory,
+        }
     }
 
     /// Returns warnings about the directory that the operator should see once.
@@ -152,6 +185,7 @@ impl DataDirectory {
     pub fn share(&self) -> DataDirectory {
         DataDirectory {
             locks: Vec::new(),
+            lock_identities: self.lock_identities.clone(),
             log: self.log.clone(),
             files: self.files.clone(),
             received: self.received.clone(),
@@ -213,7 +247,6 @@ impl DataDirectory {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::thread::sleep;
 
     use super::*;

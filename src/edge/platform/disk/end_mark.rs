@@ -3,12 +3,14 @@
 //! A file-by-file copy of a running member can have a newer mark than its segments without being corrupt. To
 //! recognize such a copy, the file records its own inode until the member stops.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::UNIX_EPOCH;
 
-use super::durable::{SyncPolicy, sync_directory};
+use rustix::fs::OFlags;
+
+use super::durable::SyncPolicy;
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
@@ -27,7 +29,7 @@ impl LogFiles {
     /// Reads the record of where the WAL ends, or returns `None` if it is missing or unreadable. Its `is_copy` is
     /// set if the file was copied from a running member.
     pub fn read_end_mark(&self) -> Option<EndMark> {
-        let mut file = File::open(self.path.join(END_MARK_FILE)).ok()?;
+        let mut file = self.directory.open(END_MARK_FILE, OFlags::RDONLY).ok()?;
         let mut content = [0; EndMark::BYTES + ANY_FILE.len()];
         file.read_exact(&mut content).ok()?;
         let (mark, named) = content.split_at(EndMark::BYTES);
@@ -43,13 +45,12 @@ impl LogFiles {
         if self.syncs == SyncPolicy::Off {
             return Ok(());
         }
-        let path = self.path.join(END_MARK_FILE);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+        let file = self.directory.open(END_MARK_FILE, OFlags::WRONLY | OFlags::CREATE)?;
         let is_new = file.metadata()?.len() == 0;
         let named = if is_last { ANY_FILE.to_vec() } else { identity(&file)? };
         file.write_all_at(&[mark, &named].concat(), 0)?;
         file.sync_data()?;
-        if is_new { sync_directory(&self.path) } else { Ok(()) }
+        if is_new { self.directory.sync() } else { Ok(()) }
     }
 }
 

@@ -1,17 +1,20 @@
 //! Checkpoint files.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use rustix::fs::OFlags;
+
 use super::bulk::{BulkFile, PageCache, sync_together};
-use super::durable::{SyncPolicy, sync_directory};
+use super::durable::SyncPolicy;
 use super::error::{DiskError, classify_file_error, ignore_failed_cleanup};
+use super::held::HeldDirectory;
 use super::loading::load_workers;
 use super::throttle::JobThrottle;
 use crate::io::FileError;
@@ -27,23 +30,23 @@ use etchd_store::mvcc::ScannedSegment;
 /// The directory of checkpoints. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct DataFiles {
-    path: PathBuf,
+    pub(super) directory: HeldDirectory,
     syncs: SyncPolicy,
 }
 
 impl DataFiles {
     pub(super) fn new(path: PathBuf, syncs: SyncPolicy) -> DataFiles {
-        DataFiles { path, syncs }
+        DataFiles { directory: HeldDirectory::at(path), syncs }
     }
 
     /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.directory.path()
     }
 
     /// Returns the path of a file.
     pub fn path_of(&self, name: FileName) -> PathBuf {
-        self.path.join(name.to_string())
+        self.path().join(name.to_string())
     }
 
     /// Returns the names of all files that belong to checkpoints, in any order. There are none if the
@@ -52,9 +55,9 @@ impl DataFiles {
     /// # Errors
     /// The directory can't be listed.
     pub fn names(&self) -> Result<Vec<FileName>, DiskError> {
-        let failed = |error| DiskError::Failed { action: "list", path: self.path.clone(), error };
+        let failed = |error| DiskError::Failed { action: "list", path: self.path().to_owned(), error };
         let mut names = Vec::new();
-        let entries = match fs::read_dir(&self.path) {
+        let entries = match fs::read_dir(self.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
             entries => entries.map_err(failed)?,
         };
@@ -155,7 +158,7 @@ impl DataFiles {
     /// The file can't be opened.
     pub fn map(&self, name: FileName, image: &AppendBuf) -> Result<(), FileError> {
         let map = || -> io::Result<()> {
-            let file = File::open(self.path_of(name))?;
+            let file = self.directory.open(&name.to_string(), OFlags::RDONLY)?;
             if file.metadata()?.len() == image.len() as u64 {
                 mapped::replace(image, &file, name);
             }
@@ -173,13 +176,13 @@ impl DataFiles {
     /// # Errors
     /// A write or a sync failed. All files of the batch are removed then.
     pub fn write(&self, batch: SyncBatch, throttle: &JobThrottle) -> Result<Vec<Duration>, FileError> {
-        let paths: Vec<PathBuf> = batch.iter().map(|(name, _)| self.path_of(*name)).collect();
+        let names: Vec<String> = batch.iter().map(|(name, _)| name.to_string()).collect();
         let write = || {
             let (mut files, mut times) = (Vec::new(), Vec::new());
-            for (path, (_, content)) in paths.iter().zip(batch) {
+            for (name, (_, content)) in names.iter().zip(batch) {
                 let is_cached = !matches!(content, FileContent::Uncached(_));
                 let cache = if is_cached { PageCache::Fill } else { PageCache::Bypass };
-                let mut file = BulkFile::create(path, cache, self.syncs)?;
+                let mut file = BulkFile::create(&self.directory, name, cache, self.syncs)?;
                 times.extend(content.with_bytes(|bytes| file.append(bytes, throttle))?);
                 files.push(file.finish());
             }
@@ -192,7 +195,7 @@ impl DataFiles {
         if written.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
-            paths.iter().for_each(|path| ignore_failed_cleanup(fs::remove_file(path)));
+            names.iter().for_each(|name| ignore_failed_cleanup(self.directory.remove(name)));
         }
         written.map_err(classify_file_error)
     }
@@ -200,7 +203,7 @@ impl DataFiles {
     /// Fails if `directory` shares a file system with these files, and fewer than `bytes` bytes are free there.
     pub(super) fn check_space_if_same_device(&self, directory: &Path, bytes: u64) -> Result<(), FileError> {
         let has_space = || {
-            let own = File::open(&self.path)?;
+            let own = File::open(self.path())?;
             Ok(own.metadata()?.dev() != fs::metadata(directory)?.dev()
                 || system::available_bytes(own.as_fd())? >= bytes)
         };
@@ -209,9 +212,8 @@ impl DataFiles {
 
     /// Creates a file of `bytes` preallocated bytes, which can be deleted to free space when the disk is full.
     pub(super) fn make_reserve(&self, bytes: u64) -> Result<(), FileError> {
-        let path = self.path.join(RESERVE);
         let make = || {
-            let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+            let file = self.directory.open(RESERVE, OFlags::WRONLY | OFlags::CREATE)?;
             match system::preallocate(file.as_fd(), bytes) {
                 // Reserve nothing if the file system cannot preallocate.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
@@ -221,41 +223,33 @@ impl DataFiles {
         let made = make();
         if made.is_err() {
             // A partial reserve would only take space from other files.
-            ignore_failed_cleanup(fs::remove_file(&path));
+            ignore_failed_cleanup(self.directory.remove(RESERVE));
         }
         made.map_err(classify_file_error)
     }
 
     /// Deletes the file that reserves disk space, if it exists.
     pub(super) fn free_reserve(&self) -> Result<(), FileError> {
-        match fs::remove_file(self.path.join(RESERVE)) {
-            // A member that started on a full disk does not know whether the reserve exists.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(FileError::Failed),
-        }
+        self.directory.remove(RESERVE).map_err(FileError::Failed)
     }
 
     /// Renames a file. The new name is not durable yet.
     pub fn rename(&self, source: FileName, target: FileName) -> Result<(), FileError> {
-        fs::rename(self.path_of(source), self.path_of(target)).map_err(classify_file_error)
+        self.directory.rename(&source.to_string(), &target.to_string()).map_err(classify_file_error)
     }
 
     /// Fsyncs the checkpoint directory, which makes the names of all its files durable.
     pub fn sync_names(&self) -> Result<(), FileError> {
         match self.syncs {
             // Even `ENOSPC` counts as a failure, because the on-disk state is unknown after a failed fsync.
-            SyncPolicy::On => sync_directory(&self.path).map_err(FileError::Failed),
+            SyncPolicy::On => self.directory.sync().map_err(FileError::Failed),
             SyncPolicy::Off => Ok(()),
         }
     }
 
     /// Removes a file, if it exists.
     pub fn remove(&self, name: FileName) -> Result<(), FileError> {
-        match fs::remove_file(self.path_of(name)) {
-            // Its checkpoint was abandoned before the file was created.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(classify_file_error),
-        }
+        self.directory.remove(&name.to_string()).map_err(classify_file_error)
     }
 
     /// Removes a file, if it exists, as a throttled step. A file system that discards the freed blocks at once
@@ -311,8 +305,8 @@ mod tests {
             let batch = (1..).map(FileName::Records).zip(contents).collect();
             assert!(files.write(batch, &JobThrottle::default()).is_ok());
             // O_DIRECT rejects unaligned memory, so the write falls back to the page cache.
-            let path = files.path_of(FileName::Records(3));
-            let mut unaligned = BulkFile::create(&path, PageCache::Bypass, SyncPolicy::On).expect("creates");
+            let name = FileName::Records(3).to_string();
+            let mut unaligned = BulkFile::create(&files.directory, &name, PageCache::Bypass, SyncPolicy::On).expect("creates");
             unaligned.append(&image.bytes()[1..], &JobThrottle::default()).expect("writes");
             for (number, skipped) in [(1, 0), (2, 0), (3, 1)] {
                 let found = files.read(FileName::Records(number)).expect("it was written");

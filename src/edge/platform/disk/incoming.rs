@@ -16,7 +16,8 @@ use super::bulk::{BulkFile, PageCache, sync_together};
 use super::durable::{SyncPolicy, sync_directory, sync_parent};
 use super::error::{classify_file_error, ignore_failed_cleanup};
 use super::evidence::CorruptionEvidence;
-use super::received::ReceivedFiles;
+use super::held::HeldDirectory;
+use super::received::{DATABASE, ReceivedFiles};
 use super::throttle::JobThrottle;
 use crate::io::FileError;
 use crate::os::shrinking::ShrinkingBuffer;
@@ -240,7 +241,8 @@ impl ReceiveRunner {
                 return Ok(ReceiveBuffer::Memory(database));
             }
         }
-        BulkFile::create(&self.files.database(), PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
+        let directory = HeldDirectory::at(self.files.directory().to_owned());
+        BulkFile::create(&directory, DATABASE, PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
     }
 
     /// Checks the complete database and makes it durable. A database in memory is converted now, and so is a file

@@ -104,6 +104,10 @@ fn run_job(
     incoming: &Mutex<Option<ReceiveRunner>>,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
+    if let Some(lock) = data.lost_lock() {
+        return Err(FileError::Failed(io::Error::other(format!("{} was deleted or replaced", lock.display()))));
+    }
+
     let (log, files) = (data.log(), data.files());
     match &job {
         FileJob::MakeLogSegment { bytes, recycled: None, leaves, .. } => {

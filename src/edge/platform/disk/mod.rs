@@ -19,6 +19,7 @@ mod evidence;
 mod file_systems;
 mod files;
 mod flush;
+mod held;
 mod incoming;
 mod inline_writes;
 mod jobs;

@@ -16,7 +16,7 @@ use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 use etchd_store::files::FileName;
 
 /// The file name of the received database.
-const DATABASE: &str = "db";
+pub(super) const DATABASE: &str = "db";
 
 /// The directory of a received snapshot. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]

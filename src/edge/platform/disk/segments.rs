@@ -1,18 +1,21 @@
 //! WAL segment files: naming, creating, reading, opening for writes, and recycling.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::OFlags;
 
 use super::bulk::{BulkFile, PageCache, rejects_direct, sync_together};
 use super::durable::SyncPolicy;
 use super::error::{DiskError, classify_file_error, ignore_failed_cleanup};
 use super::file_systems::{BTRFS, HONOURS_DSYNC};
+use super::held::HeldDirectory;
 use super::names::{FORMER_WAL, WAL};
-use super::paths::{entries, is_there, remove_if_there};
+use super::paths::entries;
 use super::throttle::JobThrottle;
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
@@ -25,7 +28,7 @@ use etchd_store::files::{StoredFile, WAL_EXTENSION};
 /// The WAL directory and its segment files. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub struct LogFiles {
-    pub(super) path: PathBuf,
+    pub(super) directory: HeldDirectory,
     pub(super) syncs: SyncPolicy,
     /// Simulates a file system that rejects O_DIRECT.
     pub(super) rejects_direct: bool,
@@ -57,12 +60,12 @@ fn fill_with_zeros(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -
 
 impl LogFiles {
     pub(crate) fn new(path: PathBuf, syncs: SyncPolicy) -> LogFiles {
-        LogFiles { path, syncs, rejects_direct: false, assumed_kind: None }
+        LogFiles { directory: HeldDirectory::at(path), syncs, rejects_direct: false, assumed_kind: None }
     }
 
     /// Returns the WAL directory.
     pub fn path(&self) -> &Path {
-        &self.path
+        self.directory.path()
     }
 
     /// Returns whether writes wait for the disk.
@@ -75,7 +78,7 @@ impl LogFiles {
     pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
         let failed = |error| self.failed("list the WAL directory", error);
         let mut segments = Vec::new();
-        let entries = match fs::read_dir(&self.path) {
+        let entries = match fs::read_dir(self.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(segments),
             entries => entries.map_err(failed)?,
         };
@@ -137,7 +140,7 @@ impl LogFiles {
     pub fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let path = self.segment_path(number);
         let write = || {
-            let file = OpenOptions::new().write(true).open(&path)?;
+            let file = self.directory.open(&self.name_of(number), OFlags::WRONLY)?;
             file.write_all_at(bytes, offset)?;
             self.sync_if_enabled(&file)
         };
@@ -170,13 +173,12 @@ impl LogFiles {
         bytes: u64,
         throttle: &JobThrottle,
     ) -> Result<(), FileError> {
-        let path = self.segment_path(number);
-        let unfinished = path.with_extension("tmp");
-        let result = self.create_zeroed_and_rename(&unfinished, &path, bytes, throttle);
+        let unfinished = format!("{number:016x}.tmp");
+        let result = self.create_zeroed_and_rename(&unfinished, &self.name_of(number), bytes, throttle);
         if result.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
-            ignore_failed_cleanup(fs::remove_file(&unfinished));
+            ignore_failed_cleanup(self.directory.remove(&unfinished));
         }
         result.map_err(classify_file_error)
     }
@@ -185,8 +187,8 @@ impl LogFiles {
     /// and is therefore ignored.
     pub fn recycle_segment(&self, old: u64, number: u64) -> Result<(), FileError> {
         let recycle = || {
-            fs::rename(self.segment_path(old), self.segment_path(number))?;
-            self.sync_if_enabled(&File::open(&self.path)?)
+            self.directory.rename(&self.name_of(old), &self.name_of(number))?;
+            self.sync_if_enabled(&self.directory.open(".", OFlags::RDONLY)?)
         };
         recycle().map_err(classify_file_error)
     }
@@ -203,19 +205,19 @@ impl LogFiles {
 
     /// Removes a segment, if it exists.
     pub fn remove_segment(&self, number: u64) -> Result<(), FileError> {
-        remove_if_there(&self.segment_path(number)).map_err(classify_file_error)
+        self.directory.remove(&self.name_of(number)).map_err(classify_file_error)
     }
 
-    /// Creates a segment of zeros at `unfinished`, syncs it, and durably renames it to `path`, which must not
+    /// Creates a segment of zeros at `unfinished`, syncs it, and durably renames it to `name`, which must not
     /// exist.
     fn create_zeroed_and_rename(
         &self,
-        unfinished: &Path,
-        path: &Path,
+        unfinished: &str,
+        name: &str,
         bytes: u64,
         throttle: &JobThrottle,
     ) -> io::Result<()> {
-        if path.exists() {
+        if self.directory.metadata(name).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let cache = if self.rejects_direct || self.syncs == SyncPolicy::Off {
@@ -223,7 +225,7 @@ impl LogFiles {
         } else {
             PageCache::Bypass
         };
-        let mut segment = BulkFile::create(unfinished, cache, self.syncs)?;
+        let mut segment = BulkFile::create(&self.directory, unfinished, cache, self.syncs)?;
         let file = segment.file();
         // Check the free space first, because a failing attempt would take the last free bytes from other writers.
         if system::available_bytes(file.as_fd())? < bytes {
@@ -240,24 +242,24 @@ impl LogFiles {
             other => other.and_then(|()| fill_with_zeros(&mut segment, bytes, throttle))?,
         }
         sync_together(&[segment])?;
-        fs::rename(unfinished, path)?;
-        self.sync_if_enabled(&File::open(&self.path)?)
+        self.directory.rename(unfinished, name)?;
+        self.sync_if_enabled(&self.directory.open(".", OFlags::RDONLY)?)
     }
 
     /// Opens a segment for WAL writes, with O_DIRECT if syncs are on and the file system supports it.
     pub(crate) fn open_segment(&self, number: u64) -> io::Result<SegmentFile> {
-        let path = self.segment_path(number);
-        let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);
+        let name = self.name_of(number);
+        let open = |flags| self.directory.open(&name, OFlags::RDWR | flags);
         let opened = |file: File, direct| {
             let kind = self.assumed_kind.map_or_else(|| system::file_system_kind(file.as_fd()), Ok)?;
             Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: HONOURS_DSYNC.contains(&kind) })
         };
-        let buffered = || opened(open(0)?, false);
+        let buffered = || opened(open(OFlags::empty())?, false);
         if self.syncs == SyncPolicy::Off {
             return buffered();
         }
         let direct = match self.rejects_direct {
-            false => open(libc::O_DIRECT),
+            false => open(OFlags::DIRECT),
             true => Err(io::Error::from_raw_os_error(libc::EINVAL)),
         };
         let file = match direct {
@@ -280,16 +282,21 @@ impl LogFiles {
         self.open_segment(newest).ok().map(|segment| segment.direct)
     }
 
-    /// Returns the path of a segment's file. Commands that only read leave an earlier release's names as they are.
+    /// Returns the path of a segment's file.
     pub fn segment_path(&self, number: u64) -> PathBuf {
-        let current = self.path.join(StoredFile::Wal(number).to_string());
-        Some(current.with_extension(FORMER_WAL)).filter(|former| is_there(former)).unwrap_or(current)
+        self.path().join(self.name_of(number))
+    }
+
+    /// The name of a segment's file. Commands that only read leave an earlier release's names as they are.
+    fn name_of(&self, number: u64) -> String {
+        let former = format!("{number:016x}.{FORMER_WAL}");
+        if self.directory.metadata(&former).is_ok() { former } else { StoredFile::Wal(number).to_string() }
     }
 
     /// Removes segments that did not get their final names because of a crash.
     pub(super) fn remove_unfinished(&self) -> Result<(), DiskError> {
         let failed = |error| self.failed("clean up the WAL directory", error);
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
+        for entry in fs::read_dir(self.path()).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
             let is_unfinished = path.extension().is_some_and(|extension| extension == "tmp")
                 && path
@@ -312,7 +319,7 @@ impl LogFiles {
     }
 
     fn failed(&self, action: &'static str, error: io::Error) -> DiskError {
-        DiskError::Failed { action, path: self.path.clone(), error }
+        DiskError::Failed { action, path: self.path().to_owned(), error }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Reads stored files from the disk instead of the page cache, and checks them for the scrubber.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 use std::sync::Arc;
+
+use rustix::fs::OFlags;
 
 use super::bulk::rejects_direct;
 use super::directory::DataDirectory;
@@ -27,14 +27,12 @@ pub(super) fn verify(
     bytes: Option<u64>,
     throttle: &JobThrottle,
 ) -> io::Result<()> {
+    let mut reader = UncachedReader::open(data, file, throttle)?;
     let name = match file {
         StoredFile::Checkpoint(name) => name,
-        StoredFile::Wal(number) => {
-            let reader = UncachedReader::open(&data.log().segment_path(number), throttle)?;
-            return wal::verify(number, bytes.unwrap_or_default(), reader);
-        }
+        StoredFile::Wal(number) => return wal::verify(number, bytes.unwrap_or_default(), reader),
     };
-    let mut reader = UncachedReader::open(&data.files().path_of(name), throttle)?;
+
     let length = usize::try_from(reader.file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let mut appender = BufAppender::new(length, system::PAGES);
     appender.append_with(|space| reader.read_exact(&mut space[..length]).map(|()| length))?;
@@ -56,15 +54,16 @@ struct UncachedReader {
 impl UncachedReader {
     /// Opens the file and reads its first chunk. If O_DIRECT is rejected, it evicts the file from the page cache
     /// instead.
-    fn open(path: &Path, throttle: &JobThrottle) -> io::Result<UncachedReader> {
+    fn open(data: &DataDirectory, file: StoredFile, throttle: &JobThrottle) -> io::Result<UncachedReader> {
+        let (directory, name) = (data.directory_of(file), file.to_string());
         let open = |file| {
             let (chunk, throttle) = (AlignedBuffer::new(WRITE_BYTES), throttle.clone());
             let mut reader = UncachedReader { file, chunk, unread: 0..0, is_at_end: false, throttle };
             reader.read_chunk().map(|()| reader)
         };
-        match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).and_then(open) {
+        match directory.open(&name, OFlags::RDONLY | OFlags::DIRECT).and_then(open) {
             Err(error) if rejects_direct(&error) => {
-                let file = File::open(path)?;
+                let file = directory.open(&name, OFlags::RDONLY)?;
                 system::evict_from_page_cache(file.as_fd()).and_then(|()| open(file))
             }
             opened => opened,

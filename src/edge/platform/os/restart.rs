@@ -1,5 +1,5 @@
-//! Re-executes the program, so that its startup can repair corrupt data, or load a snapshot into fresh memory. Not
-//! every member has a supervisor, and some supervisors delete the data after a failure.
+//! Re-executes the program, so that its startup can repair corrupt data, load a snapshot into fresh memory, or stay idle.
+//! Not every member has a supervisor, and some supervisors delete the data after a failure.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -12,10 +12,11 @@ use crate::log;
 
 /// Set in the new run, to the process name. The kernel would otherwise call it `exe`.
 const VARIABLE: &str = "ETCHD_RESTARTED_AS";
-/// Set in the new run, to [`REPAIR`] or [`INSTALL`].
+/// Set in the new run, to [`REPAIR`], [`INSTALL`] or [`IDLE`].
 const REASON_VARIABLE: &str = "ETCHD_RESTARTED_FOR";
 const REPAIR: &str = "repair";
 const INSTALL: &str = "install";
+const IDLE: &str = "idle";
 const NAME: &str = "/proc/self/comm";
 
 /// The reasons for which the process may restart itself.
@@ -50,6 +51,11 @@ pub fn has_restarted_for_repair() -> bool {
     env::var_os(REASON_VARIABLE).is_some_and(|reason| reason == REPAIR)
 }
 
+/// True if this run follows a restart by [`to_stay_idle`].
+pub fn must_stay_idle() -> bool {
+    env::var_os(REASON_VARIABLE).is_some_and(|reason| reason == IDLE)
+}
+
 /// Records whether the member has peers. Without one, a restart could repair nothing.
 pub fn set_has_peers(has_peers: bool) {
     HAS_PEERS.store(has_peers, Ordering::Relaxed);
@@ -73,6 +79,12 @@ pub(crate) fn for_install() {
         "the snapshot from a peer does not fit beside this member's buffers; restarting to load it"
     );
     execute(origin, INSTALL);
+}
+
+/// Re-executes the program, which ends every thread that could still write, and closes every file. The new run must not
+/// open the data directory. Returns only if `exec` fails.
+pub fn to_stay_idle() {
+    ORIGIN.get().into_iter().for_each(|origin| execute(origin, IDLE));
 }
 
 /// Re-executes the program with its original arguments, process name and CPU affinity. Returns only if that fails.
