@@ -559,7 +559,7 @@ pub mod files {
     pub const THREADS: usize = 4;
     /// Maximum queued or running jobs. More would be a bug, because the event loop starts one job of each kind at
     /// a time.
-    pub const JOBS_MAX: usize = 9;
+    pub const JOBS_MAX: usize = 10;
     /// Bytes that a throttled job writes at a time. It then pauses for as long as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;
     /// Bytes that an unthrottled job writes at a time. This saturates a disk with 10 ms latency and 100 MB/s.

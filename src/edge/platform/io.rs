@@ -153,7 +153,7 @@ pub enum FileError {
     NoSpace,
     /// A file does not hold what was written. The text describes the difference.
     Corrupt(String),
-    /// These files are missing.
+    /// These files were deleted, truncated or replaced.
     Missing(BTreeSet<StoredFile>),
     /// Any other error. It is final, because what is on the disk is unknown.
     Failed(io::Error),

@@ -4,7 +4,7 @@
 //! failed. Callers are responsible for ordering: they submit a dependent job only after its predecessor has
 //! completed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -157,8 +157,10 @@ pub enum JobToken {
     Reserve,
     /// The scrubber reads a file.
     Check(StoredFile),
-    /// The scrubber checks that all files exist.
+    /// The scrubber checks that all files are in place.
     Find,
+    /// It does so for the last time, because the member is stopping.
+    LastFind,
     /// A corrupt file is preserved before it is replaced.
     Evidence(StoredFile),
     /// The marker of a repair is updated or removed.
@@ -223,10 +225,10 @@ pub enum FileJob {
         /// The size of a checkpoint's file if it is known, or the durable bytes of a WAL segment.
         bytes: Option<u64>,
     },
-    /// Checks that files still exist.
+    /// Checks that files were not deleted, truncated or replaced, normally without reading them.
     Find {
-        /// The files.
-        files: BTreeSet<StoredFile>,
+        /// The files, and for each WAL segment its durable bytes.
+        files: BTreeMap<StoredFile, Option<u64>>,
     },
     /// Gives a corrupt file a second name, which outlasts its replacement. A failure is only logged.
     KeepEvidence {

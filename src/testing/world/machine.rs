@@ -6,6 +6,7 @@
 //! Always true: no process gets the result of an operation that an earlier life started.
 //! Not here: when things happen (`World`), and how the member uses its files.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -322,8 +323,8 @@ impl SimMachine {
         let read = |file: StoredFile| self.disk.read(&file.to_string());
         let (file, bytes) = match job {
             FileJob::Check { file, bytes } => (file, bytes),
-            FileJob::Find { mut files } => {
-                files.retain(|file| read(*file).is_err());
+            FileJob::Find { files } => {
+                let files: BTreeSet<StoredFile> = files.into_keys().filter(|file| read(*file).is_err()).collect();
                 return if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) };
             }
             _ => unreachable!("the scrubber has no other jobs"),

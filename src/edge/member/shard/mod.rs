@@ -696,7 +696,7 @@ impl<I: Io> EventLoop<I> {
         match &mut self.role {
             _ if !is_late && has_clients => return false,
             CoreRole::First(first) => {
-                if !is_late && !first.sequencer.node.is_idle(now) {
+                if !is_late && !first.sequencer.node.is_idle(now) || first.sequencer.node.is_rewriting_files() {
                     return false;
                 }
                 first.sequencer.node.handle_event(NodeEvent::Stopped, now);

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::generation::{self, LOCKOUT, number_in_name};
 use crate::disk::names::{FORMER_WAL, WAL};
-use crate::disk::paths::{entries, is_there, remove_durably};
+use crate::disk::paths::{entries, is_inside, is_there, remove_durably};
 use crate::disk::segments::{segment_number, wal_dir_in};
 use crate::disk::{DiskError, sync_directory, sync_parent, write_file};
 use etchd_store::files::WAL_EXTENSION;
@@ -34,6 +34,9 @@ pub fn use_current_wal_names(own: &Path, wal_dir: Option<&Path>) -> Result<bool,
     let has_renamed = rename_all_segments(own, wal_dir, WAL_EXTENSION)?;
 
     let inner = wal_dir_in(own);
+    if wal_dir.is_some_and(|named| is_inside(named, &inner)) {
+        return Ok(has_renamed);
+    }
     match rename_directory(&inner, &own.join(WAL)) {
         // A mount point, and a directory in an image layer, cannot be renamed.
         Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices) => {

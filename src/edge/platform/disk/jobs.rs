@@ -6,7 +6,6 @@
 //! Always true: each job has one result. The threads end with their [`FileThreads`].
 //! Not here: appends to the WAL, and the purpose of the jobs (`store::files`).
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,12 +16,13 @@ use super::directory::DataDirectory;
 use super::error::{advice_on, classify_file_error, is_unreadable};
 use super::incoming::ReceiveRunner;
 use super::notes::NoteKind;
+use super::stamps::FileStamps;
 use super::throttle::{JobThrottle, WalPacer};
 use super::verify::verify;
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, RESERVE_BYTES, THREADS};
-use etchd_store::files::{FileJob, JobToken, StoredFile};
+use etchd_store::files::{FileJob, JobToken, ReceiveJob, StoredFile};
 
 /// A job's token, its result, and the durations of its durable writes to a checkpoint.
 type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
@@ -35,6 +35,7 @@ pub(crate) struct FileThreads {
     results: Option<Receiver<JobDone>>,
     threads: Vec<JoinHandle<()>>,
     pub(super) pacer: WalPacer,
+    pub(super) stamps: Arc<FileStamps>,
 }
 
 impl FileThreads {
@@ -46,17 +47,24 @@ impl FileThreads {
         let (response, results) = sync_channel(JOBS_MAX + THREADS);
         let job_receiver = Arc::new(Mutex::new(job_receiver));
         let incoming = Arc::new(Mutex::new(data.receive_runner()));
+        let stamps = Arc::new(FileStamps::new(data));
+
         let mut threads = Vec::with_capacity(THREADS);
         for _ in 0..THREADS {
             let (job_receiver, response, waker) =
                 (Arc::clone(&job_receiver), response.clone(), waker.clone());
-            let (data, incoming) = (data.share(), Arc::clone(&incoming));
+            let (data, incoming, stamps) = (data.share(), Arc::clone(&incoming), Arc::clone(&stamps));
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || job_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job, throttle)) = next() {
-                    let mut writes = Vec::new();
-                    let result = run_job(job, &throttle, &data, &incoming, &mut writes);
+                    let (mut writes, changed) = (Vec::new(), files_changed_by(&job));
+                    let result = run_job(job, &throttle, &data, &stamps, &incoming, &mut writes);
+                    match changed {
+                        Some(files) => files.into_iter().for_each(|file| stamps.record(file)),
+                        None => stamps.record_all(),
+                    }
+
                     if response.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -65,7 +73,7 @@ impl FileThreads {
             };
             threads.push(Builder::new().name("etchd-files".into()).spawn(work)?);
         }
-        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: WalPacer::default() })
+        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: WalPacer::default(), stamps })
     }
 
     /// Queues a job.
@@ -101,6 +109,7 @@ fn run_job(
     job: FileJob,
     throttle: &JobThrottle,
     data: &DataDirectory,
+    stamps: &FileStamps,
     incoming: &Mutex<Option<ReceiveRunner>>,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
@@ -119,11 +128,12 @@ fn run_job(
         _ => {}
     }
     match job {
-        FileJob::MakeLogSegment { number, bytes, recycled: None, leaves, .. } => {
+        FileJob::MakeLogSegment { number, recycled: Some(old), .. } if stamps.is_usable(old) => log.recycle_segment(old, number),
+        FileJob::MakeLogSegment { number, bytes, recycled, leaves, .. } => {
+            recycled.into_iter().try_for_each(|lost| log.remove_segment(lost))?;
             files.check_space_if_same_device(log.path(), bytes + leaves)?;
             log.create_segment_throttled(number, bytes, throttle)
         }
-        FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::WriteEndMark { mark, is_last } => {
             // A full disk is reported elsewhere.
@@ -137,7 +147,10 @@ fn run_job(
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
         FileJob::Check { file, bytes } => check_file(data, file, bytes, throttle),
-        FileJob::Find { files } => check_files_exist(data, files),
+        FileJob::Find { files } => {
+            let lost = stamps.find_lost(files, throttle);
+            if lost.is_empty() { Ok(()) } else { Err(FileError::Missing(lost)) }
+        }
         FileJob::KeepEvidence { file, reason } => {
             if let Err(error) = data.evidence().preserve_corrupt_file(file, &reason) {
                 tracing::warn!(%file, %error, "failed to keep a corrupt file");
@@ -191,14 +204,17 @@ fn check_file(
     }
 }
 
-/// Fails with a list of the missing `files`. Succeeds if a directory cannot be listed, because the next write reports
-/// that.
-fn check_files_exist(data: &DataDirectory, mut files: BTreeSet<StoredFile>) -> Result<(), FileError> {
-    let listed = (data.log().path().is_dir(), data.files().names(), data.log().segments());
-    let (true, Ok(names), Ok(segments)) = listed else { return Ok(()) };
-    let segments = segments.into_iter().map(|(number, _)| StoredFile::Wal(number));
-    names.into_iter().map(StoredFile::Checkpoint).chain(segments).for_each(|found| _ = files.remove(&found));
-    if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) }
+/// The files that a job creates, renames or removes. `None` if it replaces them all.
+fn files_changed_by(job: &FileJob) -> Option<Vec<StoredFile>> {
+    Some(match job {
+        FileJob::MakeLogSegment { number, recycled, .. } => recycled.iter().chain([number]).copied().map(StoredFile::Wal).collect(),
+        FileJob::RemoveLogSegment { number } => vec![StoredFile::Wal(*number)],
+        FileJob::Write { files, .. } => files.iter().map(|(name, _)| StoredFile::Checkpoint(*name)).collect(),
+        FileJob::Rename { source, target } => [*source, *target].map(StoredFile::Checkpoint).into(),
+        FileJob::Remove { name, .. } => vec![StoredFile::Checkpoint(*name)],
+        FileJob::Receive(ReceiveJob::Accept(_) | ReceiveJob::Install { .. }) => return None,
+        _ => Vec::new(),
+    })
 }
 
 #[cfg(test)]

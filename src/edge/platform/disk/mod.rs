@@ -33,6 +33,7 @@ mod received;
 #[cfg(any(test, feature = "testing"))]
 mod scratch;
 pub(crate) mod segments;
+mod stamps;
 mod throttle;
 mod verify;
 mod writes;

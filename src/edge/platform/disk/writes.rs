@@ -176,7 +176,7 @@ impl LogWrites {
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
-        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment))
+        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment, offset))
         {
             Ok(()) => WriteState::Waiting,
             Err(error) => WriteState::Done(Err(error)),
@@ -425,10 +425,14 @@ impl LogWrites {
         self.close_old_segments();
     }
 
-    /// Opens a segment unless it is open already, and rules out `RWF_DSYNC` if its file system may ignore that
-    /// flag.
-    fn ensure_segment_open(&mut self, segment: u64) -> Result<(), io::Error> {
+    /// Opens a segment for a write at `offset` unless it is open already, and rules out `RWF_DSYNC` if its file system may
+    /// ignore that flag.
+    fn ensure_segment_open(&mut self, segment: u64, offset: u64) -> Result<(), io::Error> {
         if self.segments.iter().all(|(number, _)| *number != segment) {
+            if offset == 0 {
+                self.files.stamps.restore_prepared(segment).map_err(io::Error::other)?;
+            }
+
             let log = self.data.log();
             let named = |error: io::Error| {
                 io::Error::new(

@@ -57,7 +57,7 @@ pub enum NodeEvent {
     SnapshotLoaded(Option<Box<RestoredState>>),
     /// The scrubber has found a file corrupt, as the text describes. Its job ends as usual.
     FileCorrupt(StoredFile, String),
-    /// The scrubber has found a file missing. Its job ends as usual.
+    /// The scrubber has found a file deleted, truncated or replaced. Its job ends as usual.
     FileMissing(StoredFile),
     /// The loop has not handled clients for this long.
     Blocked(Duration),

@@ -538,6 +538,7 @@ impl SequencerNode {
             NodeEvent::Stopping => {
                 core.stop = StopState::Finishing;
                 self.transfer.begin_stop(core);
+                self.storage.begin_stop(core);
             }
             NodeEvent::Stopped => core.stop = StopState::Done,
         }
@@ -860,13 +861,19 @@ impl SequencerNode {
     }
 
     /// True if the member can stop now: no request, apply or shadow verdict is in progress, and neither a leadership
-    /// transfer nor a checkpoint delays the stop. Checkpoints do not count while a snapshot is installed.
+    /// transfer nor the files delay the stop. The files do not count while a snapshot is installed.
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
         !has_work
             && !self.transfer.delays_stop(&self.core, now)
-            && (self.core.is_installing() || !self.storage.checkpoints.delays_stop())
+            && (self.core.is_installing() || !self.storage.delays_stop())
+    }
+
+    /// True while the member writes the only intact copy of its data from memory. A stop has to wait for that, however
+    /// long it takes.
+    pub fn is_rewriting_files(&self) -> bool {
+        !self.core.is_installing() && self.storage.is_rewriting_files()
     }
 
     /// True if this member was removed from the cluster, and the others have had time to learn of it.

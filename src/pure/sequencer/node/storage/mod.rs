@@ -631,7 +631,7 @@ impl StorageManager {
                 self.log.is_marking = false;
                 Ok(())
             }
-            JobToken::Check(_) | JobToken::Find => {
+            JobToken::Check(_) | JobToken::Find | JobToken::LastFind => {
                 self.scrubber.job_done(core, token);
                 Ok(())
             }
@@ -663,6 +663,21 @@ impl StorageManager {
         }
     }
 
+    /// Begins the last check of the files.
+    pub(super) fn begin_stop(&mut self, core: &mut SharedNodeState) {
+        self.scrubber.begin_stop(core, &self.checkpoints, &self.log);
+    }
+
+    /// True while a stop should wait for a checkpoint, or for the last check of the files.
+    pub(super) fn delays_stop(&self) -> bool {
+        self.checkpoints.delays_stop() || self.scrubber.delays_stop(&self.checkpoints)
+    }
+
+    /// True while a checkpoint is being written that replaces corrupt files.
+    pub(super) fn is_rewriting_files(&self) -> bool {
+        self.scrubber.is_replacing() && self.checkpoints.is_writing() && !self.checkpoints.lacks_space()
+    }
+
     /// Schedules a pass that frees the space of all dead records, and a corruption check of all files. The client's
     /// reply waits for the space to be freed.
     pub(super) fn defragment(&mut self, ticket: Ticket, now: Monotonic) {
@@ -688,7 +703,7 @@ impl StorageManager {
 
     /// Reports and replaces a file that was removed externally. Its content is still in memory or mapped.
     pub(super) fn file_missing(&mut self, core: &mut SharedNodeState, file: StoredFile) {
-        if self.report_corrupt(core, file, "it was removed") {
+        if self.report_corrupt(core, file, "it was deleted, truncated or replaced") {
             self.replace_file(core, file);
         }
     }

@@ -1,5 +1,5 @@
-//! Reads every file that a restart needs once a day, or soon on request, and checks once a minute that none is
-//! missing. A corrupt file is replaced while memory still has its content. Otherwise the next start would
+//! Reads every file that a restart needs once a day, or soon on request, and checks once a minute and before a
+//! stop that none was deleted, truncated or replaced. A corrupt file is replaced while memory still has its content. Otherwise the next start would
 //! need a peer, which a single member lacks.
 
 use std::time::Duration;
@@ -29,6 +29,8 @@ pub(super) struct Scrubber {
     check_at: Option<Monotonic>,
     find_at: Option<Monotonic>,
     is_busy: bool,
+    /// True while the check before a stop runs.
+    is_finding_last: bool,
     /// Corrupt files that a restart would still need.
     replacing: Vec<StoredFile>,
 }
@@ -40,6 +42,13 @@ fn needed_files<'a>(
 ) -> impl Iterator<Item = StoredFile> + 'a {
     let segments = log.writer.needed_segments().map(|(number, _)| StoredFile::Wal(number));
     checkpoints.files().iter().copied().map(StoredFile::Checkpoint).chain(segments)
+}
+
+/// The job that checks that those files are in place.
+fn find_job(checkpoints: &CheckpointScheduler, log: &WalDriver) -> FileJob {
+    let segments = log.writer.needed_segments().map(|(number, bytes)| (StoredFile::Wal(number), Some(bytes)));
+    let files = checkpoints.files().iter().map(|name| (StoredFile::Checkpoint(*name), None));
+    FileJob::Find { files: files.chain(segments).collect() }
 }
 
 /// True if a restart would read the file.
@@ -67,6 +76,24 @@ impl Scrubber {
             self.check_at = Some(now);
         }
         self.is_requested = true;
+    }
+
+    /// Checks the files once more, while memory still has their content. This does not wait for a file that is being read.
+    pub(super) fn begin_stop(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+        if core.is_ready() && !core.is_installing() {
+            self.is_finding_last = true;
+            core.start_job(JobToken::LastFind, find_job(checkpoints, log));
+        }
+    }
+
+    /// True until that check has ended and the corrupt files are replaced, unless the disk is too full for that.
+    pub(super) fn delays_stop(&self, checkpoints: &CheckpointScheduler) -> bool {
+        self.is_finding_last || self.is_replacing() && !checkpoints.lacks_space()
+    }
+
+    /// True while a restart would need a corrupt file.
+    pub(super) fn is_replacing(&self) -> bool {
+        !self.replacing.is_empty()
     }
 
     /// Starts the next job if it is due.
@@ -106,8 +133,7 @@ impl Scrubber {
         let now = core.now;
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
             (self.find_at, self.is_busy) = (Some(now + FIND_PAUSE), true);
-            let files = needed_files(checkpoints, log).collect();
-            return core.start_job(JobToken::Find, FileJob::Find { files });
+            return core.start_job(JobToken::Find, find_job(checkpoints, log));
         }
         if self.queue.is_empty() {
             self.queue = needed_files(checkpoints, log).collect();
@@ -130,6 +156,11 @@ impl Scrubber {
 
     /// Handles the completion of a job. After a file check, schedules the next one or ends the pass.
     pub(super) fn job_done(&mut self, core: &mut SharedNodeState, token: JobToken) {
+        if token == JobToken::LastFind {
+            self.is_finding_last = false;
+            return;
+        }
+
         self.is_busy = false;
         // A requested pass has superseded the one that the file belonged to.
         let is_abandoned = self.is_requested && self.pause.is_some();
