@@ -1,13 +1,14 @@
-//! Detects that an older copy of a member was unpacked over its newer data.
+//! Detects that a copy of a member was unpacked over newer data, or over another copy that had been started.
 //!
 //! Unpacking overwrites files with equal names and leaves the others. So the generation number is stored twice: in
-//! the file `generation` and in the name of the empty file `generation-NUMBER`. It increases at every start and
-//! stop. A separate WAL directory has the file, too.
+//! the file `generation` and in the name of the file `generation-NUMBER`, which lists the earlier numbers. It
+//! increases at every start and stop. A separate WAL directory has the file `generation`, too.
 //!
 //! Always true: the number becomes durable first in the WAL directory, then in the file, and then in the name. So
 //! one of these lags behind the next only if it comes from an older copy.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs;
 use std::io;
 
 use crate::disk::{sync_directory, write_file};
@@ -17,6 +18,14 @@ pub(super) const FILE: &str = "generation";
 
 /// A name that is ahead of every generation. It stops 0.7.0, which takes it for the sign of an older copy.
 pub(super) const LOCKOUT: &str = "generation-18446744073709551615";
+
+/// How many earlier generations are listed. They fit into one block.
+const ANCESTORS_MAX: usize = 256;
+
+/// The numbers in a `generation-NUMBER` file. It is not synced, so its last line may be incomplete.
+pub(super) fn parse_ancestors(text: &str) -> Vec<u64> {
+    text.split_inclusive('\n').map_while(|line| line.strip_suffix('\n')?.parse().ok()).collect()
+}
 
 /// The number in a name of the form `generation-NUMBER`.
 pub(super) fn number_in_name(name: &str) -> Option<u64> {
@@ -30,17 +39,19 @@ pub(super) fn number_in_name(name: &str) -> Option<u64> {
 /// # Errors
 /// The disk is full or has failed. The directory is valid anyway.
 pub fn advance_generation(survey: &Survey, unix_millis: u64) -> io::Result<()> {
-    let (paths, Generations { stored, named, .. }) = (&survey.paths, &survey.generations);
+    let (paths, Generations { stored, named, ancestors, .. }) = (&survey.paths, &survey.generations);
     if survey.mirror_note == MirrorNote::Legacy {
         return Ok(());
     }
-    let last = named.iter().map(|(number, _)| *number).chain(*stored).max().unwrap_or(0);
-    let next = last.saturating_add(1).max(unix_millis);
+
+    let earlier: BTreeSet<u64> = named.iter().map(|(number, _)| number).chain(stored).chain(ancestors).copied().collect();
+    let next = earlier.last().unwrap_or(&0).saturating_add(1).max(unix_millis);
+    let list: String = earlier.iter().rev().take(ANCESTORS_MAX).map(|number| format!("{number}\n")).collect();
 
     for directory in paths.has_separate_wal.then_some(&paths.wal).into_iter().chain([&paths.own]) {
         write_file(&directory.join(FILE), format!("{next}\n"))?;
     }
-    File::create(paths.own.join(format!("{FILE}-{next}")))?;
+    fs::write(paths.own.join(format!("{FILE}-{next}")), list)?;
     named.iter().filter(|(number, _)| *number != next).try_for_each(|(_, path)| fs::remove_file(path))?;
     sync_directory(&paths.own)
 }
@@ -56,7 +67,7 @@ mod tests {
     use etchd_sequencer::boot::{Conflict, classify};
 
     #[test]
-    fn only_an_older_copy_is_noticed_even_if_the_clock_goes_back() {
+    fn only_an_older_copy_or_another_history_is_noticed_even_if_the_clock_goes_back() {
         let scratch = ScratchDir::new("generation");
         let (data_dir, own) = (&scratch.0, scratch.0.join("member/etchd"));
         fs::create_dir_all(&own).expect("creates");
@@ -79,7 +90,18 @@ mod tests {
         assert_eq!(unpack(&older), Some(own.join("generation-1001")));
         assert_eq!(unpack(&newer), None);
         run_and_pack(2_000);
+
+        // The original moves on while a copy of it is idle, and then while that copy runs.
+        let (first, last) = (run_and_pack(3_000), run_and_pack(5_000));
+        for is_tried in [false, true] {
+            entries(&own, |_| true).iter().try_for_each(fs::remove_file).expect("removes");
+            unpack(&first);
+            is_tried.then(|| run_and_pack(4_000));
+            unpack(&last);
+            assert_eq!(matches!(classify(&survey(&layout)), Err(Conflict::TwoHistories { .. })), is_tried);
+        }
+
         fs::write(data_dir.join("member/etchd-mirror"), "No data of etcd is in this folder").expect("writes");
-        assert_eq!(proof(), Some(own.join("generation-2000")));
+        assert_eq!(proof(), Some(own.join("generation-5000")));
     }
 }

@@ -233,8 +233,10 @@ impl SurveyReader<'_> {
         let stored = read(&own.join(generation::FILE));
         let in_wal_dir =
             has_separate_wal.then(|| wal.join(generation::FILE)).and_then(|path| Some((read(&path)?, path)));
+        let current = named.iter().find(|(number, _)| Some(*number) == stored);
+        let listed = current.and_then(|(_, path)| fs::read_to_string(path).ok()).unwrap_or_default();
 
-        Generations { in_wal_dir, stored, named }
+        Generations { in_wal_dir, stored, named, ancestors: generation::parse_ancestors(&listed) }
     }
 
     fn wal(&mut self, data: &DataDirectory) -> WalSurvey {

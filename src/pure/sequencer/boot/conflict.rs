@@ -65,6 +65,13 @@ pub enum Conflict {
         /// A file that remains of the newer data.
         proof: PathBuf,
     },
+    /// A copy was unpacked over another one that had run, and whose files partly remain.
+    TwoHistories {
+        /// `member`.
+        member: PathBuf,
+        /// A file that remains of the other copy.
+        proof: PathBuf,
+    },
     /// A copy has left a WAL with the names of releases up to 0.7.0 beside one with the current names.
     TwoWals([PathBuf; 2]),
     /// `member/snap/db` was deleted, but etchd's data was not.
@@ -122,6 +129,7 @@ impl Conflict {
             | Conflict::UnfinishedImport(_)
             | Conflict::WalWithoutData { .. }
             | Conflict::TwoStates(_)
+            | Conflict::TwoHistories { .. }
             | Conflict::TwoWals(_)
             | Conflict::HiddenData { .. }
             | Conflict::ForeignWal(_) => Salvage::Impossible,
@@ -167,7 +175,7 @@ impl Conflict {
                 "Restore both directories from the same copy. If the cluster has other members, replace this member \
                  instead. If you have moved the current WAL files there, delete that file"
             }
-            Conflict::OlderCopy { .. } | Conflict::TwoWals(_) => {
+            Conflict::OlderCopy { .. } | Conflict::TwoHistories { .. } | Conflict::TwoWals(_) => {
                 "Move the member directory and the files in a separate --wal-dir elsewhere, and unpack the copy again. If \
                  the cluster has other members, replace this member instead"
             }
@@ -255,6 +263,11 @@ impl fmt::Display for Conflict {
             }
             Conflict::OlderCopy { member, proof } => format!(
                 "an older copy was unpacked over {}, which still has newer files, such as {}",
+                shown(member),
+                shown(proof)
+            ),
+            Conflict::TwoHistories { member, proof } => format!(
+                "a copy was unpacked over {}, where another copy had been started and has left stray files, such as {}",
                 shown(member),
                 shown(proof)
             ),

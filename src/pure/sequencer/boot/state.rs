@@ -160,7 +160,7 @@ fn takeover_obstacles(survey: &Survey) -> [Option<Conflict>; 2] {
 }
 
 /// The signs that a reset or restore has put files beside etchd's, or has replaced only some of them.
-fn mixed_files(survey: &Survey) -> [Option<Conflict>; 6] {
+fn mixed_files(survey: &Survey) -> [Option<Conflict>; 7] {
     let Survey { paths, etcd, generations, mirror_note, placeholder, .. } = survey;
     let beside = has_etcd_data(survey).then(|| Conflict::EtcdBesideOwn {
         paths: Box::new(paths.clone()),
@@ -178,6 +178,14 @@ fn mixed_files(survey: &Survey) -> [Option<Conflict>; 6] {
     };
     let newer_file = generations.named.last().filter(|(number, _)| is_newer(*number)).cloned();
 
+    // A newer copy may be unpacked over an earlier one of the same member, but not over one that has run by itself.
+    let ancestors = &generations.ancestors;
+    let is_stray = |number: &u64| {
+        let is_between = ancestors.last().is_some_and(|oldest| oldest < number) && Some(*number) < generations.stored;
+        is_between && !ancestors.contains(number)
+    };
+    let stray_file = generations.named.iter().find(|(number, _)| is_stray(number)).cloned();
+
     // The operator may have meant to delete the data, as deleting `snap` and `wal` does with etcd.
     let had_placeholder = *mirror_note == MirrorNote::AfterPlaceholder && survey.wal.recorded.is_some();
     let is_deleted = had_placeholder && *placeholder == Placeholder::Absent && !etcd.has_database;
@@ -190,6 +198,7 @@ fn mixed_files(survey: &Survey) -> [Option<Conflict>; 6] {
         beside,
         older_wal.map(|(_, proof)| Conflict::OlderWal { member: paths.member.clone(), proof }),
         newer_file.map(|(_, proof)| Conflict::OlderCopy { member: paths.member.clone(), proof }),
+        stray_file.map(|(_, proof)| Conflict::TwoHistories { member: paths.member.clone(), proof }),
         survey.wal.doubled.clone().map(Conflict::TwoWals),
         is_deleted.then(|| Conflict::PlaceholderDeleted(Box::new(paths.clone()))),
         has_two_states.then(|| Conflict::TwoStates(paths.data_dir.clone())),

@@ -166,8 +166,10 @@ pub struct Generations {
     pub in_wal_dir: Option<(u64, PathBuf)>,
     /// The number in the file in etchd's directory.
     pub stored: Option<u64>,
-    /// The empty files that have the number in their names, in ascending order. An unpacked archive leaves them alone.
+    /// The files that have the number in their names, in ascending order. An unpacked archive leaves them alone.
     pub named: Vec<(u64, PathBuf)>,
+    /// The latest generations before the stored one, in descending order. Releases up to 0.7.0 list none.
+    pub ancestors: Vec<u64>,
 }
 
 /// etchd's WAL, as far as its names and notes describe it.

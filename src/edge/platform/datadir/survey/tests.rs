@@ -7,13 +7,13 @@ use crate::disk::ScratchDir;
 use etchd_sequencer::boot::{Conflict, DataDirState, classify, classify_for_salvage};
 
 /// A member that has served. A file's content follows its name after `=`.
-const MEMBER: &str = "member/etchd/log/0000000000000001.log member/etchd/log-path=/old/member/etchd/log \
+const MEMBER: &str = "member/etchd/raft/0000000000000001.entries member/etchd/log-path=/old/member/etchd/raft \
     member/etchd/members-checked member/etchd/generation=7 member/etchd/generation-7 member/etchd-mirror member/snap/db/README";
 /// What changes if it has a `--wal-dir`.
 const SEPARATE: &str =
-    "-member/etchd/log ../wal/0000000000000001.log ../wal/generation=7 member/etchd/log-path=/old/wal";
+    "-member/etchd/raft ../wal/0000000000000001.entries ../wal/generation=7 member/etchd/log-path=/old/wal";
 const IMPORTED: &str =
-    "member/etchd/log/0000000000000001.log=imported member/etchd/members-checked member/snap/db/README";
+    "member/etchd/raft/0000000000000001.entries=imported member/etchd/members-checked member/snap/db/README";
 const ETCD: &str = "member/snap/db=bolt member/wal/0-0.wal";
 const MANIFEST: &str = "member/etchd/data/0000000000000001.checkpoint";
 const ACCEPTED: &str = "member/received-snapshot/ready=1_2_3_4";
@@ -36,7 +36,7 @@ fn survey_of(words: &[&str]) -> Survey {
             let (name, content) = word.split_once('=').unwrap_or((word, ""));
             let path = data_dir.join(name);
             fs::create_dir_all(path.parent().expect("has one")).expect("creates");
-            fs::write(path, content.replace('_', " ")).expect("writes");
+            fs::write(path, content.replace('_', " ").replace(';', "\n")).expect("writes");
         }
     }
     survey(&DataDirLayout::resolve(&data_dir, flag))
@@ -65,7 +65,7 @@ fn each_state_is_recognized() {
             &["member/unfinished-takeover/etchd/LOCK member/snap/db/README member/wal/0-0.wal"],
         ),
         (DataDirState::TakeoverStaged, &[former, "unfinished-import/source member/wal/0-0.wal"]),
-        (DataDirState::Installing, &[MEMBER, ACCEPTED, "-member/etchd/log"]),
+        (DataDirState::Installing, &[MEMBER, ACCEPTED, "-member/etchd/raft"]),
         (DataDirState::Installing, &[MEMBER, ACCEPTED, "-member/etchd"]),
         (DataDirState::Installing, &[MEMBER, "member/received-snapshot/ready=corrupt"]),
         (DataDirState::FormerLayout, &[former]),
@@ -74,14 +74,17 @@ fn each_state_is_recognized() {
             DataDirState::FormerLayout,
             &[former, "member/etchd/other member/snap/db=The_data_here_belongs_to_etchd_and_lies_in"],
         ),
-        (DataDirState::Repairing, &[MEMBER, "member/repair -member/etchd/log"]),
-        (DataDirState::Repairing, &[MEMBER, SEPARATE, "--wal-dir -../wal ../wal/0000000000000000.log"]),
+        (DataDirState::Repairing, &[MEMBER, "member/repair -member/etchd/raft"]),
+        (DataDirState::Repairing, &[MEMBER, SEPARATE, "--wal-dir -../wal ../wal/0000000000000000.entries"]),
         (DataDirState::Imported, &[IMPORTED]),
         (DataDirState::Imported, &[IMPORTED, "--wal-dir"]),
-        (DataDirState::Imported, &[IMPORTED, "--wal-dir ../wal/0000000000000001.log=imported"]),
+        (DataDirState::Imported, &[IMPORTED, "--wal-dir ../wal/0000000000000001.entries=imported"]),
         (DataDirState::Member, &[MEMBER]),
         (DataDirState::Member, &[MEMBER, SEPARATE, "--wal-dir"]),
-        (DataDirState::Member, &[MEMBER, MANIFEST, "-member/etchd/log"]),
+        (DataDirState::Member, &[MEMBER, MANIFEST, "-member/etchd/raft"]),
+        (DataDirState::Member, &[MEMBER, "member/etchd/generation-18446744073709551615 member/etchd/raft/0000000000000002.log"]),
+        (DataDirState::Member, &[MEMBER, "member/etchd/generation-7=5;3; member/etchd/generation-5 member/etchd/generation-2"]),
+        (DataDirState::Member, &[MEMBER, "member/etchd/generation-7=1 member/etchd/generation-5"]),
         (DataDirState::Member, &[MEMBER, "name member/snap/unfinished-rollback/db"]),
         (DataDirState::Member, &[MEMBER, "-member/snap/db member/snap/placeholder.tmp"]),
         (
@@ -107,8 +110,8 @@ fn each_conflict_is_recognized() {
         ("OwnMissing", &[MEMBER, "-member/etchd"]),
         ("LinkedDatabase", &[ETCD, "-member/snap/db member/snap/db->elsewhere"]),
         ("TwoEtcdWals", &[ETCD, "--wal-dir ../wal/0-0.wal"]),
-        ("UnfinishedImport", &["member/unfinished-import/source --wal-dir ../wal/0000000000000001.log"]),
-        ("WalWithoutData", &["--wal-dir ../wal/0000000000000001.log"]),
+        ("UnfinishedImport", &["member/unfinished-import/source --wal-dir ../wal/0000000000000001.entries"]),
+        ("WalWithoutData", &["--wal-dir ../wal/0000000000000001.entries"]),
         ("WalWithoutData", &["--wal-dir ../wal/0-0.wal"]),
         ("EtcdBesideOwn", &[MEMBER, "-member/snap/db", ETCD]),
         ("EtcdBesideOwn", &[MEMBER, "member/snap/db/backup.db"]),
@@ -117,10 +120,13 @@ fn each_conflict_is_recognized() {
         ("OlderCopy", &[MEMBER, "member/etchd/generation=6 member/etchd/generation-6"]),
         ("OlderCopy", &[MEMBER, "member/etchd-mirror=No_data_of_etcd"]),
         ("OlderCopy", &[MEMBER, ACCEPTED, "member/etchd/generation=6"]),
+        ("TwoHistories", &[MEMBER, "member/etchd/generation-7=5;3; member/etchd/generation-4"]),
+        ("TwoWals", &[MEMBER, "member/etchd/log/0000000000000002.log"]),
+        ("TwoWals", &[MEMBER, SEPARATE, "--wal-dir ../wal/0000000000000001.log"]),
         ("PlaceholderDeleted", &[MEMBER, "-member/snap"]),
         ("TwoStates", &[MEMBER, "etchd/log/0000000000000001.log"]),
-        ("ForeignWal", &[IMPORTED, "--wal-dir ../wal/0000000000000001.log=earlier"]),
-        ("WalMissing", &[MEMBER, "-member/etchd/log"]),
+        ("ForeignWal", &[IMPORTED, "--wal-dir ../wal/0000000000000001.entries=earlier"]),
+        ("WalMissing", &[MEMBER, "-member/etchd/raft"]),
         ("WalMissing", &[MEMBER, MANIFEST, SEPARATE]),
         ("WalMissing", &[MEMBER, MANIFEST, SEPARATE, "--wal-dir -../wal"]),
     ];
@@ -146,7 +152,7 @@ fn a_salvage_reports_every_conflict_and_accepts_no_foreign_wal() {
     );
     assert_eq!(salvage(&[MEMBER, SEPARATE, "-member/snap"]), Err("WalMissing".into()));
     assert_eq!(
-        salvage(&[IMPORTED, "member/wal/0-0.wal --wal-dir ../wal/0000000000000001.log"]),
+        salvage(&[IMPORTED, "member/wal/0-0.wal --wal-dir ../wal/0000000000000001.entries"]),
         Err("ForeignWal".into())
     );
 }
