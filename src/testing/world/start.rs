@@ -316,6 +316,9 @@ pub(super) fn start(
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
+    if seed.is_multiple_of(5) && plan.limits.is_none() && options.injected_bug.is_none() {
+        log.retain_released_wal(2 * plan.segment_bytes);
+    }
     // Some starts are like the first one after an upgrade. With two unreachable learners, such a start would wait
     // for them.
     let has_checked_members = !(seed.is_multiple_of(4) && plan.spares < 2 && marker.is_none());

@@ -157,7 +157,7 @@ mod tests {
         }
         // Flags without an effect are accepted, but not offered.
         let all = completed("--");
-        assert!(!all.contains("--max-wals") && !all.contains("--experimental"), "{all}");
+        assert!(!all.contains("--max-snapshots") && !all.contains("--experimental"), "{all}");
     }
 
     #[test]

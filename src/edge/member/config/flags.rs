@@ -330,7 +330,13 @@ pub const FLAGS: &[Flag] = &[
         "Comma-separated URLs that accept HTTP clients. When set, --listen-client-urls serves only gRPC.",
     ),
     ignored(Member, "max-snapshots", Uint, "5", "Number of snapshot files to keep."),
-    ignored(Member, "max-wals", Uint, "5", "Number of WAL files to keep."),
+    works(
+        Member,
+        "max-wals",
+        Uint,
+        "5",
+        "How much old WAL a separate WAL directory keeps for backups, in units of 64 MB. With 0, only free space limits it.",
+    ),
     works(
         Member,
         "memory-mlock",

@@ -14,6 +14,8 @@ pub struct StorageConfig {
     pub layout: DataDirLayout,
     /// Whether `member/snap/db` is a file or a directory (`--placeholder-file`).
     pub placeholder: PlaceholderKind,
+    /// How many of etcd's WAL files a separate WAL directory keeps (`--max-wals`), or 0 for all.
+    max_wals: u64,
     /// Whether fsync is disabled (`--unsafe-no-fsync`).
     pub no_fsync: bool,
     /// Whether the WAL is also written in etcd's format (`--mirror-wal`).
@@ -47,6 +49,7 @@ impl StorageConfig {
             } else {
                 PlaceholderKind::Directory
             },
+            max_wals: options.uint("max-wals"),
             no_fsync: options.bool("unsafe-no-fsync"),
             mirror_wal: options.bool("mirror-wal"),
             drops_v2_keys: matches!(
@@ -55,6 +58,17 @@ impl StorageConfig {
             ),
             memory_bytes: Some(options.uint("memory-bytes")).filter(|bytes| *bytes > 0),
             memory_lock: options.bool("memory-mlock"),
+        }
+    }
+
+    /// The bytes of old WAL segments to keep, if the WAL's file system has `space` for it in all. With etcd, a backup may
+    /// snapshot the data volume first and the WAL volume later, so etchd keeps as much as etcd would.
+    pub fn retained_wal_bytes(&self, space: u64) -> u64 {
+        const ETCD_WAL_FILE_BYTES: u64 = 64_000_000;
+        match self.max_wals {
+            _ if self.layout.wal_dir.is_none() => 0,
+            0 => space / 4,
+            files => files.saturating_mul(ETCD_WAL_FILE_BYTES).min(space / 4),
         }
     }
 

@@ -598,6 +598,11 @@ impl RecoveredData {
         self.start.as_ref().map(|start| stored_members(&self.restored, start, self.identity.member_id))
     }
 
+    /// See [`WalWriter::retain_released`].
+    pub fn retain_released_wal(&mut self, bytes_max: u64) {
+        self.writer.retain_released(bytes_max);
+    }
+
     /// The index of the last entry in the WAL.
     pub fn last_index(&self) -> LogIndex {
         self.writer.persisted().index

@@ -214,7 +214,8 @@ fn serve_with_backend<I: HostIo>(
         tracing::warn!("{warning}");
     }
     let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
-    let (log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
+    let (mut log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
+    log.retain_released_wal(config.storage.retained_wal_bytes(data.log().space()));
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
     if !has_none && log.is_new() && marker.is_none() && (joins || config.cluster.discovery.is_some()) {
         // An earlier startup stopped right after creating the WAL, and its discovery result was lost.

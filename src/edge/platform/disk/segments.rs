@@ -95,9 +95,14 @@ impl LogFiles {
     }
 
     /// Returns the sum of the segments' sizes in bytes.
-    #[cfg(any(test, feature = "internals"))]
     pub fn bytes(&self) -> Result<u64, DiskError> {
         Ok(self.segments()?.iter().map(|segment| segment.1).sum())
+    }
+
+    /// The bytes that the segments have, plus those that are free on their file system. What cannot be measured counts as 0.
+    pub fn space(&self) -> u64 {
+        let free = File::open(self.path()).and_then(|directory| system::available_bytes(directory.as_fd()));
+        self.bytes().unwrap_or(0) + free.unwrap_or(0)
     }
 
     /// Reads a whole segment for recovery.

@@ -41,6 +41,9 @@ pub struct WalWriter {
     highest: u64,
     /// Earlier segments that may still be needed, oldest first.
     former: VecDeque<SegmentSpan>,
+    /// Numbers and sizes of segments that only an earlier copy of the checkpoints needs, oldest first.
+    retained: VecDeque<(u64, u64)>,
+    retained_bytes_max: u64,
     /// Numbers and sizes of segments that are not needed any more.
     spare: Vec<(u64, u64)>,
     /// How many spare segments are kept for recycling.
@@ -216,6 +219,8 @@ impl WalWriter {
             },
             highest: resume.highest,
             former: resume.former.into(),
+            retained: VecDeque::new(),
+            retained_bytes_max: 0,
             spare: resume.unused,
             spares_kept: SPARE_SEGMENTS_MAX,
             corrupt: Vec::new(),
@@ -455,13 +460,48 @@ impl WalWriter {
         self.former.front().is_some_and(|span| span.start.first_lsn < start.first_lsn)
     }
 
-    /// Turns the segments before `start` into spares. Call it once a durable checkpoint lets recovery begin there.
+    /// Gives up the segments before `start`. Call it once a durable checkpoint lets recovery begin there.
     pub fn release(&mut self, start: RecoveryStart) {
         while self.would_release(start) {
             let span = self.former.pop_front().expect("it would be released");
             let is_corrupt = self.corrupt.contains(&span.number);
             self.corrupt.retain(|number| *number != span.number);
-            self.spare.push((span.number, if is_corrupt { 0 } else { span.bytes }));
+            if is_corrupt {
+                self.spare.push((span.number, 0));
+            } else {
+                self.retained.push_back((span.number, span.bytes));
+            }
+        }
+        self.limit_retained(self.retained_bytes_max);
+    }
+
+    /// From now on, leaves this many bytes of released segments untouched, beginning with those found at startup. A
+    /// copy of the checkpoints then still fits a copy of the WAL that was made later.
+    pub fn retain_released(&mut self, bytes_max: u64) {
+        let first = self.former.front().map_or(self.segment.number, |span| span.number);
+        self.retained.extend(self.spare.extract_if(.., |(number, _)| bytes_max > 0 && *number < first));
+        self.limit_retained(bytes_max);
+    }
+
+    /// The limit from [`WalWriter::retain_released`].
+    pub fn retained_bytes_max(&self) -> u64 {
+        self.retained_bytes_max
+    }
+
+    /// Frees the retained segments because the disk is full, and retains only half as many bytes from now on.
+    pub fn retain_less(&mut self) {
+        let bytes: u64 = self.retained.iter().map(|(_, bytes)| bytes).sum();
+        if bytes > 0 {
+            self.limit_retained(0);
+            self.retained_bytes_max = bytes / 2;
+        }
+    }
+
+    /// Sets the limit, and turns the oldest retained segments beyond it into spares.
+    fn limit_retained(&mut self, bytes_max: u64) {
+        self.retained_bytes_max = bytes_max;
+        while self.retained.iter().map(|(_, bytes)| bytes).sum::<u64>() > bytes_max {
+            self.spare.extend(self.retained.pop_front());
         }
     }
 

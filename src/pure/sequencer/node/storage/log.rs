@@ -59,7 +59,8 @@ impl WalDriver {
     }
 
     /// Switches to the new WAL that follows the snapshot, and appends what was queued since `close`.
-    pub(super) fn replace(&mut self, core: &mut SharedNodeState, writer: WalWriter) {
+    pub(super) fn replace(&mut self, core: &mut SharedNodeState, mut writer: WalWriter) {
+        writer.retain_released(self.writer.retained_bytes_max());
         let queued = std::mem::replace(self, WalDriver::new(writer)).queued.expect("the old WAL was closed");
         queued.into_iter().for_each(|persist| self.append(core, persist));
     }

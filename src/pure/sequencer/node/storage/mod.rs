@@ -659,6 +659,7 @@ impl StorageManager {
             }
         };
         if has_space == Err(NoSpace) && !core.is_installing() {
+            self.log.writer.retain_less();
             self.reserve.spend(core);
         }
     }

@@ -92,6 +92,7 @@ impl DiskReserve {
         *self = match (*self, result) {
             (DiskReserve::Making(_), Ok(())) => DiskReserve::Held,
             (DiskReserve::Making(_), Err(NoSpace)) => {
+                log.writer.retain_less();
                 log.writer.discard_spare_segments();
                 DiskReserve::Spent(now + RETRY)
             }
