@@ -91,11 +91,12 @@ pub enum InjectedBug {
     M85,
     M86,
     M87,
+    M88,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 87] = [
+    pub const ALL: [InjectedBug; 88] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -183,6 +184,7 @@ impl InjectedBug {
         InjectedBug::M85,
         InjectedBug::M86,
         InjectedBug::M87,
+        InjectedBug::M88,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -214,7 +216,7 @@ impl InjectedBug {
     /// True if the bug shows only in a run with corruption.
     pub fn needs_corruption(self) -> bool {
         use InjectedBug::*;
-        [M80, M81, M82, M83, M84, M85, M86, M87].contains(&self)
+        [M80, M81, M82, M83, M84, M85, M86, M87, M88].contains(&self)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -329,6 +331,7 @@ impl InjectedBug {
             InjectedBug::M85 => ("M85", "C36", "the member that a CORRUPT alarm names repairs itself"),
             InjectedBug::M86 => ("M86", "C8", "a member under repair serves before it has caught up"),
             InjectedBug::M87 => ("M87", "C36", "recovery accepts a WAL that ends before its end mark"),
+            InjectedBug::M88 => ("M88", "C36", "a member votes with a WAL whose end mark is missing"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

@@ -169,6 +169,15 @@ fn inspect(
     let start = recovery::take_start(&restored, &mut log);
     let members =
         start.as_ref().map(|start| recovery::stored_members(&restored, start, log.identity.member_id));
+    if data.has_lost_end_mark() {
+        let error = recover_error(RecoverError::EndMarkMissing, data);
+        if members.iter().flat_map(|members| &members.others).any(|member| !member.is_learner) && !flags.boot.force_new_cluster {
+            push_line(report, "what to do", &format!("{REPAIR_ADVICE}. Or, {}", error.advice()));
+            return Ok(DataDirFindings::Repairable(error.to_string()));
+        }
+        push_line(report, "warning", &error.to_string());
+    }
+
     let facts = BootFacts { members, is_repairing: false, notes: survey.into() };
     let planned = plan(flags.boot, &facts, &|peer| peers.query(log.identity, peer))
         .map_err(StartError::from)

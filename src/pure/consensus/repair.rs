@@ -114,7 +114,8 @@ impl RepairMarker {
         self.members.iter().filter(|member| member.id != self.identity.member_id)
     }
 
-    fn other_voters(&self) -> impl Iterator<Item = &Member> {
+    /// The voters besides this member.
+    pub fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.peers().filter(|member| !member.is_learner)
     }
 

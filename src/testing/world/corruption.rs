@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::machine::{segment_name, segment_number};
+use super::machine::{EXPECTS_END_MARK, segment_name, segment_number};
 use super::network::peer_url;
 use super::plan::{FaultKind, RunPlan};
 use super::received::{CONVERTED, OWN, RECEIVED};
@@ -46,6 +46,7 @@ const FILES: [&str; 6] = [
 const TAILS: &str = "WAL tails corrupted";
 const WALS: &str = "WALs deleted";
 const ERASED: &str = "WAL ends erased";
+const UNMARKED: &str = "WAL ends erased with their marks";
 const HIDDEN: &str = "WAL tails lost unnoticed";
 const KNOWN: &str = "repairs with a known end";
 const UNKNOWN: &str = "repairs with an unknown end";
@@ -56,8 +57,9 @@ const TOGETHER: &str = "repairs beside another one";
 const OF_LEADERS: &str = "leaders corrupted";
 const FROM_MEMORY: &str = "members that replaced a file from memory";
 const STOPPED: &str = "runs that have to stop";
-const EVENTS: [&str; 13] = [
+const EVENTS: [&str; 14] = [
     TAILS,
+    UNMARKED,
     ERASED,
     WALS,
     HIDDEN,
@@ -326,7 +328,7 @@ impl World {
             return;
         }
         let needs_tail =
-            matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87));
+            matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87 | InjectedBug::M88));
         let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
         let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) })
         else {
@@ -397,11 +399,19 @@ impl World {
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the name of the counter to
     /// increment, or `None` if nothing was corrupted.
     fn corrupt_wal_tail(&mut self, number: usize) -> Option<&'static str> {
-        let erases = self.later.chance(1, 3) || self.injected_bug == Some(InjectedBug::M87);
-        if erases && self.erase_wal_end(number).is_some() {
-            return Some(ERASED);
-        }
+        let erases = self.later.chance(1, 3) || matches!(self.injected_bug, Some(InjectedBug::M87 | InjectedBug::M88));
         let is_alone = self.plan.corrupts == Some(CorruptionTarget::OneMember) && self.plan.spares == 0;
+        if erases && self.erase_wal_end(number).is_some() {
+            // If all voters lost their marks, they would rightly start with what is left.
+            let loses_mark = self.injected_bug.map_or_else(|| self.later.chance(1, 2), |bug| bug == InjectedBug::M88);
+            let disk = &mut self.machines[number].disk;
+            if !(is_alone && loses_mark && disk.read(EXPECTS_END_MARK).is_ok()) {
+                return Some(ERASED);
+            }
+            disk.lose(END_MARK_FILE, None);
+            return Some(UNMARKED);
+        }
+
         let may_hide = is_alone
             && self.later.chance(1, 2)
             && self.injected_bug.is_none()
@@ -603,6 +613,12 @@ impl RepairStore for SimDataDirectory<'_> {
         self.world.borrow().machines[self.member].has_install_mark()
     }
 
+    fn has_lost_end_mark(&self) -> bool {
+        let world = self.world.borrow();
+        let disk = &world.machines[self.member].disk;
+        world.injected_bug != Some(InjectedBug::M88) && disk.read(EXPECTS_END_MARK).is_ok() && disk.read(END_MARK_FILE).is_err()
+    }
+
     /// Durably writes both copies of the repair marker. A scheduled crash may interrupt this.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         let content = marker.encode();
@@ -615,6 +631,7 @@ impl RepairStore for SimDataDirectory<'_> {
     /// them.
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         self.world.borrow_mut().record_repair(self.member, marker);
+        self.step(|machine| machine.replace_file(EXPECTS_END_MARK, None))?;
         for directory in [RECEIVED, CONVERTED, OWN] {
             let is_data = |name: &&str| *name != marker_names()[0];
             let list = |machine: &mut super::SimMachine| {

@@ -139,6 +139,9 @@ pub(super) struct SimMachine {
     pub(super) gains: i64,
 }
 
+/// The note that the WAL's end mark has been durable.
+pub(super) const EXPECTS_END_MARK: &str = "member/expects-end";
+
 /// The file name of a WAL segment.
 pub(super) fn segment_name(number: u64) -> String {
     StoredFile::Wal(number).to_string()
@@ -299,7 +302,10 @@ impl SimMachine {
             return Err(DiskError::Io);
         }
         self.disk.sync(name)?;
-        if is_new { self.disk.sync_directory() } else { Ok(()) }
+        if is_new {
+            self.disk.sync_directory()?;
+        }
+        if self.disk.read(EXPECTS_END_MARK).is_ok() { Ok(()) } else { self.replace_file(EXPECTS_END_MARK, Some(&[])) }
     }
 
     /// Atomically and durably replaces a file with `content`, or removes it for `None`.

@@ -113,7 +113,7 @@ struct OfflineState {
     /// True if the membership in `state` includes an uncommitted change, so that the member would still need its
     /// peers after a restart.
     has_uncommitted_change: bool,
-    /// True if the data is intact, but the directory that it was copied from had later writes.
+    /// True if the data is intact, but the directory that it was copied from had later writes, or may have had.
     is_outdated_copy: bool,
     /// True if the corruption may have lost changes to users or roles.
     is_auth_uncertain: bool,
@@ -155,7 +155,7 @@ fn read(data: &DataDirectory) -> Result<OfflineState, String> {
         last: log.last,
         committed: log.hard_state.commit.max(restored.applied.1),
         has_uncommitted_change: false,
-        is_outdated_copy: log.verdict == wal::WalEnd::OutdatedCopy,
+        is_outdated_copy: log.verdict == wal::WalEnd::OutdatedCopy || data.has_lost_end_mark(),
         is_auth_uncertain: false,
         lost: Vec::new(),
         repaired: Vec::new(),

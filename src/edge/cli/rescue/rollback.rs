@@ -11,7 +11,7 @@ use etchd_consensus::wal::{self, RecoveryOutcome, WalIdentity};
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::housekeeping::quota;
 use etchd_member::import::etcd_cluster_version;
-use etchd_member::recovery::{self, raft_error, recover_error};
+use etchd_member::recovery::{self, RecoverError, raft_error, recover_error};
 use etchd_member::start::StartError;
 use etchd_platform::datadir::{DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, restore_former_wal_names, survey};
 use etchd_platform::disk::DiskError;
@@ -198,6 +198,10 @@ fn read(
             data.log().path()
         ));
     };
+    if data.has_lost_end_mark() {
+        return Err(explain_start_error(recover_error(RecoverError::EndMarkMissing, data)));
+    }
+
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
     start.check().map_err(|rejected| explain_start_error(raft_error(rejected)))?;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use etchd_consensus::raft::StartRejected;
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{self, WalError, WalIdentity};
-use etchd_platform::disk::{DataDirectory, DiskError, load_workers};
+use etchd_platform::disk::{DataDirectory, DiskError, NoteKind, load_workers};
 use etchd_platform::log;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
 use etchd_platform::os::clock::Clock;
@@ -163,6 +163,10 @@ impl RepairStore for DataDirectory {
         !matches!(self.received().mark(), Ok(None))
     }
 
+    fn has_lost_end_mark(&self) -> bool {
+        DataDirectory::has_lost_end_mark(self)
+    }
+
     /// Writes the repair marker, after freeing the disk space that is reserved for this purpose.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), DiskError> {
         let evidence = self.evidence();
@@ -172,6 +176,9 @@ impl RepairStore for DataDirectory {
 
     /// Moves the corrupt data to a quarantine directory.
     fn set_aside(&self, marker: &RepairMarker) -> Result<(), DiskError> {
+        // The end mark goes with the WAL.
+        self.remove_note(NoteKind::ExpectsEndMark)?;
+
         let (action, path) = ("set aside the corrupt data in", self.files().path().to_owned());
         self.evidence().set_aside(marker).map_err(|error| DiskError::Failed { action, path, error })
     }
@@ -247,6 +254,7 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
             advice: "start the newer version, or choose another --data-dir".to_owned(),
         },
         RecoverError::LogMissing => StartError::Other { what: unchanged, advice: missing_log_advice() },
+        RecoverError::EndMarkMissing => StartError::Preflight { what: unchanged, advice: end_mark_consent(data) },
         RecoverError::CorruptMarker | RecoverError::CorruptInstall => {
             StartError::Other { what: unchanged, advice: CORRUPTION_ADVICE.to_owned() }
         }
@@ -284,8 +292,17 @@ fn describe_corruption(error: &RecoverError<DiskError>, data: &DataDirectory) ->
         RecoverError::CorruptInstall => in_file(data.received().directory().to_owned(), &|directory| {
             format!("the snapshot in {directory} is corrupt")
         }),
+        RecoverError::EndMarkMissing => in_file(data.log().path().join(wal::END_MARK_FILE), &|file| {
+            format!("{file} is missing, so the last WAL segment may be missing too")
+        }),
         RecoverError::Store(_) | RecoverError::Rejected(_) | RecoverError::UnderRepair => Default::default(),
     }
+}
+
+/// How an operator lets a member vote with a WAL whose end mark is missing.
+pub fn end_mark_consent(data: &DataDirectory) -> String {
+    let note = data.note(NoteKind::ExpectsEndMark);
+    format!("if no WAL segment was lost, or you accept that acknowledged writes may be, delete {}", note.path().display())
 }
 
 /// The error for a tool that finds an unfinished repair, which only a server can continue.

@@ -13,7 +13,7 @@ mod replace;
 
 use std::sync::Arc;
 
-pub use self::directory::{check_memory, open, raft_error, recover_error, reject_emptied_log, under_repair};
+pub use self::directory::{check_memory, end_mark_consent, open, raft_error, recover_error, reject_emptied_log, under_repair};
 pub use self::guarded::{is_repairable, read_if_memory_allows};
 pub use self::members::stored_members;
 use self::payloads::PayloadPolicy;
@@ -130,6 +130,8 @@ pub enum RecoverError<E> {
     CorruptMarker,
     /// A crash interrupted the install of a snapshot, and that snapshot is corrupt.
     CorruptInstall,
+    /// The WAL looks complete, but the end mark that would prove it is gone.
+    EndMarkMissing,
 }
 
 impl<E> RecoverError<E> {

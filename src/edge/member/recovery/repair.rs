@@ -32,6 +32,9 @@ pub trait RepairStore: RecoveryDirectory {
     /// True if startup could not finish the install of a snapshot, because its files are corrupt.
     fn has_corrupt_install(&self) -> bool;
 
+    /// True if the WAL's end mark is missing, although it has been durable.
+    fn has_lost_end_mark(&self) -> bool;
+
     /// Replaces both copies of the file that records an unfinished repair, first the copy in the WAL directory.
     fn write_marker(&self, marker: &RepairMarker) -> Result<(), Self::Error>;
 
@@ -46,6 +49,8 @@ pub struct RepairDiagnosis {
     pub marker: RepairMarker,
     /// True if the corrupt files cannot hide any further member.
     pub has_all_members: bool,
+    /// True if nothing is known to be wrong, except that the WAL's end mark is missing.
+    pub lacks_only_end_mark: bool,
 }
 
 /// What to do about a [`RepairDiagnosis`].
@@ -54,6 +59,8 @@ pub enum RepairDecision {
     Repair(RepairMarker),
     /// Read the files again.
     Recheck,
+    /// Read the files again, and accept a WAL without its end mark.
+    TrustWal,
     /// Fail startup.
     Stop,
 }
@@ -70,8 +77,8 @@ pub fn recover_or_repair<S: RepairStore>(
     on_progress: OnProgress<'_>,
     mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
 ) -> Result<(DataDirContent, Option<RepairMarker>), RecoverError<S::Error>> {
-    let (hash_seed, mut has_reread) = (seeds.next_u64(), false);
-    let of_marker = |marker: &RepairMarker| RepairDiagnosis { marker: marker.clone(), has_all_members: true };
+    let (hash_seed, mut has_reread, mut trusts_wal) = (seeds.next_u64(), false, false);
+    let of_marker = |marker: &RepairMarker| RepairDiagnosis { marker: marker.clone(), has_all_members: true, lacks_only_end_mark: false };
     loop {
         let copies = store.repair_markers().map_err(RecoverError::Store)?;
         let marker = copies.iter().find_map(|copy| RepairMarker::decode(copy));
@@ -82,6 +89,7 @@ pub fn recover_or_repair<S: RepairStore>(
             _ => read_checkpoint_and_wal(config, store, store.memory(), hash_seed, on_progress),
         };
         let error = match (read, marker.clone()) {
+            (Ok((_, RecoveryOutcome::Log(_))), _) if !trusts_wal && store.has_lost_end_mark() => RecoverError::EndMarkMissing,
             (Ok((restored, outcome)), None) => {
                 return Ok((resume(config, store, restored, outcome, on_progress)?, None));
             }
@@ -93,7 +101,7 @@ pub fn recover_or_repair<S: RepairStore>(
                 if marker.floor.is_none() {
                     match decide(&of_marker(&marker)) {
                         RepairDecision::Repair(confirmed) => marker = confirmed,
-                        RepairDecision::Recheck => continue,
+                        RepairDecision::Recheck | RepairDecision::TrustWal => continue,
                         RepairDecision::Stop => return Err(RecoverError::UnderRepair),
                     }
                 }
@@ -113,6 +121,7 @@ pub fn recover_or_repair<S: RepairStore>(
         match diagnosis.map_or(RepairDecision::Stop, |diagnosis| decide(&diagnosis)) {
             RepairDecision::Repair(marker) => set_data_aside(store, marker).map_err(RecoverError::Store)?,
             RepairDecision::Recheck => {}
+            RepairDecision::TrustWal => trusts_wal = true,
             RepairDecision::Stop => return Err(error),
         }
     }
@@ -166,8 +175,8 @@ pub(super) fn diagnose<S: RepairStore>(
         }))
         | RecoverError::UnderRepair => return Ok(None),
         _ if error.is_other_version() => return Ok(None),
-        // Either may record votes or acknowledgements that the WAL lacks.
-        RecoverError::CorruptMarker | RecoverError::CorruptInstall => false,
+        // Each may stand for votes or acknowledgements that the WAL lacks.
+        RecoverError::CorruptMarker | RecoverError::CorruptInstall | RecoverError::EndMarkMissing => false,
         _ => true,
     };
     let mut names = store.names()?;
@@ -215,7 +224,8 @@ pub(super) fn diagnose<S: RepairStore>(
         is_mismatch: false,
         stage: RepairStage::MovingData,
     };
-    Ok(Some(RepairDiagnosis { marker, has_all_members }))
+    let lacks_only_end_mark = matches!(error, RecoverError::EndMarkMissing) && earlier.is_none();
+    Ok(Some(RepairDiagnosis { marker, has_all_members, lacks_only_end_mark }))
 }
 
 /// The member's last term and log position ([`VoteFloor`]), from reading the WAL as normal recovery does. `None` if

@@ -10,7 +10,9 @@ use std::time::UNIX_EPOCH;
 
 use rustix::fs::OFlags;
 
+use super::directory::DataDirectory;
 use super::durable::SyncPolicy;
+use super::notes::NoteKind;
 use super::segments::LogFiles;
 use etchd_consensus::wal::{END_MARK_FILE, EndMark};
 
@@ -51,6 +53,25 @@ impl LogFiles {
         file.write_all_at(&[mark, &named].concat(), 0)?;
         file.sync_data()?;
         if is_new { self.directory.sync() } else { Ok(()) }
+    }
+}
+
+impl DataDirectory {
+    /// Writes the end mark, and then the note that there is one.
+    pub(super) fn write_end_mark(&self, mark: &[u8], is_last: bool) -> io::Result<()> {
+        self.log().write_end_mark(mark, is_last)?;
+
+        let note = self.note(NoteKind::ExpectsEndMark);
+        let is_due = self.log().syncs == SyncPolicy::On && note.read()?.is_none() && self.lost_lock().is_none();
+        if is_due { note.write("") } else { Ok(()) }
+    }
+
+    /// True if the end mark was deleted or emptied. The last segment may then have gone with it, unnoticed.
+    pub fn has_lost_end_mark(&self) -> bool {
+        // A running member writes the note last.
+        let is_expected = matches!(self.note(NoteKind::ExpectsEndMark).read(), Ok(Some(_)));
+        let bytes = || self.log().directory.metadata(END_MARK_FILE).map(|mark| mark.len());
+        is_expected && bytes().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |bytes| bytes == 0)
     }
 }
 

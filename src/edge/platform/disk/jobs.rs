@@ -138,7 +138,7 @@ fn run_job(
         FileJob::WriteEndMark { mark, is_last } => {
             // A full disk is reported elsewhere.
             if let Err(FileError::Failed(error)) =
-                log.write_end_mark(&mark, is_last).map_err(classify_file_error)
+                data.write_end_mark(&mark, is_last).map_err(classify_file_error)
             {
                 tracing::warn!(directory = %log.path().display(), %error, "failed to record where the WAL ends");
             }

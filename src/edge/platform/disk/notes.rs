@@ -28,6 +28,8 @@ pub enum NoteKind {
     CheckedMembers,
     /// The data comes from a restore, a recovery or a forced start, and has had a single voter since.
     Restored,
+    /// The WAL's end mark has been durable, so its absence may hide a lost segment.
+    ExpectsEndMark,
 }
 
 impl NoteKind {
@@ -47,6 +49,7 @@ impl NoteKind {
             NoteKind::ImportedWalPath => home.join(OWN).join("imported-log-path"),
             NoteKind::CheckedMembers => home.join(OWN).join("members-checked"),
             NoteKind::Restored => home.join(OWN).join("restored"),
+            NoteKind::ExpectsEndMark => home.join(OWN).join("expects-end"),
         })
     }
 }

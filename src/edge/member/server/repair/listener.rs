@@ -1,6 +1,8 @@
 //! Learns peer URLs from incoming peer requests, for a member whose data no longer lists them. Its flags may not
-//! either: the first member of a kubeadm cluster lists only itself.
+//! either: the first member of a kubeadm cluster lists only itself. Also tells members that lack their WAL's end mark
+//! that this one does, too.
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsFd;
@@ -13,6 +15,7 @@ use crate::listeners::{self, NoopWaker};
 use crate::server::early_listener::bind_peers;
 use crate::start::{PEER_ADDRESS, StartError};
 use etchd_consensus::cluster::Member;
+use etchd_consensus::wal::WalIdentity;
 use etchd_platform::io::Waker;
 use etchd_platform::net::Listener;
 use etchd_platform::os::clock::Clock;
@@ -28,7 +31,25 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// The maximum number of peers to remember.
 const PEERS_MAX: usize = 16;
 
-/// Reads one request from each connection, and closes it without a response.
+/// The path that a member without its end mark requests. Its cluster ID, a slash and its member ID follow.
+const LACKS_END_MARK: &str = "/etchd/lacks-end-mark/";
+const SAME_HERE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+
+/// The path with which the member `own` tells a peer that it lacks its end mark. Only a peer that does too responds with 200.
+pub(super) fn lacks_end_mark_path(own: WalIdentity) -> String {
+    format!("{LACKS_END_MARK}{:x}/{:x}", own.cluster_id, own.member_id)
+}
+
+/// What the requests of peers have revealed.
+#[derive(Default)]
+pub(super) struct HeardPeers {
+    /// The members of this cluster that have sent any.
+    pub(super) members: Vec<Member>,
+    /// The IDs of those that lack their end mark.
+    pub(super) without_end_mark: BTreeSet<u64>,
+}
+
+/// Reads one request from each connection, and closes it.
 pub(super) struct PeerListener {
     sockets: Vec<TcpListener>,
     /// Dropping these removes the files of Unix sockets.
@@ -64,15 +85,21 @@ impl PeerListener {
         })
     }
 
-    /// Listens for the duration `time`, and adds to `peers` each member of this cluster that sends a request.
-    pub(super) fn collect(&mut self, cluster_id: u64, time: Duration, peers: &mut Vec<Member>) {
+    /// Listens for the duration `time`, and records each member of this cluster that sends a request.
+    pub(super) fn collect(&mut self, cluster_id: u64, lacks_end_mark: bool, time: Duration, heard: &mut HeardPeers) {
         let until = Clock.now() + time;
         while Clock.now() < until {
             self.accept();
             for key in self.connections.iter().map(|(key, _)| key).collect::<Vec<_>>() {
                 let Some(request) = self.receive(key).transpose() else { continue };
+                let alike = request.as_ref().ok().and_then(|request| sender_without_end_mark(request, cluster_id));
+                if let Some(id) = alike.filter(|_| lacks_end_mark && heard.without_end_mark.len() < PEERS_MAX) {
+                    heard.without_end_mark.insert(id);
+                    self.respond(key, SAME_HERE);
+                }
                 self.close(key);
-                let peer = request.ok().and_then(|request| sender(&request, cluster_id));
+
+                let (peer, peers) = (request.ok().and_then(|request| sender(&request, cluster_id)), &mut heard.members);
                 peers.extend(peer.filter(|peer| !peers.contains(peer) && peers.len() < PEERS_MAX));
             }
             self.drive_tls();
@@ -109,6 +136,14 @@ impl PeerListener {
         take_request(input).map(|request| request.map(|(head, _)| head)).map_err(drop)
     }
 
+    /// Sends a response that fits into the socket's buffer. If that fails, the peer asks again.
+    fn respond(&mut self, key: SlabKey, response: &[u8]) {
+        let sealed = self.secure.has(key).then(|| self.secure.seal(key, std::iter::once(response)).unwrap_or_default());
+        if let Some((stream, _)) = self.connections.get_mut(key) {
+            drop(stream.write_all(sealed.as_deref().unwrap_or(response)));
+        }
+    }
+
     /// Advances the handshakes, buffers decrypted input, and closes connections that end or need backpressure.
     fn drive_tls(&mut self) {
         self.secure.turn(Clock.now());
@@ -136,6 +171,12 @@ impl PeerListener {
         self.secure.forget(key);
         self.connections.remove(key);
     }
+}
+
+/// The ID of the member of this cluster that says with `request` that it lacks its end mark.
+fn sender_without_end_mark(request: &Request, cluster_id: u64) -> Option<u64> {
+    let member = request.path.strip_prefix(&format!("{LACKS_END_MARK}{cluster_id:x}/"))?;
+    u64::from_str_radix(member, 16).ok()
 }
 
 /// Identifies the member that sent `request` from its headers. `None` if they are missing or name another cluster.

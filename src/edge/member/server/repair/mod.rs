@@ -11,13 +11,14 @@ mod listener;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::AsFd;
+use std::thread;
 use std::time::Duration;
 
-use self::listener::PeerListener;
+use self::listener::{HeardPeers, PeerListener, lacks_end_mark_path};
 use super::early_listener::EarlyListener;
 use crate::config::ServerConfig;
 use crate::listeners::{ClientListeners, UnreadyReason};
-use crate::peer_client::{SHORT_TIMEOUT, request_members};
+use crate::peer_client::{SHORT_TIMEOUT, get, request_members};
 use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore};
 use crate::start::{CORRUPTION_ADVICE, StartError, data_error};
 use crate::status::http::REPAIRING;
@@ -61,7 +62,7 @@ pub(super) fn open(
         data,
         is_allowed: is_allowed(config, survey),
         listeners,
-        heard: Vec::new(),
+        heard: HeardPeers::default(),
         confirming: None,
         recheck: RECHECK_MIN,
         has_begun: false,
@@ -166,6 +167,12 @@ pub(super) fn check_disk_health(data: &DataDirectory) -> Result<(), StartError> 
     })
 }
 
+/// Warns that the member starts with a WAL whose end it cannot verify, for the reason `why`.
+fn trust_wal(marker: &RepairMarker, why: &str) -> RepairDecision {
+    tracing::warn!(error = marker.reason, "starting with the WAL as it is, because {why}");
+    RepairDecision::TrustWal
+}
+
 /// The member list from each peer URL, or `None` where this cluster did not respond.
 type MemberLists = BTreeMap<String, Option<Vec<Member>>>;
 
@@ -177,7 +184,7 @@ struct RepairWaiter<'a> {
     is_allowed: bool,
     listeners: &'a mut ClientListeners,
     /// Peers that have connected to this member.
-    heard: Vec<Member>,
+    heard: HeardPeers,
     /// The responses that confirmed a repair only after a wait. They apply to the next diagnosis.
     confirming: Option<MemberLists>,
     /// How long the next call of [`RepairWaiter::decide`] waits for known peers. It doubles after each wait.
@@ -188,12 +195,17 @@ struct RepairWaiter<'a> {
 
 impl RepairWaiter<'_> {
     /// Polls the peers for a limited time, and rejects clients meanwhile. Returns `Repair` if they confirm the repair
-    /// at once, `Stop` if it is not allowed or no peers could complete it, and otherwise `Recheck`.
+    /// at once, `Stop` if it is not allowed or no peers could complete it, and otherwise `Recheck`. A WAL that only lacks
+    /// its end mark is trusted if that of every other voter does too, because no peer could then repair it.
     fn decide(
         &mut self,
-        RepairDiagnosis { marker, has_all_members }: &RepairDiagnosis,
+        RepairDiagnosis { marker, has_all_members, lacks_only_end_mark }: &RepairDiagnosis,
     ) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
+        if *lacks_only_end_mark && (config.cluster.force_new_cluster || marker.other_voters().next().is_none()) {
+            return Ok(trust_wal(marker, "no other voter could confirm it"));
+        }
+
         // Log this only on the first attempt.
         if is_new && self.recheck == RECHECK_MIN && self.confirming.is_none() {
             tracing::error!(error = marker.reason, "found corrupt data");
@@ -204,7 +216,7 @@ impl RepairWaiter<'_> {
         let flags: Vec<Member> = flags.collect();
         // The flags may be outdated, so they justify waiting only if the data lists no members.
         let has_peers = marker.peers().next().is_some() || marker.members.is_empty() && !flags.is_empty();
-        if !self.is_allowed || *has_all_members && !has_peers {
+        if !self.is_allowed && !lacks_only_end_mark || *has_all_members && !has_peers {
             return Ok(RepairDecision::Stop);
         }
         self.listeners.reject_all(config, UnreadyReason::Repairing)?;
@@ -215,10 +227,18 @@ impl RepairWaiter<'_> {
 
         let (diagnosed, mut listener) = (Clock.now(), None);
         let blocked = loop {
-            let members = [&self.heard[..], &marker.members, &flags].concat();
+            if *lacks_only_end_mark {
+                let listener = self.listener(&mut listener)?;
+                if self.do_all_voters_lack_end_mark(marker, listener) {
+                    return Ok(trust_wal(marker, "every other voter lacks that file too"));
+                }
+            }
+
+            let members = [&self.heard.members[..], &marker.members, &flags].concat();
             let (is_confirming, mut lists) =
                 (self.confirming.is_some(), self.confirming.take().unwrap_or_default());
             let blocked = match self.confirm(&RepairMarker { members, ..marker.clone() }, &mut lists) {
+                Ok(_) if !self.is_allowed => return Ok(RepairDecision::Stop),
                 // The fault may have passed during the wait, and intact data must not be set aside.
                 Ok(_) if is_new && !is_confirming && Clock.now().since(diagnosed) >= POLL => {
                     self.confirming = Some(lists);
@@ -230,13 +250,11 @@ impl RepairWaiter<'_> {
             if blocked == RepairBlocker::TooFewVoters || Clock.now() >= until {
                 break blocked;
             }
-            let listener = match &mut listener {
-                Some(listener) => listener,
-                none => none.insert(PeerListener::bind(config, self.listeners.members.as_ref())?),
-            };
-            listener.collect(marker.identity.cluster_id, POLL, &mut self.heard);
+            self.listener(&mut listener)?.collect(marker.identity.cluster_id, *lacks_only_end_mark, POLL, &mut self.heard);
         };
+
         let what_to_do = match blocked {
+            _ if *lacks_only_end_mark => format!("start those members. Or, {}", recovery::end_mark_consent(self.data)),
             RepairBlocker::NotListed => {
                 "if this member was removed, stop it and move its data aside".to_owned()
             }
@@ -248,7 +266,7 @@ impl RepairWaiter<'_> {
         };
         let waits_for = match blocked {
             RepairBlocker::NotListed => "a peer that lists this member".to_owned(),
-            RepairBlocker::NoPeer if has_peers || !self.heard.is_empty() => {
+            RepairBlocker::NoPeer if has_peers || !self.heard.members.is_empty() => {
                 "any peer with intact data".to_owned()
             }
             RepairBlocker::SilentVoters(voters) => {
@@ -270,6 +288,33 @@ impl RepairWaiter<'_> {
         );
         self.recheck = (self.recheck * 2).min(RECHECK_MAX);
         Ok(RepairDecision::Recheck)
+    }
+
+    /// Returns the listener in `slot`, and binds it first if there is none.
+    fn listener<'l>(&self, slot: &'l mut Option<PeerListener>) -> Result<&'l mut PeerListener, StartError> {
+        Ok(match slot {
+            Some(listener) => listener,
+            none => none.insert(PeerListener::bind(self.config, self.listeners.members.as_ref())?),
+        })
+    }
+
+    /// Tells the other voters that this member lacks its end mark, and returns true once all have said the same. One request
+    /// informs both sides, so no member that starts leaves another one waiting.
+    fn do_all_voters_lack_end_mark(&mut self, marker: &RepairMarker, listener: &mut PeerListener) -> bool {
+        let (path, secure) = (lacks_end_mark_path(marker.identity), self.listeners.members.as_ref());
+        let is_alike = |voter: &&Member| voter.peer_urls.iter().any(|url| get(url, &path, secure, SHORT_TIMEOUT).is_ok());
+
+        // The others are waiting for responses, too.
+        let alike = thread::scope(|scope| {
+            let asking = scope.spawn(|| marker.other_voters().filter(is_alike).map(|voter| voter.id).collect::<Vec<_>>());
+            while !asking.is_finished() {
+                listener.collect(marker.identity.cluster_id, true, POLL / 20, &mut self.heard);
+            }
+            asking.join().expect("a request does not panic")
+        });
+
+        self.heard.without_end_mark.extend(alike);
+        marker.other_voters().all(|voter| self.heard.without_end_mark.contains(&voter.id))
     }
 
     /// Checks that the member lists at the marker's peer URLs permit the repair, and adds those that it has to fetch to
