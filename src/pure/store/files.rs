@@ -289,6 +289,8 @@ pub enum ReceiveJob {
     Begin {
         /// True if a recent database could not be stored. The job fails if memory is still too small for that one.
         follows_failure: bool,
+        /// True if the intact records that a repair has set aside may be deleted to make space for it.
+        may_free_evidence: bool,
     },
     /// Appends these parts to the database, in memory or in a file.
     Add(Vec<Bytes>),

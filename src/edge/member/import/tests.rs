@@ -337,7 +337,7 @@ impl Receiving {
         let mut receiving = Receiving { layout, data, incoming, outputs };
         // A database that is longer than announced is written to a file.
         let database = [long_database(1), vec![0; usize::from(!is_in_memory)]].concat();
-        receiving.run(ReceiveJob::Begin { follows_failure: false });
+        receiving.run(ReceiveJob::Begin { follows_failure: false, may_free_evidence: false });
         receiving.run(ReceiveJob::Add(vec![database.into()]));
         receiving.run(ReceiveJob::Finish(install_mark().to_string()));
         assert_eq!(receiving.data.received().database().exists(), !is_in_memory);

@@ -123,6 +123,8 @@ pub struct ReceiveRunner {
     outgrown: u64,
     /// The estimated memory of the last database's state, or 0 if it is too small to matter.
     state_bytes: u64,
+    /// See [`ReceiveJob::Begin`].
+    may_free_evidence: bool,
 }
 
 impl ReceiveRunner {
@@ -138,6 +140,7 @@ impl ReceiveRunner {
             buffer: ReceiveBuffer::Empty,
             outgrown: 0,
             state_bytes: 0,
+            may_free_evidence: false,
         }
     }
 
@@ -147,7 +150,10 @@ impl ReceiveRunner {
     /// The snapshot is corrupt or does not fit, or the disk failed. It is discarded, unless Raft has accepted it.
     pub fn run_job(&mut self, job: ReceiveJob, throttle: &JobThrottle) -> Result<(), FileError> {
         let done = match job {
-            ReceiveJob::Begin { follows_failure } => self.begin(follows_failure),
+            ReceiveJob::Begin { follows_failure, may_free_evidence } => {
+                self.may_free_evidence = may_free_evidence;
+                self.begin(follows_failure)
+            }
             ReceiveJob::Add(parts) => self.add(&parts, throttle),
             ReceiveJob::Finish(mark) => self.finish(&mark, throttle),
             ReceiveJob::Discard => self.discard(),
@@ -232,7 +238,7 @@ impl ReceiveRunner {
     /// for that size.
     fn choose_buffer(&self, announced: Option<u64>) -> io::Result<ReceiveBuffer> {
         if let Some(bytes) = announced {
-            self.files.require_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
+            self.make_space(bytes.saturating_add(SNAPSHOT_SPACE_BYTES))?;
             let mut database = Vec::new();
             if memory::measure().can_spare(bytes.saturating_add(WORKING_BYTES))
                 && usize::try_from(bytes).is_ok_and(|bytes| database.try_reserve_exact(bytes).is_ok())
@@ -243,6 +249,23 @@ impl ReceiveRunner {
         }
         let directory = HeldDirectory::at(self.files.directory().to_owned());
         BulkFile::create(&directory, DATABASE, PageCache::Fill, SyncPolicy::On).map(ReceiveBuffer::File)
+    }
+
+    /// Fails unless `bytes` bytes are free, or become free without the intact records that a repair has set aside.
+    fn make_space(&self, bytes: u64) -> io::Result<()> {
+        let Err(error) = self.files.require_space(bytes) else { return Ok(()) };
+        let Some(evidence) = self.evidence.directories().pop() else { return Err(error) };
+
+        let records = self.evidence.intact_records();
+        let rest = bytes.saturating_sub(self.files.bytes_freed_by_deleting(&records));
+        if !self.may_free_evidence || self.files.require_space(rest).is_err() {
+            let text = format!("{error}, and {} holds the data from before a repair", evidence.display());
+            return Err(io::Error::new(error.kind(), text));
+        }
+
+        tracing::warn!(directory = %evidence.display(), "deleting the intact revision files of the corrupt data, to make space");
+        records.iter().try_for_each(fs::remove_file)?;
+        self.files.require_space(bytes)
     }
 
     /// Checks the complete database and makes it durable. A database in memory is converted now, and so is a file
@@ -344,7 +367,7 @@ mod tests {
         let add = |bytes: &[u8]| ReceiveJob::Add(bytes.chunks(70).map(Bytes::copy_from_slice).collect());
         let (head, rest) = database.split_at(700);
         let (begin, rest) =
-            (ReceiveJob::Begin { follows_failure: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
+            (ReceiveJob::Begin { follows_failure: false, may_free_evidence: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
         let jobs = [begin, add(head), rest, ReceiveJob::Finish(String::new())];
         jobs.into_iter().try_for_each(|job| incoming.run_job(job, &JobThrottle::default()))
     }

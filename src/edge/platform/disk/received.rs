@@ -130,7 +130,7 @@ impl ReceivedFiles {
     /// # Errors
     /// The database is missing, or free space can't be measured.
     pub fn missing_bytes(&self) -> io::Result<u64> {
-        let converted = self.bytes_freed_by_deleting(revision_files_in(&self.directory.join(OWN)));
+        let converted = self.bytes_freed_by_deleting(&revision_files_in(&self.directory.join(OWN)));
         let needed = fs::metadata(self.database())?.len().saturating_sub(converted) + FREE_SPACE_BYTES;
         Ok(needed.saturating_sub(self.available_bytes()?))
     }
@@ -139,13 +139,13 @@ impl ReceivedFiles {
     /// repair has moved to `evidence`.
     pub fn reclaimable_bytes(&self, evidence: &CorruptionEvidence) -> u64 {
         self.bytes_freed_by_deleting(
-            [revision_files_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat(),
+            &[revision_files_in(&self.directory.with_file_name(OWN)), evidence.intact_records()].concat(),
         )
     }
 
     /// The bytes that deleting `files` would free on the snapshot's file system. Files on another file system or with
     /// further hard links do not count.
-    fn bytes_freed_by_deleting(&self, files: Vec<PathBuf>) -> u64 {
+    pub(super) fn bytes_freed_by_deleting(&self, files: &[PathBuf]) -> u64 {
         let device = fs::metadata(&self.directory).map(|directory| directory.dev()).ok();
         let files = files.iter().filter_map(|path| fs::symlink_metadata(path).ok());
         files.filter(|file| Some(file.dev()) == device && file.nlink() == 1).map(|file| file.len()).sum()

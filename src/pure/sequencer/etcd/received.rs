@@ -85,10 +85,10 @@ pub struct DatabaseReceiver {
 }
 
 impl DatabaseReceiver {
-    /// Queues the start of a new database, and drops the queued jobs of the previous one.
-    pub fn begin(&mut self) {
+    /// Queues the start of a new database, and drops the queued jobs of the previous one. See [`ReceiveJob::Begin`].
+    pub fn begin(&mut self, may_free_evidence: bool) {
         self.cancel_jobs();
-        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0 });
+        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0, may_free_evidence });
         self.rejections_left = self.rejections_left.saturating_sub(1);
     }
 
@@ -353,7 +353,7 @@ mod tests {
     use etchd_consensus::cluster::Member;
 
     const PART: Bytes = Bytes::from_static(b"abc");
-    const BEGIN: ReceiveJob = ReceiveJob::Begin { follows_failure: false };
+    const BEGIN: ReceiveJob = ReceiveJob::Begin { follows_failure: false, may_free_evidence: false };
     const MARK: InstallMark = InstallMark {
         identity: wal::WalIdentity { cluster_id: 1, member_id: 2 },
         term: Term(0),
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn parts_that_wait_are_written_together() {
         let mut receiver = DatabaseReceiver::default();
-        receiver.begin();
+        receiver.begin(false);
         assert_eq!(receiver.poll_job(), Some(BEGIN));
         (0..2).for_each(|_| receiver.add(PART));
         receiver.end(&MARK);
@@ -385,10 +385,10 @@ mod tests {
     #[test]
     fn what_was_given_up_has_no_result() {
         let mut receiver = DatabaseReceiver::default();
-        receiver.begin();
+        receiver.begin(false);
         receiver.add(PART);
         assert_eq!(receiver.poll_job(), Some(BEGIN));
-        receiver.begin();
+        receiver.begin(false);
         assert_eq!(receiver.poll_job(), None, "the former one's job is not done");
         assert_eq!(receiver.handle_done(Err(())), None);
         assert_eq!(receiver.poll_job(), Some(BEGIN));
@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn after_a_failure_the_next_databases_need_space_from_the_beginning() {
         let mut receiver = DatabaseReceiver::default();
-        receiver.begin();
+        receiver.begin(false);
         receiver.add(PART);
         receiver.end(&MARK);
         for result in [Ok(()), Ok(()), Err("full")] {
@@ -408,7 +408,7 @@ mod tests {
             receiver.handle_done(result);
         }
         let rejected = |_| {
-            receiver.begin();
+            receiver.begin(false);
             receiver.add(PART);
             let job = receiver.poll_job();
             receiver.handle_done(Err("full"));
@@ -416,7 +416,7 @@ mod tests {
         };
         let mut jobs: Vec<_> = (0..=SNAPSHOTS_REJECTED_UNSEEN_MAX).map(rejected).collect();
         assert_eq!(jobs.pop(), Some(Some(BEGIN)), "the store may have shrunk");
-        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin { follows_failure: true })), "{jobs:?}");
+        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin { follows_failure: true, may_free_evidence: false })), "{jobs:?}");
     }
 
     #[test]

@@ -8,10 +8,12 @@ use super::core::SharedNodeState;
 use super::fatal_error::FatalError;
 use super::leader_transfer::LeaderTransfer;
 use super::reports::{NodeReport, TransferReason};
+use etchd_consensus::raft::MemberId;
 use etchd_consensus::repair::{RepairMarker, RepairStage};
 use etchd_consensus::wal::WalIdentity;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::{FileJob, JobToken};
 
 /// The job that writes the marker, and the shutdown of a member that has found its data corrupt.
@@ -83,6 +85,17 @@ impl SelfRepair {
             core.counters.repairs_from_peers += 1;
             core.report(NodeReport::Repaired { revision: core.applier.store().revision() });
         }
+    }
+}
+
+impl SharedNodeState {
+    /// True if a snapshot up to the entry `last` makes the records worthless that this member's repair has set aside: it has
+    /// all that the member had promised, and no other voter is missing, whose loss could make them the best copy.
+    pub fn supersedes_evidence(&self, last: (Term, LogIndex), is_connected: impl Fn(MemberId) -> bool) -> bool {
+        self.repair.as_ref().is_some_and(|marker| {
+            marker.floor.is_some_and(|floor| floor.last <= last)
+                && marker.other_voters().all(|voter| is_connected(MemberId(voter.id)))
+        })
     }
 }
 
