@@ -6,6 +6,7 @@
 //! Not here: the formats, and salvaging corrupt files (`state::checkpoint`, `store::mvcc`, `consensus::wal`).
 
 mod database;
+mod evidence;
 mod export;
 mod prompt;
 mod recover;

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::evidence::FormerData;
 use super::prompt::confirm;
 use super::safeguards::SafeguardPlan;
 use super::{OfflineDataDir, OfflineState, RecoverySafeguards, lease_ttl_min, read, with_progress};
@@ -14,7 +15,7 @@ use etchd_consensus::wal;
 use etchd_member::former_peers::FormerPeers;
 use etchd_member::recovery::{self, DataDirContent, recover_error, replace_state};
 use etchd_platform::datadir::{DataDirLayout, Relocation, open};
-use etchd_platform::disk::{NoteKind, SyncPolicy, is_inside};
+use etchd_platform::disk::{DataDirectory, NoteKind, SyncPolicy, is_inside};
 use etchd_platform::os::clock::Clock;
 use etchd_sequencer::boot::{SecondCopy, running_quorum_without};
 use etchd_state::apply::Applier;
@@ -27,6 +28,19 @@ use etchd_tool::output::print;
 
 /// A data directory, and its WAL directory if that is separate.
 type DataLocation = (PathBuf, Option<PathBuf>);
+
+/// A directory on the command line.
+struct SurvivingDirectory {
+    member: OfflineDataDir,
+    /// The data that stands in for the member's own during a repair.
+    former: Option<FormerData>,
+}
+
+impl SurvivingDirectory {
+    fn data(&self) -> &DataDirectory {
+        &self.former.as_ref().map_or(&self.member, |former| &former.offline).data
+    }
+}
 
 /// Runs the command and returns the exit code: 0 if there is now a single-member cluster, and 1 if nothing was
 /// changed.
@@ -75,9 +89,15 @@ fn recover(
     let mut has_outdated_copy = false;
     for (directory, offline) in found {
         print(&format!("{}\n", directory.display()));
-        match summarize_member(&offline) {
+        let former = FormerData::find(&offline);
+        if let Some(former) = &former {
+            print(&format!("  its repair is unfinished, but {} is intact\n", former.offline.layout.data_dir.display()));
+        }
+
+        let offline = SurvivingDirectory { member: offline, former };
+        match summarize_member(offline.data()) {
             Ok(MemberSummary { survivor, change, auth, is_outdated_copy }) => {
-                has_outdated_copy |= is_outdated_copy;
+                has_outdated_copy |= is_outdated_copy || offline.former.as_ref().is_some_and(FormerData::may_be_outdated);
                 print(&describe_survivor(&survivor));
                 survivors.push(survivor);
                 places.push((directory, offline, change));
@@ -114,7 +134,7 @@ fn recover(
     if places.len() > 1 {
         // Divergent histories can have consistent terms, indexes and revisions, so compare records too. The newest
         // data is read again, because the data of all members may not fit in memory at once.
-        let mut newest = read(&places[verdict.newest].1.data)?;
+        let mut newest = read(places[verdict.newest].1.data())?;
         for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
             let in_newest = first_record_at(&mut newest, survivor.committed.1);
             if change.is_some() && in_newest.is_some() && *change != in_newest {
@@ -135,8 +155,9 @@ fn recover(
     let plan = safeguards.plan(revision, auth, may_lack_writes, may_lack_writes && auth.has_users());
     let is_alone = others.is_empty() && !own.is_learner;
     if is_alone
+        && offline.former.is_none()
         && plan.as_ref().is_ok_and(SafeguardPlan::is_empty)
-        && !read(&offline.data)?.has_uncommitted_change
+        && !read(offline.data())?.has_uncommitted_change
     {
         print(&format!("\n{} has no other members: start it with its usual flags.\n", directory.display()));
         return Ok(());
@@ -156,7 +177,7 @@ fn recover(
             );
         }
     }
-    let wal = offline.survey.paths.wal.clone();
+    let wal = offline.member.survey.paths.wal.clone();
     remove_other_members(offline, own, &others, &plan)?;
     print(&next_steps(directory, own, &others, chown_command(directory, &wal).as_deref()));
     Ok(())
@@ -186,8 +207,8 @@ struct MemberSummary {
 }
 
 /// Reads the data of a member. Fails if it is corrupt, even if that could be repaired.
-fn summarize_member(offline: &OfflineDataDir) -> Result<MemberSummary, String> {
-    let mut contents = read(&offline.data)?;
+fn summarize_member(data: &DataDirectory) -> Result<MemberSummary, String> {
+    let mut contents = read(data)?;
     if let Some(corruption) = contents.lost.first().or(contents.repaired.first()) {
         return Err(format!("it is corrupt ({corruption})"));
     }
@@ -258,14 +279,15 @@ fn describe_possible_losses(verdict: &SurvivorVerdict, has_outdated_copy: bool) 
 
 /// Removes `others` from the stored membership and applies `plan`, in one atomic step. `own` is the member that stays.
 fn remove_other_members(
-    offline: OfflineDataDir,
+    SurvivingDirectory { member, former }: SurvivingDirectory,
     own: &Member,
     others: &[&Member],
     plan: &SafeguardPlan,
 ) -> Result<(), String> {
-    let OfflineDataDir { layout, survey, _locks: locks, .. } = offline;
+    let OfflineDataDir { layout, survey, _locks: locks, .. } = member;
     // The next steps need these locks exclusively.
     drop(locks);
+    former.map_or(Ok(()), |former| former.reinstate(&layout))?;
 
     // A copy that dereferenced the symlink holds the data twice, and the two must not diverge.
     if survey.former_layout.is_some_and(|former| former.second_copy != SecondCopy::Absent) {

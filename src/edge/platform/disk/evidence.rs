@@ -128,6 +128,11 @@ impl CorruptionEvidence {
         self.numbered_directories().into_iter().map(|(_, path)| path).collect()
     }
 
+    /// Like [`CorruptionEvidence::directories`], without those that were set aside for a hash mismatch.
+    pub fn directories_without_mismatch(&self) -> Vec<PathBuf> {
+        self.directories().into_iter().filter(|evidence| !is_mismatch(evidence)).collect()
+    }
+
     /// The `corrupt.N` directories, each with its N, in ascending order.
     fn numbered_directories(&self) -> Vec<(u64, PathBuf)> {
         let number = |path: &Path| path.file_name()?.to_str()?.strip_prefix(PREFIX)?.parse().ok();
@@ -191,6 +196,20 @@ impl CorruptionEvidence {
         write_file(&evidence.join(REPORT), report)
     }
 
+    /// Gives up a repair, and makes the files in `evidence` the member's data again. The member's directories must have been
+    /// set aside. The files are linked, so that `evidence` stays whole until the marker is gone.
+    pub fn reinstate(&self, evidence: &Path) -> io::Result<()> {
+        for (source, part) in self.sources.iter().zip(checkpoint_and_wal_dirs(evidence)) {
+            for file in entries(&part, is_data) {
+                fs::hard_link(&file, source.join(file.file_name().expect("it is an entry")))?;
+            }
+            sync_directory(source)?;
+        }
+
+        self.write_marker(None)?;
+        remove(evidence)
+    }
+
     /// Hard-links a corrupt file, which the running member is about to replace, into a new evidence directory.
     pub(super) fn preserve_corrupt_file(&self, file: StoredFile, reason: &str) -> io::Result<()> {
         let (evidence, name) = (self.create_next_directory()?, file.to_string());
@@ -228,7 +247,7 @@ impl CorruptionEvidence {
         let available =
             File::open(directory).and_then(|directory| system::available_bytes(directory.as_fd()));
         if available.is_ok_and(|available| available < needed) && !self.has_marker() {
-            for evidence in self.directories().iter().filter(|evidence| !is_mismatch(evidence)) {
+            for evidence in &self.directories_without_mismatch() {
                 let error = remove(evidence).err().map(tracing::field::display);
                 tracing::warn!(directory = %evidence.display(), error, "deleting corrupt data, because the disk is full");
             }
