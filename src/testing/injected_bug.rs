@@ -92,11 +92,12 @@ pub enum InjectedBug {
     M86,
     M87,
     M88,
+    M89,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 88] = [
+    pub const ALL: [InjectedBug; 89] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -185,6 +186,7 @@ impl InjectedBug {
         InjectedBug::M86,
         InjectedBug::M87,
         InjectedBug::M88,
+        InjectedBug::M89,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -332,6 +334,7 @@ impl InjectedBug {
             InjectedBug::M86 => ("M86", "C8", "a member under repair serves before it has caught up"),
             InjectedBug::M87 => ("M87", "C36", "recovery accepts a WAL that ends before its end mark"),
             InjectedBug::M88 => ("M88", "C36", "a member votes with a WAL whose end mark is missing"),
+            InjectedBug::M89 => ("M89", "C37", "a forced start leaves a quorum that is running"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

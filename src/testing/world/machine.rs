@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::corruption::DataIntegrity;
+use super::forced::ForcedMachine;
 use super::forgetful::LossyDisk;
 use super::network::SimSocket;
 use super::operator::MemberConfig;
@@ -67,6 +68,7 @@ pub(super) struct SimMachine {
     pub(super) paused_until: SimTime,
     pub(super) stop_requested: Arc<AtomicBool>,
     pub(super) integrity: DataIntegrity,
+    pub(super) forced: ForcedMachine,
     /// When the process last received bytes.
     pub(super) received_at: SimTime,
     /// The completions that wait for each core.
@@ -171,6 +173,7 @@ impl SimMachine {
             stop_requested: Arc::default(),
             received_at: 0,
             integrity: DataIntegrity::default(),
+            forced: ForcedMachine::default(),
             buffers_of_turn_max: 0,
             completions: (0..cores).map(|_| Vec::new()).collect(),
             wakes: (0..cores).map(|_| Arc::default()).collect(),

@@ -699,6 +699,7 @@ impl World {
             return;
         }
         self.record_applied_state(view);
+        self.record_forced_notes(member, view);
         self.check_tokens(member, view);
         if view.alarms.has(kind::CORRUPT) && !matches!(self.plan.corrupts, Some(CorruptionTarget::Values(_)))
         {

@@ -1,7 +1,7 @@
 //! Runs with operator mistakes. The cluster grows from one member and shrinks to one again, in episodes.
 //!
-//! Each episode begins with traffic and the plan's faults. When the cluster is idle, the operator either
-//! replaces a member's disk (`returns`), or makes an administrative call and then restarts some members.
+//! Each episode begins with traffic and the plan's faults. When the cluster is idle, the operator replaces a member's
+//! disk (`returns`), forces a new cluster (`forced`), or makes an administrative call and then restarts some members.
 //!
 //! Checker C30: an acknowledged administrative call is in effect on every member that restarts, without a
 //! later write. A majority of the new membership that has applied it elects a leader.
@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::admin_calls::AdminCall;
+use super::forced::{self, ForcedStart};
 use super::plan::{FaultKind, RunPlan};
 use super::returns::{self, MemberReturn};
 use super::{FOREVER, MILLI, ProcessDeath, SECOND, World, WorldEvent};
@@ -46,6 +47,8 @@ pub(super) enum OperatorStep {
     Restarting(AdminCall),
     /// A member with a replaced disk has caught up or was removed.
     Returning(MemberReturn),
+    /// A member that was restarted with `--force-new-cluster` serves again.
+    Forcing(ForcedStart),
 }
 
 /// The operator's state.
@@ -105,7 +108,7 @@ impl World {
     /// Sets up the counters, begins the first episode, and schedules the operator's first poll.
     pub(super) fn begin_mistakes(&mut self) {
         let events =
-            [GROWN, SHRUNK, BARE_MAJORITY].into_iter().chain(AdminCall::EVENTS).chain(returns::EVENTS);
+            [GROWN, SHRUNK, BARE_MAJORITY].into_iter().chain(AdminCall::EVENTS).chain(returns::EVENTS).chain(forced::EVENTS);
         self.mistakes.counts = events.map(|event| (event, 0)).collect();
         self.mistakes.episodes_left = self.plan.episodes;
         self.truth.settled = FOREVER;
@@ -141,6 +144,7 @@ impl World {
                 let checker = match step {
                     OperatorStep::Returning(_) => "C29",
                     OperatorStep::Restarting(_) => "C30",
+                    OperatorStep::Forcing(_) => "C37",
                     _ => "C12",
                 };
                 let down: Vec<usize> = self.listed().filter(|it| !self.machines[*it].serving).collect();
@@ -155,6 +159,7 @@ impl World {
             OperatorStep::Idling(call, until) if until <= self.now => self.restart_some_members(call),
             OperatorStep::Restarting(_) => self.poll_restart(),
             OperatorStep::Returning(returning) => self.poll_return(returning),
+            OperatorStep::Forcing(forced) => self.poll_forced_start(forced),
             OperatorStep::Traffic(_)
             | OperatorStep::Settling
             | OperatorStep::Calling { .. }
@@ -208,6 +213,11 @@ impl World {
         if self.mistakes.shrinks && self.members.len() == 1 || !self.mistakes.shrinks && is_full_size {
             self.mistakes.count(if is_full_size { GROWN } else { SHRUNK });
             self.mistakes.shrinks = is_full_size;
+        }
+        // The cluster is left with one member, so this waits until it is shrinking anyway.
+        let may_force = self.injected_bug.is_none_or(|bug| bug == InjectedBug::M89) && self.mistakes.undo.is_none();
+        if may_force && self.mistakes.shrinks && self.members.len() > 1 && self.later.chance(1, 4) {
+            return self.force_a_member();
         }
         if self.later.chance(1, 2) && self.replace_a_disk() {
             return;

@@ -135,6 +135,7 @@ impl World {
             acts_at: 0,
         };
         self.enter_operator_step(OperatorStep::Returning(returning));
+        self.machines[machine].forced = Default::default();
         self.machines[machine].memory = LossyDisk::Fails(Some(Box::new(disk)));
         self.begin_process_death(machine, ProcessDeath::PowerCut);
         if is_split {

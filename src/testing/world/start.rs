@@ -31,7 +31,7 @@ use etchd_member::shard::PeerLinks;
 use etchd_member::shard::assemble::{CoreWiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
-use etchd_sequencer::boot::{self, BootFacts, BootFlags, BootNotes, Origin, PeerReply};
+use etchd_sequencer::boot::{self, BootFacts, BootFlags, BootNotes, Origin};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
@@ -48,6 +48,8 @@ use etchd_store::mvcc::ScannedSegment;
 pub(super) enum NotStarted {
     /// The disk or the power failed. The start is retried.
     Disk,
+    /// The flags were rejected. The start is retried with other ones.
+    Flags,
     /// The data was rejected, for this reason.
     Rejected(String),
 }
@@ -322,15 +324,18 @@ pub(super) fn start(
     // Some starts are like the first one after an upgrade. With two unreachable learners, such a start would wait
     // for them.
     let has_checked_members = !(seed.is_multiple_of(4) && plan.spares < 2 && marker.is_none());
-    let notes = BootNotes { has_checked_members, ..BootNotes::default() };
+    let notes = BootNotes { has_checked_members, ..world.borrow().machines[number].forced.notes.clone() };
     let facts = BootFacts { members: log.members(), is_repairing: marker.is_some(), notes };
     let boot_flags = BootFlags {
+        force_new_cluster: world.borrow_mut().has_force_flag(number, facts.members.as_ref()),
         joins: member_config.joins,
         self_repair: plan.corrupts.is_some(),
         ..BootFlags::default()
     };
-    let boot_plan = boot::plan(boot_flags, &facts, &|_| PeerReply::Silent)
-        .expect("only a forced start or a limit on learners is rejected");
+    let planned = boot::plan(boot_flags, &facts, &|peer| world.borrow().reply_of_former_peer(number, peer));
+    world.borrow_mut().check_boot_plan(number, &planned);
+    let boot_plan = planned.map_err(|_| NotStarted::Flags)?;
+
     let standard = raft::RaftConfig::standard(MemberId(identity.member_id), seed);
     let MachineFlags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
     let saved_wait = world.borrow_mut().draw_saved_wait(number, log.is_new() && marker.is_none(), seed);
