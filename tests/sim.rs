@@ -63,7 +63,7 @@ const SHORTENED_MAX: usize = 2;
 /// Every injected bug has to be found within this number of seeds.
 const INJECTED_BUG_SEEDS: u64 = 40;
 /// The seeds that last caught the bugs that are hard to find. Trying these first only saves time.
-const LAST_CAUGHT_AT: [(InjectedBug, u64); 12] = [
+const LAST_CAUGHT_AT: [(InjectedBug, u64); 13] = [
     (InjectedBug::M5, 6),
     (InjectedBug::M15, 8),
     (InjectedBug::M21, 4),
@@ -76,6 +76,7 @@ const LAST_CAUGHT_AT: [(InjectedBug, u64); 12] = [
     (InjectedBug::M82, 37),
     (InjectedBug::M83, 4),
     (InjectedBug::M84, 4),
+    (InjectedBug::M89, 14),
 ];
 /// One seed in this many runs again in another process.
 const REPEAT_ONE_IN: u64 = 25;

@@ -327,11 +327,11 @@ fn only_the_survey_tests_for_marker_files() {
         ("platform/datadir/placeholder.rs", 1),
         ("platform/datadir/relocate.rs", 5),
         ("platform/datadir/rollback.rs", 1),
+        ("platform/datadir/wal_names.rs", 3),
         ("platform/disk/discarded.rs", 3),
         ("platform/disk/evidence.rs", 6),
         ("platform/disk/paths.rs", 10),
         ("platform/disk/received.rs", 3),
-        ("platform/disk/segments.rs", 1),
     ];
 
     let mut complaints = Vec::new();

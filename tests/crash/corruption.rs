@@ -16,9 +16,9 @@ fn key(count: usize) -> Vec<u8> {
 
 /// The WAL segments of a data directory, oldest first.
 fn segments(data: &Path) -> Vec<PathBuf> {
-    let listing = fs::read_dir(data.join("member/etchd/log")).expect("lists the log");
+    let listing = fs::read_dir(data.join("member/etchd/raft")).expect("lists the log");
     let mut paths: Vec<PathBuf> = listing.map(|entry| entry.expect("lists the log").path()).collect();
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "entries"));
     paths.sort();
     paths
 }

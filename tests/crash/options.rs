@@ -156,7 +156,11 @@ fn flags_without_effect_stop_nobody() {
     command.args(["--listen-peer-urls", &url, "--initial-advertise-peer-urls", &url]);
     command.arg("--initial-cluster").arg(format!("default={url}"));
     command.args(["--feature-gates=InitialCorruptCheck=true", "--corrupt-check-time=1h"]);
-    command.args(["--snapshot-catchup-entries=1000", "--max-snapshots=3", "--experimental-initial-corrupt-check"]);
+    command.args([
+        "--snapshot-catchup-entries=1000",
+        "--backend-batch-limit=3",
+        "--experimental-initial-corrupt-check",
+    ]);
     command.env("ETCD_ENABLE_V2", "true");
     let server = Server::start_with(&mut command, port);
     let log = server.log();
@@ -167,7 +171,9 @@ fn flags_without_effect_stop_nobody() {
     let [unknown, without] = warnings[..] else { panic!("{log}") };
     assert!(unknown.contains("unrecognized environment variable"), "{unknown}");
     assert!(
-        without.contains("no effect in etchd") && without.contains("max-snapshots") && !without.contains("orrupt"),
+        without.contains("no effect in etchd")
+            && without.contains("backend-batch-limit")
+            && !without.contains("orrupt"),
         "{without}"
     );
     assert!(

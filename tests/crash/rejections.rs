@@ -43,7 +43,7 @@ fn a_newer_format_is_rejected() {
     let (scratch, port) = (Scratch::new("newer"), free_port());
     let data = scratch.0.join("data");
     Server::start(&data, port).stop();
-    let segment = data.join("member/etchd/log/0000000000000001.log");
+    let segment = data.join("member/etchd/raft/0000000000000001.entries");
     let mut image = fs::read(&segment).expect("reads the segment");
     image[8..12].copy_from_slice(&2_u32.to_le_bytes());
     let sum = crc32c::crc32c_append(crc32c::crc32c(&image[..12]), &image[16..4_096]);

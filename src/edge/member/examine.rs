@@ -14,7 +14,9 @@ use etchd_consensus::wal::RecoveryOutcome;
 use etchd_platform::datadir::{DataDirLayout, read_only};
 use etchd_platform::disk::{DataDirectory, DiskError};
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit};
-use etchd_sequencer::boot::{BootFacts, BootPlan, DataDirState, Origin, Survey, classify, plan};
+use etchd_sequencer::boot::{
+    BootFacts, BootPlan, DataDirState, Origin, StoredMembers, Survey, classify, plan,
+};
 use etchd_state::checkpoint::{CheckpointReader, Manifest, RestoredState};
 use etchd_store::files::FileName;
 
@@ -171,7 +173,7 @@ fn inspect(
         start.as_ref().map(|start| recovery::stored_members(&restored, start, log.identity.member_id));
     if data.has_lost_end_mark() {
         let error = recover_error(RecoverError::EndMarkMissing, data);
-        if members.iter().flat_map(|members| &members.others).any(|member| !member.is_learner) && !flags.boot.force_new_cluster {
+        if members.as_ref().is_some_and(StoredMembers::has_other_voters) && !flags.boot.force_new_cluster {
             push_line(report, "what to do", &format!("{REPAIR_ADVICE}. Or, {}", error.advice()));
             return Ok(DataDirFindings::Repairable(error.to_string()));
         }

@@ -161,6 +161,8 @@ pub enum JobToken {
     Find,
     /// It does so for the last time, because the member is stopping.
     LastFind,
+    /// An idle file I/O thread checks that the data directory is in place. Only a failure matters.
+    Unrequested,
     /// A corrupt file is preserved before it is replaced.
     Evidence(StoredFile),
     /// The marker of a repair is updated or removed.
@@ -327,7 +329,8 @@ mod tests {
         ] {
             assert_eq!(FileName::parse(&name.to_string()), Some(name));
         }
-        for stranger in ["1.records", "00000000000000A1.records", "0000000000000001.entries", "0000000000000001"]
+        for stranger in
+            ["1.records", "00000000000000A1.records", "0000000000000001.entries", "0000000000000001"]
         {
             assert_eq!(FileName::parse(stranger), None, "{stranger}");
         }

@@ -327,8 +327,10 @@ impl World {
         if is_spared || impaired.contains(&number) && self.later.chance(2, 3) {
             return;
         }
-        let needs_tail =
-            matches!(self.injected_bug, Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87 | InjectedBug::M88));
+        let needs_tail = matches!(
+            self.injected_bug,
+            Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87 | InjectedBug::M88)
+        );
         let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
         let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) })
         else {
@@ -399,11 +401,13 @@ impl World {
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the name of the counter to
     /// increment, or `None` if nothing was corrupted.
     fn corrupt_wal_tail(&mut self, number: usize) -> Option<&'static str> {
-        let erases = self.later.chance(1, 3) || matches!(self.injected_bug, Some(InjectedBug::M87 | InjectedBug::M88));
+        let erases =
+            self.later.chance(1, 3) || matches!(self.injected_bug, Some(InjectedBug::M87 | InjectedBug::M88));
         let is_alone = self.plan.corrupts == Some(CorruptionTarget::OneMember) && self.plan.spares == 0;
         if erases && self.erase_wal_end(number).is_some() {
             // If all voters lost their marks, they would rightly start with what is left.
-            let loses_mark = self.injected_bug.map_or_else(|| self.later.chance(1, 2), |bug| bug == InjectedBug::M88);
+            let loses_mark =
+                self.injected_bug.map_or_else(|| self.later.chance(1, 2), |bug| bug == InjectedBug::M88);
             let disk = &mut self.machines[number].disk;
             if !(is_alone && loses_mark && disk.read(EXPECTS_END_MARK).is_ok()) {
                 return Some(ERASED);
@@ -616,7 +620,9 @@ impl RepairStore for SimDataDirectory<'_> {
     fn has_lost_end_mark(&self) -> bool {
         let world = self.world.borrow();
         let disk = &world.machines[self.member].disk;
-        world.injected_bug != Some(InjectedBug::M88) && disk.read(EXPECTS_END_MARK).is_ok() && disk.read(END_MARK_FILE).is_err()
+        world.injected_bug != Some(InjectedBug::M88)
+            && disk.read(EXPECTS_END_MARK).is_ok()
+            && disk.read(END_MARK_FILE).is_err()
     }
 
     /// Durably writes both copies of the repair marker. A scheduled crash may interrupt this.

@@ -47,8 +47,10 @@ impl World {
             }
         }
 
-        let is_voter = |number: usize| self.members.iter().any(|it| it.id == self.id_of(number) && !it.is_learner);
-        let running = self.listed().filter(|it| *it != machine && !self.machines[*it].is_lost && is_voter(*it));
+        let is_voter =
+            |number: usize| self.members.iter().any(|it| it.id == self.id_of(number) && !it.is_learner);
+        let running =
+            self.listed().filter(|it| *it != machine && !self.machines[*it].is_lost && is_voter(*it));
         let is_mistake = 2 * running.count() > self.voter_count();
 
         let forced = &mut self.machines[machine].forced;
@@ -59,7 +61,10 @@ impl World {
     }
 
     /// Ends the episode once the member serves again: alone, or among the others after the flag was removed.
-    pub(super) fn poll_forced_start(&mut self, ForcedStart { machine, former_life, is_mistake }: ForcedStart) {
+    pub(super) fn poll_forced_start(
+        &mut self,
+        ForcedStart { machine, former_life, is_mistake }: ForcedStart,
+    ) {
         if self.machines[machine].life == former_life || !self.machines[machine].is_up(self.now) {
             return;
         }
@@ -67,7 +72,10 @@ impl World {
             self.mistakes.count(FORCED);
             self.machines[machine].forced.has_flag = self.later.chance(1, 2);
         } else if !is_mistake {
-            return self.violation("C37", format!("member {machine} serves after a forced start, and keeps its peers"));
+            return self.violation(
+                "C37",
+                format!("member {machine} serves after a forced start, and keeps its peers"),
+            );
         }
 
         for other in 0..self.machines.len() {
@@ -82,7 +90,8 @@ impl World {
 
     /// True if this start has the flag. With two voters it would apply again by design, so the operator removes it first.
     pub(super) fn has_force_flag(&mut self, number: usize, members: Option<&StoredMembers>) -> bool {
-        let other_voters = members.iter().flat_map(|members| &members.others).filter(|it| !it.is_learner).count();
+        let other_voters =
+            members.iter().flat_map(|members| &members.others).filter(|it| !it.is_learner).count();
         let forced = &mut self.machines[number].forced;
         forced.has_flag &= !(forced.notes.was_forced && other_voters == 1);
         forced.notes.was_forced &= forced.has_flag;
@@ -92,7 +101,10 @@ impl World {
     /// What a former peer of machine `number` responds.
     pub(super) fn reply_of_former_peer(&self, number: usize, peer: &Member) -> PeerReply {
         let machine = (0..self.machines.len()).find(|machine| peer.peer_urls == [peer_url(*machine)]);
-        match machine.map(|machine| &self.machines[machine]).filter(|machine| machine.running && !machine.is_dead()) {
+        match machine
+            .map(|machine| &self.machines[machine])
+            .filter(|machine| machine.running && !machine.is_dead())
+        {
             Some(_) if self.injected_bug == Some(InjectedBug::M89) => PeerReply::Unrelated,
             Some(_) if self.is_listed(number) => PeerReply::ListsUs,
             Some(_) => PeerReply::Unrelated,
@@ -114,7 +126,10 @@ impl World {
                 self.machines[number].forced.has_flag = false;
                 return self.mistakes.count(REJECTED);
             }
-            _ => return self.violation("C37", format!("member {number} starts with {planned:?} during {episode:?}")),
+            _ => {
+                return self
+                    .violation("C37", format!("member {number} starts with {planned:?} during {episode:?}"));
+            }
         };
 
         let notes = &mut self.machines[number].forced.notes;

@@ -308,7 +308,11 @@ impl SimMachine {
         if is_new {
             self.disk.sync_directory()?;
         }
-        if self.disk.read(EXPECTS_END_MARK).is_ok() { Ok(()) } else { self.replace_file(EXPECTS_END_MARK, Some(&[])) }
+        if self.disk.read(EXPECTS_END_MARK).is_ok() {
+            Ok(())
+        } else {
+            self.replace_file(EXPECTS_END_MARK, Some(&[]))
+        }
     }
 
     /// Atomically and durably replaces a file with `content`, or removes it for `None`.
@@ -333,7 +337,8 @@ impl SimMachine {
         let (file, bytes) = match job {
             FileJob::Check { file, bytes } => (file, bytes),
             FileJob::Find { files } => {
-                let files: BTreeSet<StoredFile> = files.into_keys().filter(|file| read(*file).is_err()).collect();
+                let files: BTreeSet<StoredFile> =
+                    files.into_keys().filter(|file| read(*file).is_err()).collect();
                 return if files.is_empty() { Ok(()) } else { Err(FileError::Missing(files)) };
             }
             _ => unreachable!("the scrubber has no other jobs"),

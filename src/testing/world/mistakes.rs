@@ -107,8 +107,11 @@ impl RunPlan {
 impl World {
     /// Sets up the counters, begins the first episode, and schedules the operator's first poll.
     pub(super) fn begin_mistakes(&mut self) {
-        let events =
-            [GROWN, SHRUNK, BARE_MAJORITY].into_iter().chain(AdminCall::EVENTS).chain(returns::EVENTS).chain(forced::EVENTS);
+        let events = [GROWN, SHRUNK, BARE_MAJORITY]
+            .into_iter()
+            .chain(AdminCall::EVENTS)
+            .chain(returns::EVENTS)
+            .chain(forced::EVENTS);
         self.mistakes.counts = events.map(|event| (event, 0)).collect();
         self.mistakes.episodes_left = self.plan.episodes;
         self.truth.settled = FOREVER;
@@ -215,7 +218,8 @@ impl World {
             self.mistakes.shrinks = is_full_size;
         }
         // The cluster is left with one member, so this waits until it is shrinking anyway.
-        let may_force = self.injected_bug.is_none_or(|bug| bug == InjectedBug::M89) && self.mistakes.undo.is_none();
+        let may_force =
+            self.injected_bug.is_none_or(|bug| bug == InjectedBug::M89) && self.mistakes.undo.is_none();
         if may_force && self.mistakes.shrinks && self.members.len() > 1 && self.later.chance(1, 4) {
             return self.force_a_member();
         }

@@ -463,7 +463,10 @@ fn draw_plan(seed: u64, options: RunOptions) -> (Prng, RunPlan) {
         plan.leave_out(options.without);
         return (prng, plan);
     }
-    if options.injected_bug.map_or(seed >= MISTAKES_FROM, |bug| matches!(bug.checker(), "C29" | "C30" | "C37")) {
+    if options
+        .injected_bug
+        .map_or(seed >= MISTAKES_FROM, |bug| matches!(bug.checker(), "C29" | "C30" | "C37"))
+    {
         let mut plan = RunPlan::draw(&mut prng, options.injected_bug, true);
         plan.draw_mistakes(&mut Prng::new(seed ^ 0x0000_3157_A4E5), options.injected_bug);
         plan.leave_out(options.without);

@@ -99,7 +99,7 @@ impl World {
         let converted = begin_import(&database, mark, self.injected_bug)
             .and_then(|it| write_imported_segments(it, &files, usize::MAX));
         let (imported, images) = converted.map_err(|error| match error {
-            NotStarted::Disk => DiskError::Io,
+            NotStarted::Disk | NotStarted::Flags => DiskError::Io,
             NotStarted::Rejected(why) => panic!("a peer has sent an invalid snapshot: {why}"),
         })?;
         steps::write_checkpoint(&files, &imported)?;
@@ -412,7 +412,7 @@ impl StateReplacer for SimMemberFiles<'_> {
     /// Deletes the member's old files except the WAL, and moves the converted checkpoint into their place.
     fn replace_checkpoint(&self, _: &InstallMark) -> Result<(), NotStarted> {
         self.own.step(|machine| {
-            let is_of_wal = |name: &str| name.contains(WAL_EXTENSION);
+            let is_of_wal = |name: &str| name.contains(WAL_EXTENSION) || name == wal::END_MARK_FILE;
             machine.rotten.retain(|(name, ..)| is_of_wal(name));
             let old: Vec<_> =
                 machine.disk.names_in(OWN).filter(|name| !is_of_wal(name)).map(str::to_owned).collect();

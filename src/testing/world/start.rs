@@ -243,7 +243,11 @@ pub(super) fn wal_config(world: &World) -> wal::WalConfig {
         ignore_end_mark: world.injected_bug == Some(InjectedBug::M87),
         believe_failed_write: world.injected_bug == Some(InjectedBug::M17),
     };
+    // Some runs are like those with a separate WAL directory.
+    let retains =
+        world.plan.keys.is_multiple_of(3) && world.plan.limits.is_none() && world.injected_bug.is_none();
     wal::WalConfig {
+        retained_bytes: if retains { 2 * world.plan.segment_bytes } else { 0 },
         segment_bytes_first: 128 << 10,
         segment_bytes: world.plan.segment_bytes,
         batch_bytes_max: 256 << 10,
@@ -318,9 +322,6 @@ pub(super) fn start(
     let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
     let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
-    if seed.is_multiple_of(5) && plan.limits.is_none() && options.injected_bug.is_none() {
-        log.retain_released_wal(2 * plan.segment_bytes);
-    }
     // Some starts are like the first one after an upgrade. With two unreachable learners, such a start would wait
     // for them.
     let has_checked_members = !(seed.is_multiple_of(4) && plan.spares < 2 && marker.is_none());

@@ -83,7 +83,7 @@ fn install_and_cut(space: &Path, flags: &[&str], free_bytes: u64) -> Result<(Str
     others.iter().for_each(Server::wait_ready);
     // The space that the old WAL would free depends on when its segments were last recycled.
     for segment in
-        std::fs::read_dir(directories[2].join("member/etchd/log")).expect("the WAL is there").flatten()
+        std::fs::read_dir(directories[2].join("member/etchd/raft")).expect("the WAL is there").flatten()
     {
         std::fs::hard_link(segment.path(), files.path.join(segment.file_name())).expect("links");
     }

@@ -28,7 +28,8 @@ impl FormerData {
             (is_whole && found.identity == Some(marker.identity)).then_some((found.last, offline))
         };
 
-        let directories = member.data.evidence().directories_without_mismatch().into_iter().filter(|_| !marker.is_mismatch);
+        let directories =
+            member.data.evidence().directories_without_mismatch().into_iter().filter(|_| !marker.is_mismatch);
         let (_, offline) = directories.filter_map(last_entry_of).max_by_key(|(last, _)| *last)?;
         Some(FormerData { offline, marker })
     }
@@ -43,9 +44,13 @@ impl FormerData {
     pub(super) fn reinstate(self, member: &DataDirLayout) -> Result<(), String> {
         let (data, _) = open(member, SyncPolicy::On).map_err(|error| error.to_string())?;
         let marker = RepairMarker { stage: RepairStage::MovingData, ..self.marker };
-        data.write_marker(&marker).and_then(|()| data.set_aside(&marker)).map_err(|error| error.to_string())?;
+        data.write_marker(&marker)
+            .and_then(|()| data.set_aside(&marker))
+            .map_err(|error| error.to_string())?;
 
         let evidence = &self.offline.layout.data_dir;
-        data.evidence().reinstate(evidence).map_err(|error| format!("cannot move {} back: {error}", evidence.display()))
+        data.evidence()
+            .reinstate(evidence)
+            .map_err(|error| format!("cannot move {} back: {error}", evidence.display()))
     }
 }

@@ -91,13 +91,17 @@ fn recover(
         print(&format!("{}\n", directory.display()));
         let former = FormerData::find(&offline);
         if let Some(former) = &former {
-            print(&format!("  its repair is unfinished, but {} is intact\n", former.offline.layout.data_dir.display()));
+            print(&format!(
+                "  its repair is unfinished, but {} is intact\n",
+                former.offline.layout.data_dir.display()
+            ));
         }
 
         let offline = SurvivingDirectory { member: offline, former };
         match summarize_member(offline.data()) {
             Ok(MemberSummary { survivor, change, auth, is_outdated_copy }) => {
-                has_outdated_copy |= is_outdated_copy || offline.former.as_ref().is_some_and(FormerData::may_be_outdated);
+                has_outdated_copy |=
+                    is_outdated_copy || offline.former.as_ref().is_some_and(FormerData::may_be_outdated);
                 print(&describe_survivor(&survivor));
                 survivors.push(survivor);
                 places.push((directory, offline, change));
@@ -189,10 +193,19 @@ fn check_quorum_is_lost(survivor: &Survivor) -> Result<(), String> {
     let own = wal::WalIdentity { cluster_id: survivor.cluster, member_id: survivor.id };
     let query = |peer: &Member| FormerPeers::default().query(own, peer);
     match running_quorum_without(survivor.id, &survivor.members, &query) {
-        None => Ok(()),
+        None => {
+            let is_secure = |member: &Member| member.peer_urls.iter().any(|url| url.starts_with("https:"));
+            if survivor.members.iter().any(|member| member.id != survivor.id && is_secure(member)) {
+                print(
+                    "\nMembers with peer TLS can't be queried from here. Make sure that all of them are stopped.\n",
+                );
+            }
+            Ok(())
+        }
         Some(running) => Err(format!(
             "nothing was changed: {running} other voters are running, which is a quorum. To bring this member back, start it \
-             as usual, or run `etchd member replace`. To leave the others anyway, stop them first"
+             as usual, or run `etchd member replace`. To leave the others anyway, stop them first. To make a clone \
+             from a copy, start its original first"
         )),
     }
 }

@@ -13,10 +13,12 @@ use etchd_member::housekeeping::quota;
 use etchd_member::import::etcd_cluster_version;
 use etchd_member::recovery::{self, RecoverError, raft_error, recover_error};
 use etchd_member::start::StartError;
-use etchd_platform::datadir::{DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, restore_former_wal_names, survey};
+use etchd_platform::datadir::{
+    DataDirLayout, EtcdFiles, RollbackDirectory, is_in_use, restore_former_wal_names, survey,
+};
 use etchd_platform::disk::DiskError;
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::boot::{Conflict, DataDirState, MirrorNote, classify};
+use etchd_sequencer::boot::{Conflict, DataDirState, MirrorNote, StoredMembers, classify};
 use etchd_sequencer::etcd::rollback::{MinorVersion, RollbackData, RollbackError};
 use etchd_sequencer::etcd::snapshot::defragmented_bytes;
 use etchd_state::apply::Applier;
@@ -86,7 +88,16 @@ fn report(layout: &DataDirLayout, outcome: Result<String, String>) -> i32 {
 fn roll_back_to_previous_release(layout: &DataDirLayout) -> Result<String, String> {
     let _directory = RollbackDirectory::lock(layout).map_err(explain_disk_error)?;
     let offline = lock_and_check(layout)?;
-    restore_former_wal_names(&offline.survey.paths.own, layout.wal_dir.as_deref()).map_err(explain_disk_error)?;
+    if let Some(outdated) = offline.survey.outdated_wal_files().first() {
+        return Err(format!(
+            "{outdated:?} remains of an earlier copy. Start this release once, which sets it aside."
+        ));
+    }
+
+    // 0.7.0 would not notice a missing end mark.
+    read(&offline)?;
+    restore_former_wal_names(&offline.survey.paths.own, layout.wal_dir.as_deref())
+        .map_err(explain_disk_error)?;
 
     let data_dir = visible(layout.data_dir.as_os_str().as_encoded_bytes());
     Ok(format!("{data_dir} is ready for etchd 0.7.0. A start of this release converts it again.\n"))
@@ -97,7 +108,9 @@ fn parse_target(text: &str) -> Result<MinorVersion, String> {
     let (oldest, newest) = (MinorVersion::OLDEST, MinorVersion::own());
     let target = MinorVersion::parse(text.strip_prefix('v').unwrap_or(text));
     let target = target.filter(|target| (oldest..=newest).contains(target));
-    target.ok_or_else(|| format!("--to: {text:?} is neither an etcd version from {oldest} to {newest} nor etchd's 0.7"))
+    target.ok_or_else(|| {
+        format!("--to: {text:?} is neither an etcd version from {oldest} to {newest} nor 0.7, for any earlier etchd")
+    })
 }
 
 /// Converts the directory or resumes an interrupted conversion, verifies the result, and returns the report. A
@@ -181,11 +194,11 @@ fn open(layout: &DataDirLayout) -> Result<OfflineDataDir, String> {
     Ok(offline)
 }
 
-/// Reads the member's identity, checkpointed state and Raft log as strictly as a server does. It never salvages,
+/// Reads the member's identity, checkpointed state, Raft log and members as strictly as a server does. It never salvages,
 /// because salvaged data must not rejoin its cluster.
 fn read(
-    OfflineDataDir { data, survey, .. }: &OfflineDataDir,
-) -> Result<(WalIdentity, Applier, raft::StartState), String> {
+    OfflineDataDir { data, .. }: &OfflineDataDir,
+) -> Result<(WalIdentity, Applier, raft::StartState, StoredMembers), String> {
     recovery::check_memory(data).map_err(explain_start_error)?;
     let found = with_progress(|on_progress| {
         recovery::read_within_memory(wal::WalConfig::standard(), data, Clock.entropy_u64(), on_progress)
@@ -198,21 +211,15 @@ fn read(
             data.log().path()
         ));
     };
-    if data.has_lost_end_mark() {
-        return Err(explain_start_error(recover_error(RecoverError::EndMarkMissing, data)));
-    }
-
     log.verdict.warning().inspect(|warning| complain(&format!("warning: {warning}")));
     let start = recovery::take_start(&restored, &mut log).unwrap_or_default();
     start.check().map_err(|rejected| explain_start_error(raft_error(rejected)))?;
-    if recovery::stored_members(&restored, &start, log.identity.member_id).may_be_wrong
-        && !survey.has_checked_members
-    {
-        return Err(format!(
-            "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
-        ));
+
+    let members = recovery::stored_members(&restored, &start, log.identity.member_id);
+    if data.has_lost_end_mark() && members.has_other_voters() {
+        return Err(explain_start_error(recover_error(RecoverError::EndMarkMissing, data)));
     }
-    Ok((log.identity, Applier::new(restored.store, restored.replicated, lease_ttl_min()), start))
+    Ok((log.identity, Applier::new(restored.store, restored.replicated, lease_ttl_min()), start, members))
 }
 
 /// Writes etcd's files to a staging area, and returns the report's rows as (label, text). Fails before writing if the
@@ -224,7 +231,13 @@ fn convert(
 ) -> Result<Vec<(&'static str, String)>, String> {
     let target = successor.version;
     let quota = successor.quota.unwrap_or_else(|| quota::of_last_start(&offline.data));
-    let (identity, mut state, log) = read(offline)?;
+    let (identity, mut state, log, members) = read(offline)?;
+    if members.may_be_wrong && !offline.survey.has_checked_members {
+        return Err(format!(
+            "an earlier release stored the member list, and no peer has confirmed it. {SETTLE}"
+        ));
+    }
+
     let rollback = RollbackData::new(identity, &mut state, log).map_err(|error| error.to_string())?;
     rollback.check(target).map_err(|rejection| explain_rejection(rejection, target))?;
     let view = &rollback.view;
@@ -369,9 +382,18 @@ mod tests {
             ("--to 3.6", "--data-dir is required"),
             ("--to 3.6 --data-dir=", "--data-dir is required"),
             ("--data-dir d", "--to is required, as in --to 3.6.18"),
-            ("--data-dir d --to 3.4.37", "--to: \"3.4.37\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
-            ("--data-dir d --to 0.5.0", "--to: \"0.5.0\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
-            ("--data-dir d --to 3.8", "--to: \"3.8\" is neither an etcd version from 3.5 to 3.7 nor etchd's 0.7"),
+            (
+                "--data-dir d --to 3.4.37",
+                "--to: \"3.4.37\" is neither an etcd version from 3.5 to 3.7 nor 0.7, for any earlier etchd",
+            ),
+            (
+                "--data-dir d --to 0.5.0",
+                "--to: \"0.5.0\" is neither an etcd version from 3.5 to 3.7 nor 0.7, for any earlier etchd",
+            ),
+            (
+                "--data-dir d --to 3.8",
+                "--to: \"3.8\" is neither an etcd version from 3.5 to 3.7 nor 0.7, for any earlier etchd",
+            ),
         ] {
             assert_eq!(run(&line_of(&format!("rollback {arguments}")).unwrap()), Err(text.to_owned()));
         }

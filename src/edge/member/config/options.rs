@@ -1123,8 +1123,11 @@ mod tests {
     #[test]
     fn classes() {
         // An ignored flag causes a warning, unless it has its default value.
-        let words = ["--max-snapshots", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
-        assert_eq!(serve(&words, &[]).1, [ConfigNotice::Ignored(vec!["max-snapshots", "snapshot", "vv"])]);
+        let words = ["--backend-batch-limit", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
+        assert_eq!(
+            serve(&words, &[]).1,
+            [ConfigNotice::Ignored(vec!["backend-batch-limit", "snapshot", "vv"])]
+        );
         let words = ["--downgrade-check-time=2s", "--feature-gates=StopGRPCServiceOnDefrag=true"];
         let ignored = vec!["downgrade-check-time", "StopGRPCServiceOnDefrag"];
         assert_eq!(serve(&words, &[]).1, [ConfigNotice::Ignored(ignored)]);

@@ -96,7 +96,7 @@ impl HousekeepingWorker {
         loop {
             match (self.events.recv_timeout(INTERVAL), &mut self.expiry) {
                 (Err(RecvTimeoutError::Disconnected), _) => return,
-                _ if self.data.lost_lock().is_some() => return,
+                _ if self.data.replaced_file().is_some() => return,
                 (Ok(MemberEvent::QuotaChanged(quota)), _) => self.quota.record(quota),
                 (Ok(MemberEvent::RestoredClusterGrew), _) => {
                     if let Err(error) = self.data.note(NoteKind::Restored).remove() {

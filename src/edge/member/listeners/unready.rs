@@ -356,8 +356,9 @@ impl EarlyClient {
             UnreadyReason::Displaced => "the data directory was deleted or replaced",
         };
         // With this text, etcd's Go client retries even a write at another member.
-        let unavailable =
-            || if is_displaced { NOT_HERE.message.to_string() } else { format!("etcdserver: not ready: {why}") };
+        let unavailable = || {
+            if is_displaced { NOT_HERE.message.to_string() } else { format!("etcdserver: not ready: {why}") }
+        };
 
         match event {
             SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {

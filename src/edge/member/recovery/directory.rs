@@ -196,7 +196,10 @@ pub fn open(
     mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
 ) -> Result<(RecoveredData, Option<RepairMarker>), StartError> {
     check_memory(data)?;
-    let (wal_config, mut seeds) = (wal::WalConfig::standard(), Prng::new(Clock.entropy_u64()));
+    let retained_bytes = config.storage.retained_wal_bytes(data.log().space());
+    let wal_config = wal::WalConfig { retained_bytes, ..wal::WalConfig::standard() };
+    let mut seeds = Prng::new(Clock.entropy_u64());
+
     // After a wait for the peers, the files are read from the start again.
     let progress = Mutex::new(ProgressDisplay::of(ProgressUnit::Bytes));
     let progress = || progress.lock().unwrap_or_else(PoisonError::into_inner);
@@ -254,7 +257,9 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
             advice: "start the newer version, or choose another --data-dir".to_owned(),
         },
         RecoverError::LogMissing => StartError::Other { what: unchanged, advice: missing_log_advice() },
-        RecoverError::EndMarkMissing => StartError::Preflight { what: unchanged, advice: end_mark_consent(data) },
+        RecoverError::EndMarkMissing => {
+            StartError::Preflight { what: unchanged, advice: end_mark_consent(data) }
+        }
         RecoverError::CorruptMarker | RecoverError::CorruptInstall => {
             StartError::Other { what: unchanged, advice: CORRUPTION_ADVICE.to_owned() }
         }
@@ -302,7 +307,10 @@ fn describe_corruption(error: &RecoverError<DiskError>, data: &DataDirectory) ->
 /// How an operator lets a member vote with a WAL whose end mark is missing.
 pub fn end_mark_consent(data: &DataDirectory) -> String {
     let note = data.note(NoteKind::ExpectsEndMark);
-    format!("if no WAL segment was lost, or you accept that acknowledged writes may be, delete {}", note.path().display())
+    format!(
+        "if no WAL segment was lost, or you accept that acknowledged writes may be, delete {}",
+        note.path().display()
+    )
 }
 
 /// The error for a tool that finds an unfinished repair, which only a server can continue.

@@ -13,7 +13,9 @@ mod replace;
 
 use std::sync::Arc;
 
-pub use self::directory::{check_memory, end_mark_consent, open, raft_error, recover_error, reject_emptied_log, under_repair};
+pub use self::directory::{
+    check_memory, end_mark_consent, open, raft_error, recover_error, reject_emptied_log, under_repair,
+};
 pub use self::guarded::{is_repairable, read_if_memory_allows};
 pub use self::members::stored_members;
 use self::payloads::PayloadPolicy;
@@ -598,11 +600,6 @@ impl RecoveredData {
     /// What the data says about the members, or `None` if it is new.
     pub fn members(&self) -> Option<StoredMembers> {
         self.start.as_ref().map(|start| stored_members(&self.restored, start, self.identity.member_id))
-    }
-
-    /// See [`WalWriter::retain_released`].
-    pub fn retain_released_wal(&mut self, bytes_max: u64) {
-        self.writer.retain_released(bytes_max);
     }
 
     /// The index of the last entry in the WAL.

@@ -78,7 +78,11 @@ pub fn recover_or_repair<S: RepairStore>(
     mut decide: impl FnMut(&RepairDiagnosis) -> RepairDecision,
 ) -> Result<(DataDirContent, Option<RepairMarker>), RecoverError<S::Error>> {
     let (hash_seed, mut has_reread, mut trusts_wal) = (seeds.next_u64(), false, false);
-    let of_marker = |marker: &RepairMarker| RepairDiagnosis { marker: marker.clone(), has_all_members: true, lacks_only_end_mark: false };
+    let of_marker = |marker: &RepairMarker| RepairDiagnosis {
+        marker: marker.clone(),
+        has_all_members: true,
+        lacks_only_end_mark: false,
+    };
     loop {
         let copies = store.repair_markers().map_err(RecoverError::Store)?;
         let marker = copies.iter().find_map(|copy| RepairMarker::decode(copy));
@@ -89,7 +93,9 @@ pub fn recover_or_repair<S: RepairStore>(
             _ => read_checkpoint_and_wal(config, store, store.memory(), hash_seed, on_progress),
         };
         let error = match (read, marker.clone()) {
-            (Ok((_, RecoveryOutcome::Log(_))), _) if !trusts_wal && store.has_lost_end_mark() => RecoverError::EndMarkMissing,
+            (Ok((_, RecoveryOutcome::Log(_))), _) if !trusts_wal && store.has_lost_end_mark() => {
+                RecoverError::EndMarkMissing
+            }
             (Ok((restored, outcome)), None) => {
                 return Ok((resume(config, store, restored, outcome, on_progress)?, None));
             }

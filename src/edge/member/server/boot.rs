@@ -6,11 +6,14 @@
 use crate::config::ServerConfig;
 use crate::former_peers::FormerPeers;
 use crate::import::StartFlags;
-use crate::recovery::RecoveredData;
+use crate::listeners::existing_peer_tls;
+use crate::recovery::{self, RecoveredData};
 use crate::start::{StartError, data_error};
+use etchd_consensus::wal::RecoveryOutcome;
+use etchd_platform::datadir::{read_only, survey};
 use etchd_platform::disk::{DataDirectory, NoteKind};
 use etchd_platform::tls::PeerTls;
-use etchd_sequencer::boot::{self, BootFacts, BootPlan, Survey};
+use etchd_sequencer::boot::{self, BootFacts, BootPlan, Survey, classify};
 
 /// Decides how the member starts, and queries its peers if necessary.
 ///
@@ -36,6 +39,27 @@ pub(super) fn plan(
         );
     }
     Ok(plan)
+}
+
+/// Rejects `--force-new-cluster` before the first start after an upgrade renames the WAL, so that the previous release can
+/// still start. Any other problem is left to the real start.
+///
+/// # Errors
+/// The member must not start with that flag.
+pub(super) fn rehearse_upgrade(config: &ServerConfig) -> Result<(), StartError> {
+    let forced = config.cluster.force_new_cluster.then(|| survey(&config.storage.layout));
+    let Some(found) = forced.filter(|found| !found.wal.has_current && classify(found).is_ok()) else {
+        return Ok(());
+    };
+    let read = recovery::read_if_memory_allows(&read_only(&found), &mut |_, _, _| ());
+    let Ok(Some((restored, RecoveryOutcome::Log(mut log)))) = read else { return Ok(()) };
+
+    let members = recovery::take_start(&restored, &mut log)
+        .map(|start| recovery::stored_members(&restored, &start, log.identity.member_id));
+    let (facts, secure) =
+        (BootFacts { members, is_repairing: false, notes: (&found).into() }, existing_peer_tls(config));
+    let peers = FormerPeers::of(config, secure.as_ref());
+    Ok(boot::plan(StartFlags::of(config).boot, &facts, &|peer| peers.query(log.identity, peer)).map(drop)?)
 }
 
 /// Updates the notes before Raft starts.

@@ -14,8 +14,8 @@ use etchd_platform::os::{restart, signals};
 const ADVICE: &str = "once the data directory has the content that you want, restart this member";
 
 /// Leaves the cluster and the files. Returns only if the member is being stopped anyway, or cannot stay idle.
-pub(super) fn leave(lock: &Path) -> StopReason {
-    let what = format!("{} was deleted or replaced while this member ran", lock.display());
+pub(super) fn leave(file: &Path) -> StopReason {
+    let what = format!("{} was deleted or replaced while this member ran", file.display());
     tracing::error!(error = what, what_to_do = ADVICE, "this member no longer serves or writes anything");
     if let Some(signal) = signals::received() {
         return StopReason::Signal(signal);
@@ -33,7 +33,10 @@ pub(super) fn stay_idle(config: &ServerConfig, connections_max: u64) -> Result<S
     let mut listeners = ClientListeners::open(config, connections_max, None)?;
     listeners.reject_all(config, UnreadyReason::Displaced)?;
 
-    tracing::warn!(what_to_do = ADVICE, "waiting to be stopped, because the data directory was deleted or replaced");
+    tracing::warn!(
+        what_to_do = ADVICE,
+        "waiting to be stopped, because the data directory was deleted or replaced"
+    );
     loop {
         thread::park();
     }

@@ -52,7 +52,9 @@ use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::WalIdentity;
-use etchd_platform::datadir::{advance_generation, is_in_use, open, survey, write_placeholder};
+use etchd_platform::datadir::{
+    GENERATION_FILE, advance_generation, is_in_use, open, survey, write_placeholder,
+};
 use etchd_platform::disk::{DataDirectory, NoteKind, WalMirror};
 use etchd_platform::io::Waker;
 use etchd_platform::log::progress::{ProgressDisplay, ProgressUnit, StartupNotifier};
@@ -146,6 +148,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     let listeners = (state == Ok(DataDirState::Installing))
         .then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
     let listeners = listeners.transpose()?;
+    boot::rehearse_upgrade(&config)?;
     import::prepare_data_dir(&config, listeners.is_some())?;
     let stop = choose_io_and_serve(&ProcessSettings { config, connections_max, cpus }, listeners)?;
     traces::finish();
@@ -214,8 +217,7 @@ fn serve_with_backend<I: HostIo>(
         tracing::warn!("{warning}");
     }
     let mut early = if has_none { None } else { EarlyListener::start(bind_peers(&config)?) };
-    let (mut log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
-    log.retain_released_wal(config.storage.retained_wal_bytes(data.log().space()));
+    let (log, marker) = repair::open(&config, &data, &found, opened, &mut early)?;
     let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
     if !has_none && log.is_new() && marker.is_none() && (joins || config.cluster.discovery.is_some()) {
         // An earlier startup stopped right after creating the WAL, and its discovery result was lost.
@@ -224,6 +226,7 @@ fn serve_with_backend<I: HostIo>(
 
     let plan = boot::plan(&config, &found, &log, marker.is_some(), opened.members.as_ref())?;
     advance_generation_stamp(&config);
+    data.watch_text_of(found.paths.own.join(GENERATION_FILE));
     match data.record_wal_path(NoteKind::WalPath) {
         // The note only helps later startups to detect a missing WAL. On a full disk the server must still start,
         // so that data can be deleted.
@@ -457,7 +460,9 @@ fn run_member<I: HostIo>(
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
     if let Some(stopped) = become_ready(&config, identity, &mut core)? {
-        return Ok(finish_serving(&files, stopped, core));
+        return Ok(files
+            .replaced_file()
+            .map_or_else(|| finish_serving(&files, stopped, core), displaced::leave));
     }
     if core.sequencer().node.status().has_confirmed_members() {
         // The event loop must not block on the disk. If the thread fails to start, only the note is lost.
@@ -496,7 +501,12 @@ fn run_member<I: HostIo>(
     };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
-    if matches!(stopped, LoopExit::Requested) && files.lost_lock().is_none() {
+    // This explains any failure.
+    if let Some(file) = files.replaced_file() {
+        return Ok(displaced::leave(file));
+    }
+
+    if matches!(stopped, LoopExit::Requested) {
         // This covers the copies that were made while the member ran.
         advance_generation_stamp(&config);
     }
@@ -610,11 +620,6 @@ const REMOVED_ADVICE: &str = "remove this member's data directory; to rejoin, ad
 /// Converts the exit of the first core's event loop to the server's stop reason. If the data is corrupt, it first
 /// prepares a repair and restarts the process, where possible.
 fn finish_serving<I: HostIo>(files: &DataDirectory, stopped: LoopExit, mut core: EventLoop<I>) -> StopReason {
-    // This explains any failure.
-    if let Some(lock) = files.lost_lock() {
-        return displaced::leave(lock);
-    }
-
     if let Some(marker) = core.sequencer().node.repair_marker() {
         if let Err(error) = repair::request(files, &marker) {
             return StopReason::Failed { what: error.to_string(), advice: error.advice() };

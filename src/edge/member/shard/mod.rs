@@ -696,7 +696,8 @@ impl<I: Io> EventLoop<I> {
         match &mut self.role {
             _ if !is_late && has_clients => return false,
             CoreRole::First(first) => {
-                if !is_late && !first.sequencer.node.is_idle(now) || first.sequencer.node.is_rewriting_files() {
+                if !is_late && !first.sequencer.node.is_idle(now) || first.sequencer.node.is_rewriting_files()
+                {
                     return false;
                 }
                 first.sequencer.node.handle_event(NodeEvent::Stopped, now);

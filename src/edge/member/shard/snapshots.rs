@@ -227,8 +227,10 @@ impl SnapshotTransfers {
         let membership = self.described.as_ref().and_then(|described| described.membership.as_ref());
         self.members = membership
             .map(|it| (Arc::new(it.members.clone()), it.removed.iter().copied().map(MemberId).collect()));
-        let last = message.snapshot.as_ref().map(|snapshot| (snapshot.term, snapshot.index)).unwrap_or_default();
-        let may_free_evidence = node.status().supersedes_evidence(last, |voter| peers.connected_since(voter).is_some());
+        let last =
+            message.snapshot.as_ref().map(|snapshot| (snapshot.term, snapshot.index)).unwrap_or_default();
+        let may_free_evidence =
+            node.status().supersedes_evidence(last, |voter| peers.connected_since(voter).is_some());
 
         self.bytes = 0;
         if let Some((former, _)) = self.incoming.replace((connection, message)) {

@@ -14,7 +14,8 @@ use std::io;
 use crate::disk::{sync_directory, write_file};
 use etchd_sequencer::boot::{Generations, MirrorNote, Survey};
 
-pub(super) const FILE: &str = "generation";
+/// The name of the file with the number.
+pub const FILE: &str = "generation";
 
 /// A name that is ahead of every generation. It stops 0.7.0, which takes it for the sign of an older copy.
 pub(super) const LOCKOUT: &str = "generation-18446744073709551615";
@@ -44,7 +45,8 @@ pub fn advance_generation(survey: &Survey, unix_millis: u64) -> io::Result<()> {
         return Ok(());
     }
 
-    let earlier: BTreeSet<u64> = named.iter().map(|(number, _)| number).chain(stored).chain(ancestors).copied().collect();
+    let earlier: BTreeSet<u64> =
+        named.iter().map(|(number, _)| number).chain(stored).chain(ancestors).copied().collect();
     let next = earlier.last().unwrap_or(&0).saturating_add(1).max(unix_millis);
     let list: String = earlier.iter().rev().take(ANCESTORS_MAX).map(|number| format!("{number}\n")).collect();
 

@@ -21,7 +21,7 @@ mod survey;
 mod wal_names;
 
 pub use foreign::{fingerprint, has_wal_of_etcd};
-pub use generation::advance_generation;
+pub use generation::{FILE as GENERATION_FILE, advance_generation};
 pub use imported::{OldCopy, delete_wal_of_etcd, retire_etcd_files};
 pub use layout::{DataDirLayout, is_legacy_etchd_symlink, snap_dir};
 pub use lock::{is_in_use, lock_for_take_over};

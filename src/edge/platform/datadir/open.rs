@@ -13,8 +13,8 @@ use super::survey::survey;
 use super::wal_names::use_current_wal_names;
 use crate::disk::lock::LOCK_TIMEOUT;
 use crate::disk::names::{UNFINISHED_IMPORT, UNFINISHED_TAKEOVER};
-use crate::disk::paths::{make_private_directory, remove_durably};
-use crate::disk::{DataDirectory, DiskError, SyncPolicy};
+use crate::disk::paths::{make_private_directory, remove_durably, rename_to_numbered};
+use crate::disk::{DataDirectory, DiskError, SyncPolicy, sync_parent};
 use etchd_sequencer::boot::{Conflict, DataDirPaths, DataDirState, Survey, classify};
 
 /// Why a data directory was not opened.
@@ -66,6 +66,13 @@ pub fn open(layout: &DataDirLayout, syncs: SyncPolicy) -> Result<(DataDirectory,
 
     // The previous holder of the locks may have changed anything during the wait for them.
     let mut found = survey_own(layout)?;
+    for outdated in found.outdated_wal_files() {
+        let aside = rename_to_numbered(outdated).and_then(|aside| sync_parent(&aside).map(|()| aside));
+        let (aside, what_to_do) =
+            (aside.map_err(DiskError::on("move", outdated))?, "delete it once this member is healthy");
+        tracing::warn!(path = %aside.display(), what_to_do, "set aside WAL data that an earlier release had left here");
+    }
+
     if use_current_wal_names(&found.paths.own, layout.wal_dir.as_deref())? {
         if layout.wal_dir.is_none() {
             data.follow_renamed_wal()?;
@@ -119,9 +126,14 @@ fn remove_finished_work(
 }
 
 /// Returns a handle for reading the surveyed data. It is neither created nor locked.
-pub fn read_only(Survey { paths, wal, .. }: &Survey) -> DataDirectory {
+pub fn read_only(survey: &Survey) -> DataDirectory {
+    let Survey { paths, wal, .. } = survey;
     let wal_dir = (paths.has_separate_wal && !wal.awaits_move).then_some(&*paths.wal);
-    DataDirectory::at(&paths.home, wal_dir, SyncPolicy::On)
+    let mut data = DataDirectory::at(&paths.home, wal_dir, SyncPolicy::On);
+    if !survey.outdated_wal_files().is_empty() {
+        data.ignore_former_wal_names();
+    }
+    data
 }
 
 #[cfg(test)]

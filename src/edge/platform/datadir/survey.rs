@@ -14,11 +14,11 @@ use super::imported_log::{are_distinct_wals, needs_move};
 use super::layout::{DataDirLayout, default_wal_dir, has_own_outside_member, home_candidates, snap_dir};
 use super::placeholder;
 use crate::disk::names::{
-    DATABASE, FORMER_WAL, IMPORT_SOURCE, MIRROR_NOTE, OWN, RECEIVED, RECEIVED_MARK, ROLLED_BACK, UNFINISHED_IMPORT,
-    UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, WAL,
+    DATABASE, FORMER_WAL, IMPORT_SOURCE, MIRROR_NOTE, OWN, RECEIVED, RECEIVED_MARK, ROLLED_BACK,
+    UNFINISHED_IMPORT, UNFINISHED_ROLLBACK, UNFINISHED_TAKEOVER, WAL,
 };
 use crate::disk::paths::{is_absence, is_mount_point, partial_path};
-use crate::disk::segments::{segment_number, wal_dir_in};
+use crate::disk::segments::{is_former_segment, segment_number, wal_dir_in};
 use crate::disk::{DataDirectory, LogFiles, MIRROR_TEXT_START, NoteKind, SyncPolicy, advice_on};
 use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::wal::REPAIR_SEGMENT;
@@ -27,7 +27,7 @@ use etchd_sequencer::boot::{
     SecondCopy, Survey, Unreadable, WalLocation, WalSurvey,
 };
 use etchd_sequencer::etcd::received::InstallMark;
-use etchd_store::files::{FileName, StoredFile};
+use etchd_store::files::FileName;
 
 /// Surveys a data directory. It reads only names and small files, unless there are two copies to compare.
 pub fn survey(layout: &DataDirLayout) -> Survey {
@@ -236,14 +236,23 @@ impl SurveyReader<'_> {
         let current = named.iter().find(|(number, _)| Some(*number) == stored);
         let listed = current.and_then(|(_, path)| fs::read_to_string(path).ok()).unwrap_or_default();
 
-        Generations { in_wal_dir, stored, named, ancestors: generation::parse_ancestors(&listed) }
+        let in_default_wal_dir = read(&wal.join(generation::FILE)).filter(|_| !has_separate_wal);
+
+        Generations {
+            in_wal_dir,
+            in_default_wal_dir,
+            stored,
+            named,
+            ancestors: generation::parse_ancestors(&listed),
+        }
     }
 
     fn wal(&mut self, data: &DataDirectory) -> WalSurvey {
         let mut path_in = |kind| self.text(data.note(kind).path()).map(|text| PathBuf::from(text.trim_end()));
-        let is_default = |path: &Path| [WAL, FORMER_WAL].iter().any(|name| path.ends_with(Path::new(OWN).join(name)));
-        let recorded = path_in(NoteKind::WalPath)
-            .map(|path| WalLocation { is_default: is_default(&path), path });
+        let is_default =
+            |path: &Path| [WAL, FORMER_WAL].iter().any(|name| path.ends_with(Path::new(OWN).join(name)));
+        let recorded =
+            path_in(NoteKind::WalPath).map(|path| WalLocation { is_default: is_default(&path), path });
         let written_to = match &recorded {
             Some(recorded) => (!recorded.is_default).then(|| recorded.path.clone()),
             None => path_in(NoteKind::ImportedWalPath),
@@ -257,21 +266,22 @@ impl SurveyReader<'_> {
         let other = Some(written_to.map_or(default, at))
             .filter(|other| are_distinct_wals(other, data.log()) && !is_movable(other));
 
-        let numbers: Vec<u64> =
-            self.list(&self.paths.wal).iter().filter_map(|name| segment_number(name)).collect();
+        let names = self.list(&self.paths.wal);
+        let numbers: Vec<u64> = names.iter().filter_map(|name| segment_number(name)).collect();
 
         let [current, former] = [WAL, FORMER_WAL].map(|name| at(self.paths.own.join(name)));
-        let twice = numbers.array_windows().find(|[one, next]| one == next);
-        let doubled = match twice {
-            Some([number, _]) => {
-                let current = self.paths.wal.join(StoredFile::Wal(*number).to_string());
-                Some([current.with_extension(FORMER_WAL), current])
-            }
-            None => are_distinct_wals(&former, &current).then(|| [former, current].map(|log| log.path().to_owned())),
-        };
+        let mut former_files = self.files(&self.paths.wal, is_former_segment);
+        let has_current = numbers.len() > former_files.len();
+        let mut is_doubled = numbers.array_windows().any(|[one, next]| one == next);
+        if are_distinct_wals(&former, &current) {
+            former_files.push(former.path().to_owned());
+            is_doubled = true;
+        }
 
         WalSurvey {
-            doubled,
+            former_files,
+            has_current,
+            is_doubled,
             recorded,
             awaits_move,
             has_segments: awaits_move || numbers.iter().any(|number| *number != REPAIR_SEGMENT),

@@ -6,8 +6,9 @@
 //! Always true: the caller holds the locks. That name is durable for as long as anything else has its current name.
 //! Every mix of names is a whole WAL, so either direction can follow a kill at any step. No step needs disk space.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use super::generation::{self, LOCKOUT, number_in_name};
@@ -38,8 +39,7 @@ pub fn use_current_wal_names(own: &Path, wal_dir: Option<&Path>) -> Result<bool,
         return Ok(has_renamed);
     }
     match rename_directory(&inner, &own.join(WAL)) {
-        // A mount point, and a directory in an image layer, cannot be renamed.
-        Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices) => {
+        Err(error) if is_unmovable(&error) => {
             let what_to_do = "make sure that no backup or cleanup job matches this directory by its name";
             tracing::warn!(directory = %inner.display(), %error, what_to_do, "cannot rename the WAL directory to {WAL}");
             Ok(has_renamed)
@@ -53,8 +53,19 @@ pub fn use_current_wal_names(own: &Path, wal_dir: Option<&Path>) -> Result<bool,
 /// # Errors
 /// The disk has failed. The current release can still start, and the next call resumes the work.
 pub fn restore_former_wal_names(own: &Path, wal_dir: Option<&Path>) -> Result<(), DiskError> {
-    let inner = wal_dir_in(own);
-    rename_directory(&inner, &own.join(FORMER_WAL)).map_err(DiskError::on("rename", &inner))?;
+    // Beside a list of ancestors, the former names would count as the remains of an earlier copy.
+    for path in entries(own, |name| number_in_name(name).is_some()) {
+        File::create(&path).and_then(|file| file.sync_all()).map_err(DiskError::on("truncate", &path))?;
+    }
+
+    let (inner, former) = (wal_dir_in(own), own.join(FORMER_WAL));
+    if !is_inside(&former, &inner) {
+        let renamed = match rename_directory(&inner, &former) {
+            Err(error) if is_unmovable(&error) => symlink(WAL, &former).and_then(|()| sync_directory(own)),
+            renamed => renamed.map(drop),
+        };
+        renamed.map_err(DiskError::on("rename", &inner))?;
+    }
     rename_all_segments(own, wal_dir, FORMER_WAL)?;
 
     let lockout = own.join(LOCKOUT);
@@ -84,6 +95,11 @@ fn lock_out(own: &Path) -> io::Result<()> {
     sync_directory(own)
 }
 
+/// True for the error of renaming a mount point, or a directory in an image layer.
+fn is_unmovable(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices)
+}
+
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
@@ -92,7 +108,8 @@ fn is_full(error: &io::Error) -> bool {
 fn rename_all_segments(own: &Path, wal_dir: Option<&Path>, extension: &str) -> Result<bool, DiskError> {
     let mut has_renamed = false;
     for directory in [&*wal_dir_in(own)].into_iter().chain(wal_dir) {
-        let segments = entries(directory, |name| segment_number(name).is_some() && !name.ends_with(extension));
+        let segments =
+            entries(directory, |name| segment_number(name).is_some() && !name.ends_with(extension));
         for path in &segments {
             fs::rename(path, path.with_extension(extension)).map_err(DiskError::on("rename", path))?;
         }

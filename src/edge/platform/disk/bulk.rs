@@ -47,7 +47,12 @@ pub(super) struct BulkFile {
 
 impl BulkFile {
     /// Creates an empty file, replacing any with this name.
-    pub(super) fn create(directory: &HeldDirectory, name: &str, cache: PageCache, syncs: SyncPolicy) -> io::Result<BulkFile> {
+    pub(super) fn create(
+        directory: &HeldDirectory,
+        name: &str,
+        cache: PageCache,
+        syncs: SyncPolicy,
+    ) -> io::Result<BulkFile> {
         let file = directory.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
         let open_direct = || directory.open(name, OFlags::WRONLY | OFlags::DIRECT).ok();
         let direct = (cache == PageCache::Bypass).then(open_direct).flatten();

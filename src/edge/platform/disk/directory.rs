@@ -30,6 +30,8 @@ pub struct DataDirectory {
     locks: Vec<File>,
     /// The path, the device and the inode of each lock, also in a handle that does not hold them.
     lock_identities: Vec<(PathBuf, (u64, u64))>,
+    /// See [`DataDirectory::watch_text_of`].
+    watched: Option<(PathBuf, String)>,
     /// The parent of etchd's directory.
     home: PathBuf,
     log: LogFiles,
@@ -48,6 +50,7 @@ impl DataDirectory {
         DataDirectory {
             locks: Vec::new(),
             lock_identities: Vec::new(),
+            watched: None,
             home: home.to_owned(),
             log: LogFiles::new(wal_dir.map_or_else(|| wal_dir_in(&own), Path::to_owned), syncs),
             files: DataFiles::new(own.join(CHECKPOINTS), syncs),
@@ -96,6 +99,11 @@ impl DataDirectory {
         Ok(data)
     }
 
+    /// Makes the WAL leave out the files that have the names of releases up to 0.7.0.
+    pub(crate) fn ignore_former_wal_names(&mut self) {
+        self.log.ignores_former = true;
+    }
+
     /// Follows the WAL directory inside etchd's own to its current name.
     pub(crate) fn follow_renamed_wal(&mut self) -> Result<(), DiskError> {
         let own = self.home.join(OWN);
@@ -103,14 +111,25 @@ impl DataDirectory {
         self.log.directory.hold(&own).map_err(DiskError::on("open", &own))
     }
 
-    /// The path of a lock that was deleted or replaced since it was taken, alone or with its directory. Whatever is
-    /// there now belongs to the operator, and nothing more may be written.
-    pub fn lost_lock(&self) -> Option<&Path> {
+    /// Remembers the text of a file that differs between the runs of a member. A copy that is made in place keeps the locks'
+    /// inodes, but overwrites that text.
+    pub fn watch_text_of(&mut self, path: PathBuf) {
+        self.watched = fs::read_to_string(&path).ok().map(|text| (path, text));
+    }
+
+    /// A file which shows that the directory was deleted or replaced since it was opened. Whatever is there now belongs to
+    /// the operator, and nothing more may be written.
+    pub fn replaced_file(&self) -> Option<&Path> {
         let is_lost = |(path, identity): &&(PathBuf, (u64, u64))| match fs::metadata(path) {
             Ok(found) => (found.dev(), found.ino()) != *identity,
             Err(error) => is_absence(&error),
         };
-        self.lock_identities.iter().find(is_lost).map(|(path, _)| &**path)
+        let is_overwritten = |(path, text): &&(PathBuf, String)| {
+            fs::read_to_string(path).is_ok_and(|found| !found.is_empty() && found != *text)
+        };
+
+        let lock = self.lock_identities.iter().find(is_lost).map(|(path, _)| &**path);
+        lock.or_else(|| self.watched.as_ref().filter(is_overwritten).map(|(path, _)| &**path))
     }
 
     /// The directory that has this file.
@@ -186,6 +205,7 @@ impl DataDirectory {
         DataDirectory {
             locks: Vec::new(),
             lock_identities: self.lock_identities.clone(),
+            watched: self.watched.clone(),
             log: self.log.clone(),
             files: self.files.clone(),
             received: self.received.clone(),

@@ -62,7 +62,8 @@ impl DataDirectory {
         self.log().write_end_mark(mark, is_last)?;
 
         let note = self.note(NoteKind::ExpectsEndMark);
-        let is_due = self.log().syncs == SyncPolicy::On && note.read()?.is_none() && self.lost_lock().is_none();
+        let is_due =
+            self.log().syncs == SyncPolicy::On && note.read()?.is_none() && self.replaced_file().is_none();
         if is_due { note.write("") } else { Ok(()) }
     }
 
@@ -71,7 +72,8 @@ impl DataDirectory {
         // A running member writes the note last.
         let is_expected = matches!(self.note(NoteKind::ExpectsEndMark).read(), Ok(Some(_)));
         let bytes = || self.log().directory.metadata(END_MARK_FILE).map(|mark| mark.len());
-        is_expected && bytes().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |bytes| bytes == 0)
+        is_expected
+            && bytes().map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |bytes| bytes == 0)
     }
 }
 

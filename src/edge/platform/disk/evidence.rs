@@ -88,7 +88,11 @@ fn remove(evidence: &Path) -> io::Result<()> {
 
 impl CorruptionEvidence {
     pub(super) fn new(home: &Path, checkpoints: &Path, wal: LogFiles) -> CorruptionEvidence {
-        CorruptionEvidence { home: home.to_owned(), sources: [checkpoints.to_owned(), wal.path().to_owned()], wal }
+        CorruptionEvidence {
+            home: home.to_owned(),
+            sources: [checkpoints.to_owned(), wal.path().to_owned()],
+            wal,
+        }
     }
 
     /// The paths of the repair marker's two copies. Either shows that a repair has begun if the other is lost.

@@ -306,7 +306,8 @@ mod tests {
             assert!(files.write(batch, &JobThrottle::default()).is_ok());
             // O_DIRECT rejects unaligned memory, so the write falls back to the page cache.
             let name = FileName::Records(3).to_string();
-            let mut unaligned = BulkFile::create(&files.directory, &name, PageCache::Bypass, SyncPolicy::On).expect("creates");
+            let mut unaligned = BulkFile::create(&files.directory, &name, PageCache::Bypass, SyncPolicy::On)
+                .expect("creates");
             unaligned.append(&image.bytes()[1..], &JobThrottle::default()).expect("writes");
             for (number, skipped) in [(1, 0), (2, 0), (3, 1)] {
                 let found = files.read(FileName::Records(number)).expect("it was written");

@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
 
 /// A directory with WAL segments or checkpoint files. Clones share the descriptor.
 #[derive(Clone, Debug)]
@@ -27,8 +27,10 @@ impl HeldDirectory {
 
     /// Holds this directory or, if it is inside `own`, that one: an installed snapshot replaces the inner directory.
     pub(super) fn hold(&mut self, own: &Path) -> io::Result<()> {
-        let (anchor, rest) = self.path.strip_prefix(own).map_or((&*self.path, Path::new("")), |rest| (own, rest));
-        let descriptor = openat(CWD, anchor, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        let (anchor, rest) =
+            self.path.strip_prefix(own).map_or((&*self.path, Path::new("")), |rest| (own, rest));
+        let descriptor =
+            openat(CWD, anchor, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         self.anchor = Some((Arc::new(descriptor), rest.to_owned()));
         Ok(())
     }
@@ -36,6 +38,19 @@ impl HeldDirectory {
     /// The path at which the directory was found.
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Durably creates the directory again if it was deleted from the one that is held.
+    pub(super) fn recreate(&self) -> io::Result<()> {
+        let Some((anchor, rest)) = self.anchor.as_ref().filter(|(_, rest)| !rest.as_os_str().is_empty())
+        else {
+            return Ok(());
+        };
+        match mkdirat(anchor, rest, Mode::RWXU) {
+            Ok(()) => self.open("..", OFlags::RDONLY)?.sync_all(),
+            Err(_) if self.metadata(".").is_ok() => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn locate(&self, name: &str) -> (BorrowedFd<'_>, PathBuf) {
@@ -48,7 +63,9 @@ impl HeldDirectory {
     /// Opens a file, or with `.` the directory itself. A new file is private.
     pub(super) fn open(&self, name: &str, flags: OFlags) -> io::Result<File> {
         let (anchor, path) = self.locate(name);
-        let opened = rustix::io::retry_on_intr(|| openat(anchor, &path, flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR));
+        let opened = rustix::io::retry_on_intr(|| {
+            openat(anchor, &path, flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)
+        });
         Ok(opened?.into())
     }
 

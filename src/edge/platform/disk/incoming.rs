@@ -366,8 +366,10 @@ mod tests {
     fn receive(incoming: &mut ReceiveRunner, database: &[u8]) -> Result<(), FileError> {
         let add = |bytes: &[u8]| ReceiveJob::Add(bytes.chunks(70).map(Bytes::copy_from_slice).collect());
         let (head, rest) = database.split_at(700);
-        let (begin, rest) =
-            (ReceiveJob::Begin { follows_failure: false, may_free_evidence: false }, ReceiveJob::Add(vec![rest.to_vec().into()]));
+        let (begin, rest) = (
+            ReceiveJob::Begin { follows_failure: false, may_free_evidence: false },
+            ReceiveJob::Add(vec![rest.to_vec().into()]),
+        );
         let jobs = [begin, add(head), rest, ReceiveJob::Finish(String::new())];
         jobs.into_iter().try_for_each(|job| incoming.run_job(job, &JobThrottle::default()))
     }

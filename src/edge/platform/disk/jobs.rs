@@ -6,14 +6,16 @@
 //! Always true: each job has one result. The threads end with their [`FileThreads`].
 //! Not here: appends to the WAL, and the purpose of the jobs (`store::files`).
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use super::directory::DataDirectory;
 use super::error::{advice_on, classify_file_error, is_unreadable};
+use super::held::HeldDirectory;
 use super::incoming::ReceiveRunner;
 use super::notes::NoteKind;
 use super::stamps::FileStamps;
@@ -26,6 +28,9 @@ use etchd_store::files::{FileJob, JobToken, ReceiveJob, StoredFile};
 
 /// A job's token, its result, and the durations of its durable writes to a checkpoint.
 type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
+
+/// How often an idle thread checks that the data directory is still in place.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
 
 /// The handle of the threads.
 pub(crate) struct FileThreads {
@@ -56,8 +61,22 @@ impl FileThreads {
             let (data, incoming, stamps) = (data.share(), Arc::clone(&incoming), Arc::clone(&stamps));
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
-                let next = || job_receiver.lock().unwrap_or_else(PoisonError::into_inner).recv();
-                while let Ok((token, job, throttle)) = next() {
+                let next = || {
+                    let jobs = job_receiver.lock().unwrap_or_else(PoisonError::into_inner);
+                    loop {
+                        match jobs.recv_timeout(IDLE_CHECK) {
+                            // A member without writes has no jobs, so this one fails in their place.
+                            Err(RecvTimeoutError::Timeout) if check_in_place(&data).is_err() => {
+                                let job = FileJob::Find { files: BTreeMap::new() };
+                                return Some((JobToken::Unrequested, job, JobThrottle::default()));
+                            }
+                            Err(RecvTimeoutError::Timeout) => {}
+                            received => return received.ok(),
+                        }
+                    }
+                };
+
+                while let Some((token, job, throttle)) = next() {
                     let (mut writes, changed) = (Vec::new(), files_changed_by(&job));
                     let result = run_job(job, &throttle, &data, &stamps, &incoming, &mut writes);
                     match changed {
@@ -73,7 +92,13 @@ impl FileThreads {
             };
             threads.push(Builder::new().name("etchd-files".into()).spawn(work)?);
         }
-        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads, pacer: WalPacer::default(), stamps })
+        Ok(FileThreads {
+            jobs: Some(jobs),
+            results: Some(results),
+            threads,
+            pacer: WalPacer::default(),
+            stamps,
+        })
     }
 
     /// Queues a job.
@@ -103,6 +128,12 @@ impl Drop for FileThreads {
     }
 }
 
+/// Fails if the data directory was deleted or replaced.
+fn check_in_place(data: &DataDirectory) -> Result<(), FileError> {
+    let Some(file) = data.replaced_file() else { return Ok(()) };
+    Err(FileError::Failed(io::Error::other(format!("{} was deleted or replaced", file.display()))))
+}
+
 /// Runs a job, and puts the durations of its durable checkpoint writes into `writes`. If the disk is nearly full, a job
 /// that needs space first deletes the corrupt files preserved by earlier repairs.
 fn run_job(
@@ -113,11 +144,16 @@ fn run_job(
     incoming: &Mutex<Option<ReceiveRunner>>,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
-    if let Some(lock) = data.lost_lock() {
-        return Err(FileError::Failed(io::Error::other(format!("{} was deleted or replaced", lock.display()))));
-    }
+    check_in_place(data)?;
 
     let (log, files) = (data.log(), data.files());
+    if let FileJob::MakeLogSegment { .. } | FileJob::MakeReserve { .. } | FileJob::Write { .. } = job {
+        [&log.directory, &files.directory]
+            .into_iter()
+            .try_for_each(HeldDirectory::recreate)
+            .map_err(classify_file_error)?;
+    }
+
     match &job {
         FileJob::MakeLogSegment { bytes, recycled: None, leaves, .. } => {
             data.evidence().make_space(log.path(), bytes + leaves);
@@ -128,7 +164,9 @@ fn run_job(
         _ => {}
     }
     match job {
-        FileJob::MakeLogSegment { number, recycled: Some(old), .. } if stamps.is_usable(old) => log.recycle_segment(old, number),
+        FileJob::MakeLogSegment { number, recycled: Some(old), .. } if stamps.is_usable(old) => {
+            log.recycle_segment(old, number)
+        }
         FileJob::MakeLogSegment { number, bytes, recycled, leaves, .. } => {
             recycled.into_iter().try_for_each(|lost| log.remove_segment(lost))?;
             files.check_space_if_same_device(log.path(), bytes + leaves)?;
@@ -207,7 +245,9 @@ fn check_file(
 /// The files that a job creates, renames or removes. `None` if it replaces them all.
 fn files_changed_by(job: &FileJob) -> Option<Vec<StoredFile>> {
     Some(match job {
-        FileJob::MakeLogSegment { number, recycled, .. } => recycled.iter().chain([number]).copied().map(StoredFile::Wal).collect(),
+        FileJob::MakeLogSegment { number, recycled, .. } => {
+            recycled.iter().chain([number]).copied().map(StoredFile::Wal).collect()
+        }
         FileJob::RemoveLogSegment { number } => vec![StoredFile::Wal(*number)],
         FileJob::Write { files, .. } => files.iter().map(|(name, _)| StoredFile::Checkpoint(*name)).collect(),
         FileJob::Rename { source, target } => [*source, *target].map(StoredFile::Checkpoint).into(),

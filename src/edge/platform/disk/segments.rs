@@ -30,6 +30,8 @@ use etchd_store::files::{StoredFile, WAL_EXTENSION};
 pub struct LogFiles {
     pub(super) directory: HeldDirectory,
     pub(super) syncs: SyncPolicy,
+    /// True if files with the names of releases up to 0.7.0 are no part of this WAL.
+    pub(super) ignores_former: bool,
     /// Simulates a file system that rejects O_DIRECT.
     pub(super) rejects_direct: bool,
     /// Overrides the file system type in tests.
@@ -60,7 +62,13 @@ fn fill_with_zeros(segment: &mut BulkFile, bytes: u64, throttle: &JobThrottle) -
 
 impl LogFiles {
     pub(crate) fn new(path: PathBuf, syncs: SyncPolicy) -> LogFiles {
-        LogFiles { directory: HeldDirectory::at(path), syncs, rejects_direct: false, assumed_kind: None }
+        LogFiles {
+            directory: HeldDirectory::at(path),
+            syncs,
+            ignores_former: false,
+            rejects_direct: false,
+            assumed_kind: None,
+        }
     }
 
     /// Returns the WAL directory.
@@ -86,6 +94,7 @@ impl LogFiles {
             let entry = entry.map_err(failed)?;
             if let Some(number) = entry.file_name().to_str().and_then(segment_number)
                 && number != wal::REPAIR_SEGMENT
+                && !(self.ignores_former && is_former_segment(&entry.file_name().to_string_lossy()))
             {
                 segments.push((number, entry.metadata().map_err(failed)?.len()));
             }
@@ -295,7 +304,11 @@ impl LogFiles {
     /// The name of a segment's file. Commands that only read leave an earlier release's names as they are.
     fn name_of(&self, number: u64) -> String {
         let former = format!("{number:016x}.{FORMER_WAL}");
-        if self.directory.metadata(&former).is_ok() { former } else { StoredFile::Wal(number).to_string() }
+        if !self.ignores_former && self.directory.metadata(&former).is_ok() {
+            former
+        } else {
+            StoredFile::Wal(number).to_string()
+        }
     }
 
     /// Removes segments that did not get their final names because of a crash.
@@ -347,13 +360,20 @@ pub(crate) fn has_segments(directory: &Path) -> bool {
 /// The WAL directory inside `own`, which is etchd's directory. It has its former name until startup renames it.
 pub(crate) fn wal_dir_in(own: &Path) -> PathBuf {
     let (current, former) = (own.join(WAL), own.join(FORMER_WAL));
-    let is_former = !has_segments(&current) && (has_segments(&former) || former.is_dir() && !current.is_dir());
+    let is_former =
+        !has_segments(&current) && (has_segments(&former) || former.is_dir() && !current.is_dir());
     if is_former { former } else { current }
+}
+
+/// True for the name that a segment has in releases up to 0.7.0.
+pub(crate) fn is_former_segment(name: &str) -> bool {
+    segment_number(name).is_some() && name.ends_with(FORMER_WAL)
 }
 
 /// Parses the number in the current or the former name of a segment.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
-    let (digits, _) = name.split_once('.').filter(|(_, extension)| [WAL_EXTENSION, FORMER_WAL].contains(extension))?;
+    let (digits, _) =
+        name.split_once('.').filter(|(_, extension)| [WAL_EXTENSION, FORMER_WAL].contains(extension))?;
     let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?
 }

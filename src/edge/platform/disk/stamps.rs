@@ -27,7 +27,12 @@ struct Stamp {
 impl Stamp {
     fn of(data: &DataDirectory, file: StoredFile) -> io::Result<Stamp> {
         let found = data.directory_of(file).metadata(&file.to_string())?;
-        Ok(Stamp { inode: found.ino(), bytes: found.len(), blocks: found.blocks(), modified: found.modified()? })
+        Ok(Stamp {
+            inode: found.ino(),
+            bytes: found.len(),
+            blocks: found.blocks(),
+            modified: found.modified()?,
+        })
     }
 }
 
@@ -50,15 +55,15 @@ pub(super) struct FileStamps {
 #[derive(Debug, Default)]
 struct KnownStamps {
     files: BTreeMap<StoredFile, Stamp>,
-    /// The member never writes to its lock again, so another time shows that a copy was unpacked over the directory.
-    lock_modified: Option<SystemTime>,
+    /// The member never writes to its lock again, so another ctime suggests that a copy was made over the directory.
+    lock_changed: Option<(i64, i64)>,
 }
 
 impl FileStamps {
     /// Takes the stamps of all files that exist.
     pub(super) fn new(data: &DataDirectory) -> FileStamps {
         let stamps = FileStamps { data: data.share(), known: Mutex::default() };
-        stamps.known().lock_modified = stamps.lock_modified();
+        stamps.known().lock_changed = stamps.lock_changed();
         stamps.record_all();
         stamps
     }
@@ -67,8 +72,14 @@ impl FileStamps {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_modified(&self) -> Option<SystemTime> {
-        self.data.files().path().with_file_name(LOCK).metadata().and_then(|lock| lock.modified()).ok()
+    fn lock_changed(&self) -> Option<(i64, i64)> {
+        self.data
+            .files()
+            .path()
+            .with_file_name(LOCK)
+            .metadata()
+            .map(|lock| (lock.ctime(), lock.ctime_nsec()))
+            .ok()
     }
 
     /// Takes the stamp of a file that the member has just written, or forgets one that it has removed.
@@ -84,7 +95,9 @@ impl FileStamps {
     pub(super) fn record_all(&self) {
         let mut files: BTreeSet<StoredFile> = self.known().files.keys().copied().collect();
         files.extend(self.data.files().names().into_iter().flatten().map(StoredFile::Checkpoint));
-        files.extend(self.data.log().segments().into_iter().flatten().map(|(number, _)| StoredFile::Wal(number)));
+        files.extend(
+            self.data.log().segments().into_iter().flatten().map(|(number, _)| StoredFile::Wal(number)),
+        );
         files.into_iter().for_each(|file| self.record(file));
     }
 
@@ -103,15 +116,21 @@ impl FileStamps {
             // Writes go to the old inode. A truncated segment regains its size if they reach its end, but not its blocks.
             StoredFile::Wal(_) if found.inode != known.inode => Change::Lost,
             StoredFile::Wal(_) if found.blocks < known.blocks => Change::Possible,
-            StoredFile::Checkpoint(_) if (found.inode, found.modified) != (known.inode, known.modified) => Change::Possible,
+            StoredFile::Checkpoint(_) if (found.inode, found.modified) != (known.inode, known.modified) => {
+                Change::Possible
+            }
             StoredFile::Wal(_) | StoredFile::Checkpoint(_) => Change::None,
         }
     }
 
     /// The `files` that no longer hold what was written. Each WAL segment comes with its durable bytes.
-    pub(super) fn find_lost(&self, files: BTreeMap<StoredFile, Option<u64>>, throttle: &JobThrottle) -> BTreeSet<StoredFile> {
-        let modified = self.lock_modified();
-        let is_overwritten = std::mem::replace(&mut self.known().lock_modified, modified) != modified;
+    pub(super) fn find_lost(
+        &self,
+        files: BTreeMap<StoredFile, Option<u64>>,
+        throttle: &JobThrottle,
+    ) -> BTreeSet<StoredFile> {
+        let changed = self.lock_changed();
+        let is_overwritten = std::mem::replace(&mut self.known().lock_changed, changed) != changed;
 
         let is_lost = |(file, bytes): &(StoredFile, Option<u64>)| match self.change_of(*file) {
             Change::Lost => true,
@@ -136,10 +155,15 @@ impl FileStamps {
     pub(super) fn restore_prepared(&self, number: u64) -> Result<(), DiskError> {
         let (file, log) = (StoredFile::Wal(number), self.data.log());
         let known = self.known().files.get(&file).copied();
-        let Some(known) = known.filter(|_| !self.is_usable(number) && self.data.lost_lock().is_none()) else { return Ok(()) };
+        let Some(known) = known.filter(|_| !self.is_usable(number) && self.data.replaced_file().is_none())
+        else {
+            return Ok(());
+        };
 
         tracing::warn!(%file, "the next WAL segment was deleted or truncated, and is created again");
-        log.remove_segment(number).map_err(|error| DiskError::on("remove", &log.segment_path(number))(error.into()))?;
+        log.directory.recreate().map_err(DiskError::on("create", log.path()))?;
+        log.remove_segment(number)
+            .map_err(|error| DiskError::on("remove", &log.segment_path(number))(error.into()))?;
         log.create_segment(number, known.bytes)?;
         self.record(file);
         Ok(())

@@ -176,11 +176,12 @@ impl LogWrites {
     pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
-        let state = match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment, offset))
-        {
-            Ok(()) => WriteState::Waiting,
-            Err(error) => WriteState::Done(Err(error)),
-        };
+        let state =
+            match self.data.write_to_mirror(&buffer).and_then(|()| self.ensure_segment_open(segment, offset))
+            {
+                Ok(()) => WriteState::Waiting,
+                Err(error) => WriteState::Done(Err(error)),
+            };
         self.writes.push_back(LogWrite { token, segment, offset, buffer, state, interruptions: 0 });
     }
 

@@ -52,6 +52,8 @@ pub struct WalConfig {
     pub segment_bytes: u64,
     /// Bytes of payload in a batch. A single entry may be larger; it then gets a batch of its own.
     pub batch_bytes_max: usize,
+    /// See [`WalWriter::retain_released`].
+    pub retained_bytes: u64,
     /// Injected bugs. There are none outside of tests.
     pub injected_bugs: WalBugs,
 }
@@ -63,6 +65,7 @@ impl WalConfig {
             segment_bytes_first: limits::log::SEGMENT_BYTES_FIRST,
             segment_bytes: limits::log::SEGMENT_BYTES,
             batch_bytes_max: limits::log::BATCH_BYTES_MAX,
+            retained_bytes: 0,
             injected_bugs: WalBugs::default(),
         }
     }

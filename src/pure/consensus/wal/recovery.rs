@@ -599,8 +599,16 @@ impl WalRecovery {
                 && segment.header.is_some()
                 && segment.end >= self.segment_first_lsn
         };
+        let is_retained = |segment: &ScannedWalSegment| {
+            let is_released =
+                |header: SegmentHeader| header.first_lsn < segment.end && segment.end <= self.first_lsn;
+            self.config.retained_bytes > 0 && segment.header.is_some_and(is_released)
+        };
         let is_spare = |segment: &&ScannedWalSegment| {
-            segment.used.is_none() && !may_count_again(segment) && segment.bytes >= fresh.segment_bytes
+            segment.used.is_none()
+                && !is_retained(segment)
+                && !may_count_again(segment)
+                && segment.bytes >= fresh.segment_bytes
         };
         let spare = self.segments.iter().filter(is_spare).min_by_key(|segment| segment.bytes);
         let spare = spare.map(|segment| (segment.number, segment.bytes));

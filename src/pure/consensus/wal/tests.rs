@@ -24,6 +24,7 @@ const IDENTITY: WalIdentity = WalIdentity { cluster_id: 0xC1, member_id: 0x3E };
 
 fn small() -> WalConfig {
     WalConfig {
+        retained_bytes: 0,
         segment_bytes_first: 32 << 10,
         segment_bytes: 24 << 10,
         batch_bytes_max: 6 << 10,
@@ -1050,6 +1051,30 @@ fn batches_are_bounded_and_large_entries_go_alone() {
     assert!(need.bytes > 3 << 20);
     writer.handle_segment_ready(need.number);
     assert_eq!(drain(&mut writer), [8]);
+}
+
+#[test]
+fn released_segments_are_reused_only_beyond_those_that_are_retained() {
+    const SEGMENT_BYTES: u64 = 1 << 16;
+    let mut writer =
+        new_writer(WalConfig { segment_bytes_first: SEGMENT_BYTES, segment_bytes: SEGMENT_BYTES, ..small() });
+    writer.retain_released(2 * SEGMENT_BYTES);
+
+    // Each entry fills a segment, and a checkpoint follows it.
+    let mut index = 0;
+    let mut recycled_by_next = |writer: &mut WalWriter| {
+        index += 1;
+        writer.append(PersistTicket(index), None, vec![entry(1, index, &[1; 50_000])]);
+        drain(writer);
+        writer.release(writer.start_after(LogIndex(index)));
+        let need = writer.poll_segment().expect("the segment is full");
+        writer.handle_segment_ready(need.number);
+        need.recycled
+    };
+
+    assert_eq!([(); 6].map(|()| recycled_by_next(&mut writer)), [None, None, None, None, Some(1), Some(2)]);
+    writer.retain_less();
+    assert_eq!((writer.poll_segment_to_delete(), writer.retained_bytes_max()), (Some(3), SEGMENT_BYTES));
 }
 
 /// Entries that would begin a block without filling it go into the next batch.

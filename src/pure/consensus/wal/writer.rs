@@ -206,7 +206,7 @@ impl WalWriter {
     /// continues where the WAL ended: see [`super::RecoveredWal::in_place`].
     pub fn resume(config: WalConfig, resume: ResumePoint) -> WalWriter {
         let (term, index) = resume.last;
-        let writer = WalWriter {
+        let mut writer = WalWriter {
             config,
             salt: resume.salt,
             identity: resume.identity,
@@ -245,6 +245,7 @@ impl WalWriter {
             idle_due: false,
             poisoned: false,
         };
+        writer.retain_released(config.retained_bytes);
         writer.check_invariants();
         writer
     }

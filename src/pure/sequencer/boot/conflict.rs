@@ -72,14 +72,21 @@ pub enum Conflict {
         /// A file that remains of the other copy.
         proof: PathBuf,
     },
-    /// A copy has left a WAL with the names of releases up to 0.7.0 beside one with the current names.
-    TwoWals([PathBuf; 2]),
+    /// A copy has left these WAL files of a release up to 0.7.0 beside a WAL with the current names, and may be the newer one.
+    TwoWals(Vec<PathBuf>),
     /// `member/snap/db` was deleted, but etchd's data was not.
     PlaceholderDeleted(Box<DataDirPaths>),
     /// `etchd` and `member/etchd` in this data directory differ, and it is unknown which is current.
     TwoStates(PathBuf),
     /// This `--wal-dir` has a WAL that predates the imported data.
     ForeignWal(PathBuf),
+    /// The last start had a separate WAL directory, and the default one has an earlier WAL.
+    LeftoverWal {
+        /// The default WAL directory.
+        wal: PathBuf,
+        /// Where the WAL was at the last start.
+        recorded: PathBuf,
+    },
     /// The WAL is not where the flags say.
     WalMissing {
         /// The directory.
@@ -131,6 +138,7 @@ impl Conflict {
             | Conflict::TwoStates(_)
             | Conflict::TwoHistories { .. }
             | Conflict::TwoWals(_)
+            | Conflict::LeftoverWal { .. }
             | Conflict::HiddenData { .. }
             | Conflict::ForeignWal(_) => Salvage::Impossible,
         }
@@ -190,6 +198,9 @@ impl Conflict {
                 "Set data-dir in the configuration file: to that directory to keep the data, or to another one to start without it"
             }
             Conflict::ForeignWal(_) => "Move the old files out of the --wal-dir",
+            Conflict::LeftoverWal { .. } => {
+                "Specify the previous --wal-dir. To do without it, replace all files in the default directory with all of its files"
+            }
             // The recorded path is not used instead: in a copy, it leads to the WAL of the original or of another member.
             Conflict::WalMissing { paths, recorded } if lacks_wal_flag(paths, recorded) => {
                 "To use this data, add --wal-dir: specify the previous --wal-dir or, if this directory is a copy, a copy of \
@@ -271,10 +282,9 @@ impl fmt::Display for Conflict {
                 shown(member),
                 shown(proof)
             ),
-            Conflict::TwoWals([former, current]) => format!(
-                "a copy was unpacked over the data of another release, so the WAL exists twice: as {} and as {}",
-                shown(former),
-                shown(current)
+            Conflict::TwoWals(former) => format!(
+                "a copy was unpacked over the data of another release, so the WAL also exists as {}",
+                former.iter().map(shown).collect::<Vec<_>>().join(", ")
             ),
             Conflict::PlaceholderDeleted(paths) => {
                 format!("{} was deleted, but {} still has this member's data", shown(&paths.database), shown(&paths.own))
@@ -291,6 +301,9 @@ impl fmt::Display for Conflict {
             Conflict::ForeignWal(wal) => format!(
                 "--wal-dir {wal:?} contains a WAL from earlier data, whose writes must not be applied to the imported data"
             ),
+            Conflict::LeftoverWal { wal, recorded } => {
+                format!("the WAL was last in {}, and {} contains an earlier one", shown(recorded), shown(wal))
+            }
             Conflict::WalMissing { paths, recorded } => format!(
                 "the WAL for the data in {} is missing: it was last in {}, and {} contains no WAL",
                 shown(&paths.data_dir),

@@ -89,6 +89,13 @@ pub struct StoredMembers {
     pub absence: Option<Absence>,
 }
 
+impl StoredMembers {
+    /// True if another member may vote.
+    pub fn has_other_voters(&self) -> bool {
+        self.others.iter().any(|member| !member.is_learner)
+    }
+}
+
 /// Why a member is not in its own member list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Absence {

@@ -181,10 +181,13 @@ fn mixed_files(survey: &Survey) -> [Option<Conflict>; 7] {
     // A newer copy may be unpacked over an earlier one of the same member, but not over one that has run by itself.
     let ancestors = &generations.ancestors;
     let is_stray = |number: &u64| {
-        let is_between = ancestors.last().is_some_and(|oldest| oldest < number) && Some(*number) < generations.stored;
+        let is_between =
+            ancestors.last().is_some_and(|oldest| oldest < number) && Some(*number) < generations.stored;
         is_between && !ancestors.contains(number)
     };
     let stray_file = generations.named.iter().find(|(number, _)| is_stray(number)).cloned();
+
+    let has_two_wals = survey.wal.is_doubled && survey.outdated_wal_files().is_empty();
 
     // The operator may have meant to delete the data, as deleting `snap` and `wal` does with etcd.
     let had_placeholder = *mirror_note == MirrorNote::AfterPlaceholder && survey.wal.recorded.is_some();
@@ -199,7 +202,7 @@ fn mixed_files(survey: &Survey) -> [Option<Conflict>; 7] {
         older_wal.map(|(_, proof)| Conflict::OlderWal { member: paths.member.clone(), proof }),
         newer_file.map(|(_, proof)| Conflict::OlderCopy { member: paths.member.clone(), proof }),
         stray_file.map(|(_, proof)| Conflict::TwoHistories { member: paths.member.clone(), proof }),
-        survey.wal.doubled.clone().map(Conflict::TwoWals),
+        has_two_wals.then(|| Conflict::TwoWals(survey.wal.former_files.clone())),
         is_deleted.then(|| Conflict::PlaceholderDeleted(Box::new(paths.clone()))),
         has_two_states.then(|| Conflict::TwoStates(paths.data_dir.clone())),
     ]
@@ -213,6 +216,14 @@ fn wrong_wal(survey: &Survey) -> Option<Conflict> {
     }
     if is_imported(survey) && wal.other.is_some() {
         return Some(Conflict::ForeignWal(paths.wal.clone()));
+    }
+
+    // A WAL that was moved back from a separate directory has brought its generation along.
+    let is_left_over = wal.has_segments
+        && !paths.has_separate_wal
+        && survey.generations.in_default_wal_dir < survey.generations.stored;
+    if let Some(recorded) = wal.recorded.as_ref().filter(|recorded| is_left_over && !recorded.is_default) {
+        return Some(Conflict::LeftoverWal { wal: paths.wal.clone(), recorded: recorded.path.clone() });
     }
 
     // The peers may replace a lost WAL, unless it could merely be on an unmounted volume, or nothing identifies the member.

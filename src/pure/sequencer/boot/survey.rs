@@ -164,11 +164,14 @@ pub enum SecondCopy {
 pub struct Generations {
     /// The file in a separate WAL directory, and its number.
     pub in_wal_dir: Option<(u64, PathBuf)>,
+    /// The number in such a file that was moved into the default WAL directory, if that is in use.
+    pub in_default_wal_dir: Option<u64>,
     /// The number in the file in etchd's directory.
     pub stored: Option<u64>,
     /// The files that have the number in their names, in ascending order. An unpacked archive leaves them alone.
     pub named: Vec<(u64, PathBuf)>,
-    /// The latest generations before the stored one, in descending order. Releases up to 0.7.0 list none.
+    /// The latest generations before the stored one, in descending order. There are none after a run of 0.7.0, or a
+    /// rollback to it.
     pub ancestors: Vec<u64>,
 }
 
@@ -185,8 +188,24 @@ pub struct WalSurvey {
     pub has_repair_marker: bool,
     /// The directory to which the last server or import wrote, if both it and the WAL directory have their own WAL.
     pub other: Option<PathBuf>,
-    /// A segment or a WAL directory that exists under both its name in releases up to 0.7.0 and its current one.
-    pub doubled: Option<[PathBuf; 2]>,
+    /// The segments with the names of releases up to 0.7.0, and their WAL directory if it exists beside the current one.
+    pub former_files: Vec<PathBuf>,
+    /// True if there is a segment with a current name.
+    pub has_current: bool,
+    /// True if a segment or the WAL directory exists under both names.
+    pub is_doubled: bool,
+}
+
+impl Survey {
+    /// The WAL files that remain of a copy from before the upgrade, over which a later copy was unpacked. A generation lists
+    /// its ancestors only while the whole WAL has its current names.
+    pub fn outdated_wal_files(&self) -> &[PathBuf] {
+        if self.wal.has_current && !self.generations.ancestors.is_empty() {
+            &self.wal.former_files
+        } else {
+            &[]
+        }
+    }
 }
 
 /// A recorded WAL directory.

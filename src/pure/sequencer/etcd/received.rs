@@ -88,7 +88,8 @@ impl DatabaseReceiver {
     /// Queues the start of a new database, and drops the queued jobs of the previous one. See [`ReceiveJob::Begin`].
     pub fn begin(&mut self, may_free_evidence: bool) {
         self.cancel_jobs();
-        self.jobs.push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0, may_free_evidence });
+        self.jobs
+            .push_back(ReceiveJob::Begin { follows_failure: self.rejections_left > 0, may_free_evidence });
         self.rejections_left = self.rejections_left.saturating_sub(1);
     }
 
@@ -189,7 +190,9 @@ impl fmt::Display for InstallMark {
         let wal::WalIdentity { cluster_id, member_id } = self.identity;
         formatter.write_str(if self.keeps_wal { KEEP_WAL } else { "" })?;
         writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)?;
-        let Some(RaftSnapshot { metadata, membership }) = &self.message else { return formatter.write_str(FORMAT) };
+        let Some(RaftSnapshot { metadata, membership }) = &self.message else {
+            return formatter.write_str(FORMAT);
+        };
         writeln!(formatter, "{} {}", metadata.term.0, metadata.index.0)?;
         let ConfState { voters, learners } = metadata.conf_state.clone().unwrap_or_default();
         for ids in [voters, learners] {
@@ -416,7 +419,12 @@ mod tests {
         };
         let mut jobs: Vec<_> = (0..=SNAPSHOTS_REJECTED_UNSEEN_MAX).map(rejected).collect();
         assert_eq!(jobs.pop(), Some(Some(BEGIN)), "the store may have shrunk");
-        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin { follows_failure: true, may_free_evidence: false })), "{jobs:?}");
+        assert!(
+            jobs.iter().all(
+                |job| *job == Some(ReceiveJob::Begin { follows_failure: true, may_free_evidence: false })
+            ),
+            "{jobs:?}"
+        );
     }
 
     #[test]

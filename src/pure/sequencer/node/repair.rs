@@ -91,7 +91,11 @@ impl SelfRepair {
 impl SharedNodeState {
     /// True if a snapshot up to the entry `last` makes the records worthless that this member's repair has set aside: it has
     /// all that the member had promised, and no other voter is missing, whose loss could make them the best copy.
-    pub fn supersedes_evidence(&self, last: (Term, LogIndex), is_connected: impl Fn(MemberId) -> bool) -> bool {
+    pub fn supersedes_evidence(
+        &self,
+        last: (Term, LogIndex),
+        is_connected: impl Fn(MemberId) -> bool,
+    ) -> bool {
         self.repair.as_ref().is_some_and(|marker| {
             marker.floor.is_some_and(|floor| floor.last <= last)
                 && marker.other_voters().all(|voter| is_connected(MemberId(voter.id)))

@@ -86,20 +86,29 @@ impl PeerListener {
     }
 
     /// Listens for the duration `time`, and records each member of this cluster that sends a request.
-    pub(super) fn collect(&mut self, cluster_id: u64, lacks_end_mark: bool, time: Duration, heard: &mut HeardPeers) {
+    pub(super) fn collect(
+        &mut self,
+        cluster_id: u64,
+        lacks_end_mark: bool,
+        time: Duration,
+        heard: &mut HeardPeers,
+    ) {
         let until = Clock.now() + time;
         while Clock.now() < until {
             self.accept();
             for key in self.connections.iter().map(|(key, _)| key).collect::<Vec<_>>() {
                 let Some(request) = self.receive(key).transpose() else { continue };
-                let alike = request.as_ref().ok().and_then(|request| sender_without_end_mark(request, cluster_id));
-                if let Some(id) = alike.filter(|_| lacks_end_mark && heard.without_end_mark.len() < PEERS_MAX) {
+                let alike =
+                    request.as_ref().ok().and_then(|request| sender_without_end_mark(request, cluster_id));
+                if let Some(id) = alike.filter(|_| lacks_end_mark && heard.without_end_mark.len() < PEERS_MAX)
+                {
                     heard.without_end_mark.insert(id);
                     self.respond(key, SAME_HERE);
                 }
                 self.close(key);
 
-                let (peer, peers) = (request.ok().and_then(|request| sender(&request, cluster_id)), &mut heard.members);
+                let (peer, peers) =
+                    (request.ok().and_then(|request| sender(&request, cluster_id)), &mut heard.members);
                 peers.extend(peer.filter(|peer| !peers.contains(peer) && peers.len() < PEERS_MAX));
             }
             self.drive_tls();
@@ -138,7 +147,10 @@ impl PeerListener {
 
     /// Sends a response that fits into the socket's buffer. If that fails, the peer asks again.
     fn respond(&mut self, key: SlabKey, response: &[u8]) {
-        let sealed = self.secure.has(key).then(|| self.secure.seal(key, std::iter::once(response)).unwrap_or_default());
+        let sealed = self
+            .secure
+            .has(key)
+            .then(|| self.secure.seal(key, std::iter::once(response)).unwrap_or_default());
         if let Some((stream, _)) = self.connections.get_mut(key) {
             drop(stream.write_all(sealed.as_deref().unwrap_or(response)));
         }

@@ -202,7 +202,9 @@ impl RepairWaiter<'_> {
         RepairDiagnosis { marker, has_all_members, lacks_only_end_mark }: &RepairDiagnosis,
     ) -> Result<RepairDecision, StartError> {
         let (config, is_new) = (self.config, marker.stage == RepairStage::MovingData);
-        if *lacks_only_end_mark && (config.cluster.force_new_cluster || marker.other_voters().next().is_none()) {
+        if *lacks_only_end_mark
+            && (config.cluster.force_new_cluster || marker.other_voters().next().is_none())
+        {
             return Ok(trust_wal(marker, "no other voter could confirm it"));
         }
 
@@ -250,11 +252,18 @@ impl RepairWaiter<'_> {
             if blocked == RepairBlocker::TooFewVoters || Clock.now() >= until {
                 break blocked;
             }
-            self.listener(&mut listener)?.collect(marker.identity.cluster_id, *lacks_only_end_mark, POLL, &mut self.heard);
+            self.listener(&mut listener)?.collect(
+                marker.identity.cluster_id,
+                *lacks_only_end_mark,
+                POLL,
+                &mut self.heard,
+            );
         };
 
         let what_to_do = match blocked {
-            _ if *lacks_only_end_mark => format!("start those members. Or, {}", recovery::end_mark_consent(self.data)),
+            _ if *lacks_only_end_mark => {
+                format!("start those members. Or, {}", recovery::end_mark_consent(self.data))
+            }
             RepairBlocker::NotListed => {
                 "if this member was removed, stop it and move its data aside".to_owned()
             }
@@ -302,15 +311,18 @@ impl RepairWaiter<'_> {
     /// informs both sides, so no member that starts leaves another one waiting.
     fn do_all_voters_lack_end_mark(&mut self, marker: &RepairMarker, listener: &mut PeerListener) -> bool {
         let (path, secure) = (lacks_end_mark_path(marker.identity), self.listeners.members.as_ref());
-        let is_alike = |voter: &&Member| voter.peer_urls.iter().any(|url| get(url, &path, secure, SHORT_TIMEOUT).is_ok());
+        let is_alike = |voter: &&Member| {
+            voter.peer_urls.iter().any(|url| get(url, &path, secure, SHORT_TIMEOUT).is_ok())
+        };
 
         // The others are waiting for responses, too.
         let alike = thread::scope(|scope| {
-            let asking = scope.spawn(|| marker.other_voters().filter(is_alike).map(|voter| voter.id).collect::<Vec<_>>());
-            while !asking.is_finished() {
+            let requests = scope
+                .spawn(|| marker.other_voters().filter(is_alike).map(|voter| voter.id).collect::<Vec<_>>());
+            while !requests.is_finished() {
                 listener.collect(marker.identity.cluster_id, true, POLL / 20, &mut self.heard);
             }
-            asking.join().expect("a request does not panic")
+            requests.join().expect("a request does not panic")
         });
 
         self.heard.without_end_mark.extend(alike);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use etchd_stdx::skip::skip;
 
 use super::*;
+use crate::datadir::generation::LOCKOUT;
 use crate::datadir::layout::own_directory;
 use crate::datadir::{OpenError, open};
 use crate::disk::names::RECEIVED_MARK;
@@ -15,6 +16,7 @@ use etchd_sequencer::boot::{Conflict, Placeholder};
 
 const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
 const SEGMENT: &str = "log/0000000000000001.log";
+const RENAMED_SEGMENT: &str = "raft/0000000000000001.entries";
 const RECORDS: &str = "data/0000000000000001.records";
 
 fn write(path: &Path, content: &str) {
@@ -33,7 +35,7 @@ fn unmoved(data_dir: &Path) {
 /// The data that a server would serve from this directory.
 fn served_from(own: &Path) -> Option<[String; 2]> {
     let read = |name| fs::read_to_string(own.join(name)).ok();
-    Some([read(SEGMENT)?, read(RECORDS)?])
+    Some([read(SEGMENT).or_else(|| read(RENAMED_SEGMENT))?, read(RECORDS)?])
 }
 
 fn whole() -> Option<[String; 2]> {
@@ -69,7 +71,7 @@ fn assert_moved(data_dir: &Path) {
     assert_eq!(survey(&layout(data_dir)).placeholder, Placeholder::Present);
     assert_eq!(listed(data_dir), [IMPORTED, MEMBER]);
     assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
-    assert_eq!(listed(&own_directory(data_dir)), ["data", "log"]);
+    assert_eq!(listed(&own_directory(data_dir)), ["data", "generation", LOCKOUT, "raft"]);
     assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
 }
 
@@ -178,7 +180,7 @@ fn data_in_both_places_is_distinguished() {
 
     // An operator has put a backup into one of the two locations.
     duplicate();
-    write(&former.join(SEGMENT), "gol");
+    write(&former.join(RENAMED_SEGMENT), "gol");
     assert!(matches!(state(data_dir), Err(Conflict::TwoStates(_))));
     assert!(Relocation::begin(&layout(data_dir)).expect("is free").is_none());
     assert_eq!(served_from(&moved), whole(), "nothing was changed");
@@ -187,7 +189,7 @@ fn data_in_both_places_is_distinguished() {
     fs::remove_dir_all(data_dir.join("member/snap/db")).expect("removes");
     write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
     start(data_dir).expect("goes on with that");
-    assert_eq!(fs::read_to_string(moved.join(SEGMENT)).expect("is there"), "gol");
+    assert_eq!(fs::read_to_string(moved.join(RENAMED_SEGMENT)).expect("is there"), "gol");
     assert_eq!(served_from(&data_dir.join("member/etchd.1")), whole());
 }
 

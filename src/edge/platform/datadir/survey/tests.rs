@@ -82,8 +82,22 @@ fn each_state_is_recognized() {
         (DataDirState::Member, &[MEMBER]),
         (DataDirState::Member, &[MEMBER, SEPARATE, "--wal-dir"]),
         (DataDirState::Member, &[MEMBER, MANIFEST, "-member/etchd/raft"]),
-        (DataDirState::Member, &[MEMBER, "member/etchd/generation-18446744073709551615 member/etchd/raft/0000000000000002.log"]),
-        (DataDirState::Member, &[MEMBER, "member/etchd/generation-7=5;3; member/etchd/generation-5 member/etchd/generation-2"]),
+        (
+            DataDirState::Member,
+            &[MEMBER, "member/etchd/generation-7=5; member/etchd/log/0000000000000001.log"],
+        ),
+        (
+            DataDirState::Member,
+            &[MEMBER, SEPARATE, "member/etchd/raft/0000000000000001.entries member/etchd/raft/generation=7"],
+        ),
+        (
+            DataDirState::Member,
+            &[MEMBER, "member/etchd/generation-18446744073709551615 member/etchd/raft/0000000000000002.log"],
+        ),
+        (
+            DataDirState::Member,
+            &[MEMBER, "member/etchd/generation-7=5;3; member/etchd/generation-5 member/etchd/generation-2"],
+        ),
         (DataDirState::Member, &[MEMBER, "member/etchd/generation-7=1 member/etchd/generation-5"]),
         (DataDirState::Member, &[MEMBER, "name member/snap/unfinished-rollback/db"]),
         (DataDirState::Member, &[MEMBER, "-member/snap/db member/snap/placeholder.tmp"]),
@@ -123,6 +137,7 @@ fn each_conflict_is_recognized() {
         ("TwoHistories", &[MEMBER, "member/etchd/generation-7=5;3; member/etchd/generation-4"]),
         ("TwoWals", &[MEMBER, "member/etchd/log/0000000000000002.log"]),
         ("TwoWals", &[MEMBER, SEPARATE, "--wal-dir ../wal/0000000000000001.log"]),
+        ("LeftoverWal", &[MEMBER, SEPARATE, "member/etchd/raft/0000000000000001.entries"]),
         ("PlaceholderDeleted", &[MEMBER, "-member/snap"]),
         ("TwoStates", &[MEMBER, "etchd/log/0000000000000001.log"]),
         ("ForeignWal", &[IMPORTED, "--wal-dir ../wal/0000000000000001.entries=earlier"]),

@@ -635,6 +635,7 @@ impl StorageManager {
                 self.scrubber.job_done(core, token);
                 Ok(())
             }
+            JobToken::Unrequested => Ok(()),
             JobToken::Evidence(file) => {
                 self.replace_file(core, file);
                 Ok(())

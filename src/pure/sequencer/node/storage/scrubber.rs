@@ -79,7 +79,12 @@ impl Scrubber {
     }
 
     /// Checks the files once more, while memory still has their content. This does not wait for a file that is being read.
-    pub(super) fn begin_stop(&mut self, core: &mut SharedNodeState, checkpoints: &CheckpointScheduler, log: &WalDriver) {
+    pub(super) fn begin_stop(
+        &mut self,
+        core: &mut SharedNodeState,
+        checkpoints: &CheckpointScheduler,
+        log: &WalDriver,
+    ) {
         if core.is_ready() && !core.is_installing() {
             self.is_finding_last = true;
             core.start_job(JobToken::LastFind, find_job(checkpoints, log));

@@ -263,7 +263,10 @@ fn a_mapped_file_that_was_removed_is_written_again() {
     fixture.now = fixture.now + Duration::from_secs(61);
     fixture.turn();
     assert!(
-        fixture.jobs.iter().any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains_key(&file)))
+        fixture
+            .jobs
+            .iter()
+            .any(|(_, job)| matches!(job, FileJob::Find { files } if files.contains_key(&file)))
     );
     fixture.files.clear();
     fixture.node.handle_event(NodeEvent::FileMissing(file), fixture.now);
