@@ -176,7 +176,7 @@ def interruptions(server, names):
         with socket.create_server((host, int(port))):
             late.again()
             assert late.process.wait(PATIENCE) == 1 and "address already in use" in late.log(), late.log()
-        assert os.listdir(f"{late.data}/member/etchd/log")
+        assert os.listdir(f"{late.data}/member/etchd/raft")
         for member in cluster.members:
             member.again()
         cluster.check()

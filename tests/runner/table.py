@@ -234,7 +234,10 @@ def compatibility() -> Iterator[Job]:
     yield from script("migration/upgrade", "migration/upgrade", "", 50, "etchd-previous", retry=True)
     yield from script("migration/snapshot-file", "snapshot", "", 15, "old")
     yield from script("migration/snapshot-exchange", "migration/snapshot_exchange", "", 40, "etchd-previous", retry=True)
-    yield from script("recovery/runbooks", "recovery/runbooks", "", 180, "old etchd-previous", shards=4)
+    yield from script("recovery/runbooks", "recovery/runbooks", "", 140, "old etchd-previous", shards=4)
+    yield from script("recovery/sequences", "recovery/sequences", "", 35, "etchd-previous")
+    yield from script("recovery/host-tools", "recovery/host_tools", "", 20)
+    yield from script("migration/wal-names", "migration/wal_names", "", 35, "etchd-previous")
     yield from script("recovery/repair", "recovery/repair", "", 100, "etchd-previous", shards=3)
     yield from script("recovery/replace", "recovery/replace", "", 30)
 
@@ -348,6 +351,7 @@ def more_faults() -> Iterator[Job]:
     yield from script("recovery/all-mistakes", "recovery/mistakes", "--twin --only '*'", 600, configs=HALVES[:1], shards=4)
     yield from script("recovery/elections", "recovery/mistakes", "--only '*-leader-old-*'", 60, load=Load.ALONE)
     yield from script("recovery/corruptions", "recovery/repair", "--only corruptions --corruptions 150", 400, weight=2)
+    yield from script("recovery/more-sequences", "recovery/sequences", "--seconds 900", 920, "etchd-previous")
     yield from script("recovery/verdicts", "recovery/verdicts", "", 200, load=Load.CPU, inputs=("tests/crash/released",))
     yield from script("recovery/rescue", "recovery/rescue", "", 120, shards=2)
 

@@ -119,6 +119,22 @@ def enter_namespaces():
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
+@contextlib.contextmanager
+def small_disk(path, limits):
+    """Mounts a tmpfs with these options, which only this process and its later children see. Yields False if it may not."""
+    is_private = not LIBC.unshare(CLONE_NEWNS) and not subprocess.run(["mount", "--make-rprivate", "/"], check=False).returncode
+    if not is_private:
+        servers.skip("a small disk needs the right to mount")
+        yield False
+        return
+
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"mode=700,{limits}", "tmpfs", path], check=True)
+    try:
+        yield True
+    finally:
+        subprocess.run(["umount", "--lazy", path], check=True)
+
+
 def copy_into(source, target):
     subprocess.run(["cp", "-a", "--sparse=always", f"{source}/.", target], check=True)
 

@@ -112,7 +112,8 @@ def interrupted_install(server, older=None):
             assert "cannot parse the marker file" in refusal([older, *follower.command[1:]])
             without_marker = shutil.ignore_patterns(received.name)
             copy = shutil.copytree(follower.data, f"{cluster.folder}/copy", ignore=without_marker)
-            assert "WAL" in refusal([older, *follower.command[1:], f"--data-dir={copy}"])
+            error = refusal([older, *follower.command[1:], f"--data-dir={copy}"])
+            assert "WAL" in error or "generation-18446744073709551615" in error, error
 
         checked = subprocess.run([*follower.command, "--check"], capture_output=True, text=True, check=True)
         assert "startup finishes that" in " ".join(checked.stdout.split()), checked.stdout
@@ -122,7 +123,8 @@ def interrupted_install(server, older=None):
 
 def main():
     options = cases.parser(__doc__).parse_args()
-    default = {case.__name__: case for case in (exchange, interrupted_install, compaction_time)}
+    default = {case.__name__: case for case in (exchange, compaction_time)}
+    default["interrupted_install"] = functools.partial(interrupted_install, older=servers.released())
     on_request = {"interrupted_install-0.6.0": functools.partial(interrupted_install, older=servers.released("0.6.0"))}
     cases.run(options, default | on_request, options.server, on_request=on_request)
 

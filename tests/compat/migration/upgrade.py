@@ -8,7 +8,7 @@ import time
 
 from harness import cases, servers
 from harness.clusters import Furnished, Writers
-from harness.in_place import stop
+from harness.in_place import run, stop
 from harness.waiting import until
 from harness.witness import Witness
 
@@ -19,6 +19,9 @@ LOAD_SECONDS = 2
 def replace(cluster, member, program):
     """Restarts a member with another program and the same command line."""
     stop(member)
+    if program == servers.released():
+        code, output = run([member.command[0], "rollback", "--to", "0.7", "--data-dir", member.data])
+        assert code == 0, output
     member.command[0] = program
     member.again()
     until(f"the return of {member.name} as {program}", member.status)

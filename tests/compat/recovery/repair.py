@@ -11,12 +11,13 @@ import os
 import pathlib
 import random
 import re
+import shutil
 import signal
 import socket
 import subprocess
 import urllib.error
 
-from harness import cases, servers
+from harness import cases, mounts, servers
 from harness.clusters import Cluster, field
 from harness.in_place import freeze, stop
 from harness.json_api import NO_RESPONSE, error_of
@@ -25,7 +26,7 @@ from harness.waiting import PATIENCE, until
 from harness.witness import Witness
 
 FAST = ["--election-timeout=500", "--heartbeat-interval=50"]
-KINDS = {"revision file": "data/*.records", "state file": "data/*.state", "manifest": "data/*.checkpoint", "WAL": "log/*.log"}
+KINDS = {"revision file": "data/*.records", "state file": "data/*.state", "manifest": "data/*.checkpoint", "WAL": "raft/*.entries"}
 BLOCK = 4096
 REPAIRED = "repaired this member from its peers"
 
@@ -51,7 +52,7 @@ def batches(path):
 
 def offset_in(path, share):
     """A byte that holds data. In the WAL it is in the header of the segment or of a batch."""
-    if path.suffix != ".log":
+    if path.suffix != ".entries":
         return int(share * (path.stat().st_size - 1))
     headers = [0, *batches(path)]
     return headers[int(share * (len(headers) - 1))] + 30
@@ -211,7 +212,7 @@ def evidence(server):
             await_repair(cluster, member, number - 1)
             kept = home(member) / f"corrupt.{number}"
             until("old evidence to go", lambda kept=kept: list(home(member).glob("corrupt.*")) == [kept])
-            until("intact files to go", lambda kept=kept: not list(kept.glob("**/*.log")))
+            until("intact files to go", lambda kept=kept: not list(kept.glob("**/*.entries")))
             assert (kept / "member/etchd/data" / path.name).read_bytes() == before[path]
             assert kept.stat().st_mode & 0o777 == 0o700 and path.name in (kept / "report").read_text()
             assert path.name in refusal(server, "inspect", kept)
@@ -345,7 +346,7 @@ def floor(server, older=None):
         for words in (["recover", member.data], ["rollback", "--to=3.7.0", "--data-dir", member.data], [*member.command[1:], "--force-new-cluster"]):
             assert "is being repaired" in refusal(server, *words), words
         if older:
-            assert "newer etchd" in refusal(older, *member.command[1:])
+            assert "WAL" in refusal(older, *member.command[1:])
         exported = f"{cluster.folder}/exported.db"
         subprocess.run([server, "inspect", home(member) / "corrupt.1", "--export", exported], capture_output=True, check=False)
         assert b"by two" in pathlib.Path(exported).read_bytes()
@@ -425,7 +426,8 @@ def lost_tail(server):
 
         def tear():
             # As if the member had crashed within a second of these writes.
-            (home(member) / "etchd/log/end").unlink(missing_ok=True)
+            for name in ("raft/end", "expects-end"):
+                (home(member) / "etchd" / name).unlink(missing_ok=True)
             path = files(member, "WAL")[-1]
             start, *_, last = batches(path)[-3:]
             with open(path, "r+b") as file:
@@ -453,7 +455,7 @@ def zero(path, offset, length):
 
 def await_end_mark(member):
     """Waits until the WAL's end mark, which trails it by a second, covers the first batch that the cases erase."""
-    path, mark = files(member, "WAL")[-1], home(member) / "etchd/log/end"
+    path, mark = files(member, "WAL")[-1], home(member) / "etchd/raft/end"
     header = path.read_bytes()[batches(path)[-4] :]
     number = int.from_bytes(header[40:48], "little")
     until("the end mark", lambda: mark.exists() and int.from_bytes(mark.read_bytes()[8:16], "little") >= number)
@@ -465,11 +467,12 @@ def kill_later(member):
 
 
 def erased_tail(server):
-    """A WAL whose end is truncated, zeroed or deleted elects no leader without the writes that it has lost."""
+    """A WAL whose end is truncated, zeroed or deleted, even with its end mark, elects no leader without the writes that it has lost."""
     losses = [
         (lambda member: member.kill(), lambda path: os.truncate(path, batches(path)[-4])),
         (stop, lambda path: zero(path, batches(path)[-4], 1 << 20)),
         (kill_later, pathlib.Path.unlink),
+        (kill_later, lambda path: (path.unlink(), path.with_name("end").unlink())),
     ]
     for end, erase in losses:
         with Cluster(server, server, server, flags=FAST) as cluster:
@@ -493,6 +496,95 @@ def erased_tail(server):
             assert cluster.ctl("get", "key", "--print-value-only", endpoints=[behind]) == "8\n"
 
 
+def lost_end_marks(server):
+    """A member that lacks only its end mark starts if all voters do, or with consent. Otherwise it needs a repair."""
+
+    def lose_marks(*members):
+        for member in cluster.members:
+            stop(member)
+        for member in members:
+            (home(member) / "etchd/raft/end").unlink()
+
+    with Cluster(server, server, server, flags=FAST, secure=True) as cluster:
+        member, other, _ = cluster.members
+        write_series(member)
+        lose_marks(*cluster.members)
+        for one in cluster.members:
+            one.again()
+        write(member, b"after", b"all lost it")
+        cluster.check_equal()
+        assert all("every other voter lacks that file too" in one.log() for one in cluster.members)
+
+        lose_marks(member)
+        before = fingerprint(member)
+        assert "need a repair" in refusal(server, "inspect", member.data)
+        member.again()
+        other.again()
+        until("its advice", lambda: f"delete {home(member)}/etchd/expects-end" in member.log())
+        assert fingerprint(member) == before and error_of(other, "kv/put", 1, key=text(b"elected")) == NO_RESPONSE
+        (home(member) / "etchd/expects-end").unlink()
+        write(member, b"after", b"consent")
+        assert not any(list(home(one).glob("corrupt.*")) for one in cluster.members)
+
+    with Cluster(server, flags=FAST) as cluster:
+        (member,) = cluster.members
+        write_series(member)
+        lose_marks(member)
+        member.again()
+        write(member, b"after", b"alone")
+        assert "no other voter could confirm it" in member.log()
+
+
+def recover_from_evidence(server):
+    """The data that a repair has set aside for a passing fault is the newest once the leader is lost."""
+    with Cluster(server, server, server, flags=FAST) as cluster:
+        fill(cluster)
+        leader, member, behind = roles(cluster)
+        behind.kill()
+        write(leader, b"acknowledged", b"by two")
+        leader.kill()
+        member.kill()
+        path = files(member, "revision file")[0]
+        flip(path, 5000)
+        behind.again()
+        member.again()
+        until("the start of the repair", lambda: "repairing this member" in member.log())
+        member.kill()
+        behind.kill()
+
+        recover = [server, "recover", member.data, behind.data]
+        assert f"The newest data is in {behind.data}" in refusal(*recover)
+        flip(home(member) / "corrupt.1/member/etchd/data" / path.name, 5000)
+        subprocess.run([*recover, "--yes"], capture_output=True, check=True)
+        member.again()
+        insist(member, "kv/range", key=text(b"a"))
+        assert cluster.ctl("get", "acknowledged", "--print-value-only", endpoints=[member]) == "by two\n"
+
+
+def half_full_disk(server):
+    """The snapshot fits only without the intact files of the corrupt data."""
+    with Cluster(server, server, server, flags=[*FAST, "--snapshot-catchup-entries=10"]) as cluster:
+        leader, member, _ = roles(cluster)
+        for number in range(60):
+            write(leader, b"key%d" % number, random.randbytes(1_000_000))
+        cluster.check_equal()
+        cluster.ctl("defrag", endpoints=[member])
+        stop(member)
+
+        moved = shutil.move(member.data, f"{cluster.folder}/moved")
+        os.mkdir(member.data)
+        used = sum(path.stat().st_size for path in pathlib.Path(moved).rglob("*"))
+        with mounts.small_disk(member.data, f"size={used + (10 << 20)}") as is_mounted:
+            if not is_mounted:
+                return
+            shutil.copytree(moved, member.data, dirs_exist_ok=True)
+            flip(path := files(member, "revision file")[0], 5000)
+            member.again()
+            await_repair(cluster, member)
+            cluster.check_equal()
+            assert "to make space" in member.log() and (home(member) / "corrupt.1/member/etchd/data" / path.name).exists()
+
+
 def copies(server):
     """A zeroed end of the WAL is noticed in a copy, too. A copy whose files were read at different times still starts."""
     with Cluster(server, flags=FAST) as cluster:
@@ -504,7 +596,7 @@ def copies(server):
         member.process.send_signal(signal.SIGCONT)
         write_series(member)
         await_end_mark(member)
-        subprocess.run(["cp", "-a", home(member) / "etchd/log/end", f"{live}/member/etchd/log/"], check=True)
+        subprocess.run(["cp", "-a", home(member) / "etchd/raft/end", f"{live}/member/etchd/raft/"], check=True)
         stop(member)
         zero(path := files(member, "WAL")[-1], batches(path)[-4], 1 << 20)
         before = fingerprint(member)
@@ -516,7 +608,7 @@ def copies(server):
         assert "any changes after revision" in refused and "--allow-stale-auth" in refused, refused
         assert "it is corrupt" in refusal(server, "recover", stopped, "--yes")
         assert "A copy lacks the last writes" in refusal(server, "recover", live)
-        for path in (home(member) / "etchd/log").iterdir():
+        for path in (home(member) / "etchd/raft").iterdir():
             os.truncate(path, 0)
         member.again()
         assert "its files are empty" in await_exit(member)
@@ -633,7 +725,7 @@ def main():
 
     plain = (
         every_file, first_member, other_peers, evidence, scrubber, mapped, waiting, floor, two_of_three, two_members,
-        passing_fault, lost_tail, erased_tail, copies, mismatch,
+        passing_fault, lost_tail, erased_tail, lost_end_marks, recover_from_evidence, half_full_disk, copies, mismatch,
     )  # fmt: skip
     default = {"load": functools.partial(under_load, corruptions=12, seed=options.seed)}
     default |= {case.__name__: case for case in plain}

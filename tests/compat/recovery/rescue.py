@@ -145,17 +145,17 @@ DAMAGES = {
     "a flipped bit in a record": (change("records", EARLY_VALUE, flip), "put right", set()),
     "a flipped bit in the state": (change("state", b"zoe", flip), "put right", set()),
     "a flipped bit in the manifest": (change("checkpoint", None, flip), "put right", set()),
-    "a flipped bit in the log": (change("log", LATE_VALUE, flip), "put right", set()),
+    "a flipped bit in the log": (change("entries", LATE_VALUE, flip), "put right", set()),
     "a record that is overwritten": (change("records", EARLY_VALUE, scribble), 'the key "early150" at revision', {"early150"}),
     "a state that is overwritten": (change("state", b"zoe", scribble), "all users and roles", set()),
     "a manifest that is overwritten": (change("checkpoint", None, scribble), "the checkpoint manifest", set()),
-    "an entry that is overwritten": (change("log", LATE_VALUE, scribble), "WAL entry ", {"late020"}),
+    "an entry that is overwritten": (change("entries", LATE_VALUE, scribble), "WAL entry ", {"late020"}),
     "records that are cut": (change("records", EARLY_VALUE, cut), "changes from revision", EARLY_KEYS | {"leased"}),
-    "a log that is cut": (change("log", LATE_VALUE, cut), "is missing or truncated", {f"late{number:03}" for number in range(20, LATE)}),
+    "a log that is cut": (change("entries", LATE_VALUE, cut), "is missing or truncated", {f"late{number:03}" for number in range(20, LATE)}),
     "missing records": (missing("records"), "is missing", EARLY_KEYS | {"leased", "large"}),
     "a missing state": (missing("state"), "all users and roles", set()),
     "a missing manifest": (missing("checkpoint"), "the checkpoint manifest", set()),
-    "a missing log": (missing("log"), "is missing or truncated", LATE_KEYS),
+    "a missing log": (missing("entries"), "is missing or truncated", LATE_KEYS),
 }
 
 
@@ -231,7 +231,7 @@ def users(server):
             running.process.wait()
         # The hash of each password is in the entry that added its user.
         for _ in range(2):
-            change("log", base64.b64encode(b"$2a$04"), scribble)(data)
+            change("entries", base64.b64encode(b"$2a$04"), scribble)(data)
         code, text = run(server, "inspect", data, "--export", file)
         assert code == 1 and "--root-password-file" in text and not os.path.exists(file), text
         code, text = run(server, "inspect", data, "--export", file, password_flag(folder))
@@ -434,7 +434,7 @@ def logs(server):
     with clusters.Cluster(server, server, server) as three:
         for member in three.members:
             member.kill()
-            shutil.move(f"{member.data}/member/etchd/log", f"{member.data}.wal")
+            shutil.move(f"{member.data}/member/etchd/raft", f"{member.data}.wal")
             member.command.append(f"--wal-dir={member.data}.wal")
             member.again()
         until("a write", lambda: three.ctl("put", "key", "value", check=False))

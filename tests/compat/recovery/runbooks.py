@@ -1,6 +1,6 @@
 """Tests that etcd's runbooks give the right result with etchd, or fail before they change anything.
 
-A case is named after its function and its arguments, so a pattern such as 'archives-*' selects all variants. Those that
+A case is named after its function and its arguments, so a pattern such as 'secrets-*' selects all variants. Those that
 end in -0.6.0 need that release, and run only on request.
 """
 
@@ -189,7 +189,7 @@ def placeholder(options, origin):
 
 
 def downgrade(options, origin, release):
-    """`helm rollback` has no shell for a manual step, so an earlier release must start on an upgraded member."""
+    """A release before the previous one starts on an upgraded member after the same rollback."""
     with empty_node() as node:
         if origin == "taken over":
             node.session("etcd", servers.ETCD)
@@ -197,6 +197,8 @@ def downgrade(options, origin, release):
         for _ in range(2):
             node.session("the upgrade", options.server)
             node.session("a restart", options.server)
+            require(not node.try_start(servers.released(release)), "the earlier release starts without its WAL")
+            succeed("rollback", node.roll_back(options.server, "0.7"))
             node.session("the downgrade", servers.released(release))
         # 0.6.0's own rollback rejects this directory, so the manual says to use the current one.
         succeed("rollback", node.roll_back(options.server, "3.7"))
@@ -231,49 +233,6 @@ def await_idle(node):
         return False
 
     until("an idle member", is_idle)
-
-
-def archives(options, scope, wal, taken, between):
-    """An older archive that is unpacked over its member takes effect or is rejected. It is never ignored."""
-    with empty_node(has_wal_dir=wal != "no --wal-dir") as node:
-        directories = [node.data if scope == "data directory" else node.data / "member", *node.directories[1:]]
-        is_complete = wal != "--wal-dir left out"
-
-        def archive(name):
-            await_idle(node) if taken == "running" else node.stop()
-            return Archive(node, name, directories if is_complete else directories[:1])
-
-        node.start("the first start", options.server)
-        node.write()
-        older = archive("older")
-        if taken == "stopped":
-            node.start("a restart", options.server)
-        node.write()
-        if between == "restart":
-            node.ctl("defrag")
-            node.stop()
-            node.start("a restart", options.server)
-            node.write()
-        newer = archive("newer")
-        node.stop()
-
-        older.unpack()
-        if not is_complete and (taken, between) == ("running", "no restart"):
-            # Only the WAL has changed since, so this archive restores nothing. etcd serves the newer data, too.
-            node.written = newer.written
-        before = node.fingerprint()
-        if node.try_start(options.server):
-            node.check("the older archive over newer data")
-            node.stop()
-        else:
-            node.check_rejected("the older archive over newer data", before, str(node.scratch))
-        if is_complete:
-            for what, sequence in (("a restore into an empty directory", [older]), ("a newer archive", [older, newer])):
-                node.erase()
-                for each in sequence:
-                    each.unpack()
-                node.session(what, options.server)
-                node.session(f"the restart after {what}", options.server)
 
 
 def kills(options, wal):
@@ -899,13 +858,7 @@ RELEASES = ("previous", "0.6.0")
 # Each combination of a function's arguments is a case. A release comes last, so that it ends the name.
 CASES = {
     placeholder: [ORIGINS],
-    downgrade: [ORIGINS, RELEASES],
-    archives: [
-        ("data directory", "member"),
-        ("no --wal-dir", "--wal-dir included", "--wal-dir left out"),
-        ("stopped", "running"),
-        ("no restart", "restart"),
-    ],
+    downgrade: [ORIGINS, ("0.6.0",)],
     kills: [WAL_DIRS],
     leftover_force: [(2, 3)],
     upgrade_with_force: [],

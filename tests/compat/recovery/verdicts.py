@@ -213,7 +213,7 @@ def member_deleted(subject):
 
 def wal_deleted(subject):
     member(subject)
-    shutil.rmtree(subject.own / "log" if subject.layout == "plain" else subject.wal.resolve())
+    shutil.rmtree(subject.own / "raft" if subject.layout == "plain" else subject.wal.resolve())
 
 
 def wal_flag_forgotten(subject):

@@ -295,7 +295,7 @@ def try_lower_limit(options):
     """A member is killed while its writes are far ahead of its checkpoints, and starts with little memory."""
     with limited(options.server, 1, 4096 * MIB) as cluster, Group() as small:
         run, (member,) = Run(cluster, 0, 4096 * MIB), cluster.members
-        log_bytes = lambda: sum(file.stat().st_size for file in pathlib.Path(member.data).glob("member/etchd/log/*.log"))
+        log_bytes = lambda: sum(file.stat().st_size for file in pathlib.Path(member.data).glob("member/etchd/raft/*.entries"))
         while run.keys < 200_000 and (run.keys == 1 or log_bytes() < 128 * MIB):
             if errors := run.new_keys(40_000, 100, more=field(2, b"v" * 5000)):
                 raise Broken(f"values were refused: {errors}")
