@@ -88,6 +88,7 @@ const CONTAINED: &[libc::c_long] = &[
     libc::SYS_mkdirat,
     libc::SYS_unlinkat,
     libc::SYS_symlinkat,
+    libc::SYS_renameat,
     libc::SYS_renameat2,
     libc::SYS_readlinkat,
     libc::SYS_faccessat,
@@ -196,7 +197,7 @@ const CONTAINED_OLD: &[libc::c_long] = &[
     libc::SYS_arch_prctl,
 ];
 #[cfg(not(target_arch = "x86_64"))]
-const CONTAINED_OLD: &[libc::c_long] = &[libc::SYS_renameat];
+const CONTAINED_OLD: &[libc::c_long] = &[];
 
 /// A seccomp filter under construction.
 struct Filter(Vec<libc::sock_filter>);

@@ -16,7 +16,7 @@ import urllib.request
 
 from harness import configs, retries, servers
 from harness.certificates import Authority
-from harness.waiting import PATIENCE, until
+from harness.waiting import PATIENCE, NeverHappened, until
 
 # The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
 EVERYTHING = "basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth,clientAuth\nsubjectAltName=IP:127.0.0.1"
@@ -244,9 +244,15 @@ class Cluster:
             found = self.ctl("endpoint", "hashkv", "-w", "json", check=False)
             hashes = [entry["HashKV"] for entry in json.loads(found)] if found else []
             seen = {(entry["hash"], entry["header"]["revision"]) for entry in hashes}
+            last[:] = hashes
             return len(hashes) == len(self.members) and len(seen) == 1
 
-        until("equal hashes", equal)
+        last = []
+        try:
+            until("equal hashes", equal)
+        except NeverHappened as error:
+            error.add_note(f"the last hashes: {last}")
+            raise
 
     def join(self, binary, name, flags=(), promotes=True, by=(), at=None):
         """Adds a member, first as a learner, as operators do it. `at` may name the member that is asked to promote it."""

@@ -582,7 +582,10 @@ def half_full_disk(server):
             member.again()
             await_repair(cluster, member)
             cluster.check_equal()
-            assert "to make space" in member.log() and (home(member) / "corrupt.1/member/etchd/data" / path.name).exists()
+            during, _, after = member.log().partition("repaired this member")
+            assert "to make space" in during and "deleting corrupt data" not in during
+            # Once the repair is complete, the rest of the evidence may give way to the WAL.
+            assert (home(member) / "corrupt.1/member/etchd/data" / path.name).exists() or "deleting corrupt data" in after
 
 
 def copies(server):

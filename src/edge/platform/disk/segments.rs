@@ -111,7 +111,7 @@ impl LogFiles {
     /// The bytes that the segments have, plus those that are free on their file system. What cannot be measured counts as 0.
     pub fn space(&self) -> u64 {
         let free = File::open(self.path()).and_then(|directory| system::available_bytes(directory.as_fd()));
-        self.bytes().unwrap_or(0) + free.unwrap_or(0)
+        self.bytes().unwrap_or(0).saturating_add(free.unwrap_or(0))
     }
 
     /// Reads a whole segment for recovery.
