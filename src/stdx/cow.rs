@@ -333,7 +333,9 @@ fn split_off<T>(items: &mut Vec<T>, at: usize) -> Vec<T> {
 /// Gives mutable access to a node. A shared node is copied first, with spare capacity for growth.
 fn make_writable<K: Clone, V: Clone + Weighted>(node: &mut Arc<CowNode<K, V>>) -> &mut CowNode<K, V> {
     fn copy<T: Clone>(items: &[T]) -> Vec<T> {
-        let mut copied = Vec::with_capacity(FANOUT + 1);
+        // Most leases have a map of their own with a single key, which must not take a whole leaf.
+        let mut copied =
+            Vec::with_capacity(if items.len() < FANOUT / 8 { items.len() + 1 } else { FANOUT + 1 });
         copied.extend_from_slice(items);
         copied
     }

@@ -48,7 +48,7 @@ pub mod request {
 /// Per-connection limits on buffered memory, by purpose (`wire::h2::account`). Some purposes are limited
 /// elsewhere: streams by their count, queued requests by the connection window, and watches by their own limits.
 ///
-/// Incomplete messages and gRPC metadata are limited only by `SHARD_HELD_BYTES_MAX` and `--client-max-bytes`. A
+/// Incomplete messages and gRPC metadata are limited only by `HELD_BYTES_MAX` and `--client-max-bytes`. A
 /// client that interleaves thousands of large puts sends the headers and one stream window of each before the
 /// first is complete. Flow control cannot make it finish the puts one at a time: all streams share the connection
 /// window, so closing it would also block the puts that could finish.
@@ -396,6 +396,7 @@ pub mod pinned {
     /// Seconds without a read after which a snapshot download counts as stalled, and is aborted sooner.
     pub const SNAPSHOT_STALL_SECONDS: u64 = 5;
     /// Seconds without a read after which a watch stream no longer pins compacted revisions.
+    /// A physical compaction or a defragmentation shortens this to one second.
     pub const WATCH_STALL_SECONDS: u64 = 5;
 }
 
@@ -605,8 +606,8 @@ pub mod tls {
     /// Maximum clients that have sent nothing yet. Each takes a few hundred bytes. Above this, the oldest are
     /// disconnected, except those that connected less than `GRACE_MILLISECONDS` ago.
     pub const SILENT_MAX: usize = 16_384;
-    /// Maximum total bytes of incomplete first TLS records from those clients. Above this, the oldest are
-    /// disconnected.
+    /// Maximum total bytes of incomplete first TLS records from those clients, divided among the shards. Above
+    /// this, the oldest are disconnected.
     pub const SILENT_BYTES_MAX: usize = 8 << 20;
     /// Milliseconds for which a new client is safe from being disconnected because of `SILENT_MAX`.
     pub const GRACE_MILLISECONDS: u64 = 1_000;
@@ -691,7 +692,7 @@ pub mod shard {
     /// nothing yet, and HTTP/1 connections between requests. When fewer are free, the connections that have been
     /// silent longest are closed. No grace period applies to the very last descriptor.
     pub const SPARE_DESCRIPTORS_DIVISOR: usize = 16;
-    /// Maximum bytes that a shard's sessions buffer for their clients: unfinished requests, messages and unsent
+    /// Maximum bytes that the sessions of all shards buffer for their clients: unfinished requests, messages and unsent
     /// responses, excluding values that the key space holds anyway.
     ///
     /// Above this, each client gets an equal share of half the limit. On a connection over its share, new
@@ -702,11 +703,11 @@ pub mod shard {
     ///
     /// The limit is lower for a process with little memory, and higher if a single request needs more
     /// (`FrontConfig::held_bytes_max`).
-    pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
-    /// A shard's sessions may hold at most the process's memory limit divided by this.
-    pub const SHARD_HELD_MEMORY_DIVISOR: u64 = 2;
-    /// Seconds for which a client may read nothing while the shard's sessions hold more than
-    /// `SHARD_HELD_BYTES_MAX`. It is then disconnected, and a watch can resume at its revision. Without memory
+    pub const HELD_BYTES_MAX: usize = 512 << 20;
+    /// The sessions may hold at most the process's memory limit divided by this.
+    pub const HELD_MEMORY_DIVISOR: u64 = 2;
+    /// Seconds for which a client may read nothing while the sessions hold more than
+    /// `HELD_BYTES_MAX`. It is then disconnected, and a watch can resume at its revision. Without memory
     /// pressure, a client may pause indefinitely, as with etcd.
     pub const STALLED_SECONDS_UNDER_MEMORY_PRESSURE: u64 = 30;
     /// Seconds between two checks for stalled clients.
@@ -724,6 +725,8 @@ pub mod shard {
     /// File descriptors reserved for files and the WAL, as in etcd. The server does not start unless its
     /// descriptor limit is higher.
     pub const RESERVED_DESCRIPTORS: u64 = 150;
+    /// Of those, the descriptors that connections to metrics listeners may take when clients have all the others.
+    pub const MONITORING_DESCRIPTORS: u64 = 16;
 
     const _: () = assert!(RECEIVE_BUFFERS.is_power_of_two() && RECEIVE_BUFFERS <= 1 << 15);
     const _: () = assert!(RECEIVE_BUFFER_BYTES.is_multiple_of(super::log::BLOCK_BYTES));

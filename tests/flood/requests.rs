@@ -86,7 +86,7 @@ fn streams_that_wait() {
 #[test]
 fn half_messages() {
     let part = vec![b'h'; 16_000];
-    let growth_bytes_max = limits::shard::SHARD_HELD_BYTES_MAX as u64 + GROWTH_BYTES_MAX;
+    let growth_bytes_max = limits::shard::HELD_BYTES_MAX as u64 + GROWTH_BYTES_MAX;
     flood("half-messages", &Attack { growth_bytes_max, ..Attack::beyond("memory") }, |wire| {
         let stream = wire.call(path::PUT, &[]);
         wire.raw(kind::DATA, 0, stream, &[0, 0, 16, 0, 0]);

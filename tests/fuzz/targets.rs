@@ -120,7 +120,7 @@ fn connection(input: &[u8], protocols: AcceptedProtocols) {
         turn = turn.wrapping_mul(31).wrapping_add(7);
         let (part, after) = rest.split_at((1 + turn % 5_000).min(rest.len()));
         let client_excess = if turn.is_multiple_of(11) { usize::MAX } else { 0 };
-        session.set_pressure(MemoryPressure { is_shard_full: turn.is_multiple_of(53), client_excess });
+        session.set_pressure(MemoryPressure { is_member_full: turn.is_multiple_of(53), client_excess });
         session.handle_bytes(now, part);
         rest = after;
         loop {

@@ -52,7 +52,6 @@
 //! | Event delivery with filters and `prev_kv`, and catch-up for slow watchers | `watch/flow.rs`; `watch/pause.rs` spaces the passes |
 //! | Rejecting new watches, and assigning watch IDs | `create` in `watch/hub.rs` |
 //! | Failing watches, other streams and waiting requests with `no leader` | `front/leaderless.rs` |
-//! | Rejecting clients in a split brain | `front/superseded.rs` |
 //! | Holding, resuming or cancelling a watch whose user loses permission | `front/permitted.rs`, `watch/denied.rs` |
 //! | Keeping compacted revisions for watchers that are behind | `watch/history.rs`; `front/watch_pins.rs` limits it |
 //! | Cancelling a watch after a compaction | `watch/flow.rs`; `watch/hub.rs` rejects new watches |

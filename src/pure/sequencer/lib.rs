@@ -39,6 +39,7 @@
 //! | Validating an etcd snapshot or data directory before import | `etcd/source.rs` |
 //! | Converting etcd data, and converting back | `etcd/import.rs`, `etcd/rollback.rs` |
 //! | Rejecting membership changes that risk quorum loss, and when a learner can be promoted | `node/membership.rs` |
+//! | Announcing the commit of a membership change before the response | `node/announcements.rs` |
 //! | When a new member starts serving | `node/startup.rs` defines the steps, and `publish_attributes_if_at` in `node/mod.rs` runs them |
 //! | Verifying a suspect member list, and which of etcd's lists is authoritative | `node/list_check.rs`; `etcd/membership.rs` |
 //! | Exiting after removal from the cluster | `has_left` in `node/membership.rs` if the local log has the removal; `pure/consensus/peers/receiving.rs` if only peers report it |

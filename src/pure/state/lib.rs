@@ -20,6 +20,7 @@
 //! | topic | code |
 //! |---|---|
 //! | RPCs and their required permissions | `api/rpcs.rs` |
+//! | What a learner, or a member that is starting, left behind or in a split brain, may serve | `api/availability.rs` |
 //! | Detecting a transaction that modifies a key twice | `api/validate/overlap.rs` |
 //! | Request validation and its order, such as for an empty key or too many operations | `api/validate.rs` |
 //! | Request size limits | `check_size` in `api/log_payload.rs` for `--max-request-bytes`; `pure/protocol/session/rpc.rs` rejects larger messages before reading them |

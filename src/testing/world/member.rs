@@ -30,6 +30,7 @@ use etchd_member::shard::LoopExit;
 use etchd_protocol::session::ClientLimit;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
 use etchd_sequencer::node::{self, InstallPhase, View};
+use etchd_state::api::availability::Condition;
 use etchd_state::api::requests::CompactionRequest;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::limits;
@@ -166,7 +167,7 @@ impl SimMember {
             world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
-        let is_superseded = cores.views().enter().load().is_superseded;
+        let is_superseded = cores.views().enter().load().availability.has(Condition::Superseded);
         if world.borrow_mut().check_returning_member(self.number, cores.node().status(), is_superseded) {
             return;
         }
@@ -560,7 +561,7 @@ fn record_shard_queue_levels(world: &mut World, front: front::FrontQueues, share
     let all_credits = credits * plan.cores as u64;
     let request_bytes =
         (limits::request::PROPOSAL_BYTES_OUTSTANDING_MAX + limits::request::REQUEST_BYTES_MAX_DEFAULT) as u64;
-    let unfinished = (limits::shard::SHARD_HELD_BYTES_MAX + limits::http2::FRAME_BYTES_MAX) as u64;
+    let unfinished = (limits::shard::HELD_BYTES_MAX + limits::http2::FRAME_BYTES_MAX) as u64;
     // One buffer of input may come on top.
     let events = limits::http2::EVENTS_WAITING_MAX + limits::shard::RECEIVE_BUFFER_BYTES / HEAD_BYTES;
     // One message may come on top, with one entry of any size.

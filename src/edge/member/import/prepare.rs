@@ -7,6 +7,7 @@ use crate::listeners::while_unready;
 use crate::start::{StartError, data_error};
 use etchd_platform::datadir::{Relocation, RelocationOutcome, lock_for_take_over, survey};
 use etchd_sequencer::boot::{DataDirState, MirrorNote, Survey, classify};
+use etchd_state::api::availability::Condition;
 
 /// Finishes installing a peer's snapshot, takes over etcd's data, and moves data in the former layout to `member/etchd`.
 /// `is_listening` is true if the listeners already give clients not-ready responses.
@@ -78,7 +79,7 @@ fn relocate(config: &ServerConfig, is_listening: bool) -> Result<(), StartError>
     };
     let data_dir = &config.storage.layout.data_dir;
     let relocated = if relocation.is_long() && !is_listening {
-        while_unready(config, "the data is being moved", || relocation.move_data())?
+        while_unready(config, Condition::Moving, || relocation.move_data())?
     } else {
         relocation.move_data()
     };

@@ -34,6 +34,7 @@ use etchd_sequencer::boot::{BootFlags, DataDirState, Survey, classify};
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::EtcdSource;
 use etchd_sequencer::node::MemoryUse;
+use etchd_state::api::availability::Condition;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 
 /// Where a takeover stages the data once it is complete.
@@ -51,7 +52,7 @@ pub(super) fn take_over(config: &ServerConfig, found: &Survey) -> Result<(), Sta
     // addresses in use. The lock is held until the database has been moved.
     let opened = open(layout, found)?;
 
-    while_unready(config, "the etcd data is being imported", || {
+    while_unready(config, Condition::Importing, || {
         check_memory_and_flags(&opened, StartFlags::of(config))?;
         check_peers(config, &opened)?;
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::unready::StandIn;
-pub(crate) use self::unready::{NoopWaker, UnreadyReason, while_unready};
+pub(crate) use self::unready::{NoopWaker, while_unready};
 use crate::config::security::{GeneratedCertificate, TlsConfig};
 use crate::config::{ListenTarget, ServerConfig};
 use crate::start::{CLIENT_ADDRESS, StartError};
@@ -22,6 +22,7 @@ use etchd_platform::net::{self, ListenAddress, ListenError, Listener};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_platform::tls::{self, TlsSettings};
+use etchd_state::api::availability::{Availability, Condition};
 use etchd_state::credentials::jwt::{self, Jwt};
 use etchd_stdx::limits;
 
@@ -43,24 +44,21 @@ pub(crate) struct ClientListeners {
     /// Rejects all other clients' requests until it is dropped. With `None`, clients wait until the server is
     /// ready.
     pub rejecting: Option<StandIn>,
-    /// The reason that both stand-ins report.
-    reason: UnreadyReason,
+    /// The condition that both stand-ins report.
+    reason: Condition,
 }
 
 fn is_metrics_only(serves: ListenerRole) -> bool {
     serves == ListenerRole::Metrics
 }
 
-/// The reason reported to monitoring during a normal startup, while clients wait.
-const STARTING: UnreadyReason = UnreadyReason::Starting("the member is starting");
-
 impl ClientListeners {
     /// Binds the addresses, reads the certificates and keys, and starts responding to monitoring. Clients are
-    /// rejected with the text `rejection` if there is one, and wait otherwise.
+    /// rejected because of `rejection` if there is one, and wait otherwise.
     pub(crate) fn open(
         config: &ServerConfig,
         connections_max: u64,
-        rejection: Option<&'static str>,
+        rejection: Option<Condition>,
     ) -> Result<ClientListeners, StartError> {
         let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
         let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports)?;
@@ -74,28 +72,26 @@ impl ClientListeners {
             connections_max,
             monitoring: None,
             rejecting: None,
-            reason: STARTING,
+            reason: Condition::Starting,
         };
         match rejection {
-            Some(reason) => listener_set.reject_all(config, UnreadyReason::Starting(reason))?,
+            Some(reason) => listener_set.reject_all(config, reason)?,
             None => {
-                listener_set.monitoring = StandIn::start(&listener_set, config, STARTING, is_metrics_only)?
+                let starting = Condition::Starting.into();
+                listener_set.monitoring = StandIn::start(&listener_set, config, starting, is_metrics_only)?;
             }
         }
         Ok(listener_set)
     }
 
     /// From now on, rejects clients with `reason`, and reports it on the metrics-only listeners.
-    pub(crate) fn reject_all(
-        &mut self,
-        config: &ServerConfig,
-        reason: UnreadyReason,
-    ) -> Result<(), StartError> {
+    pub(crate) fn reject_all(&mut self, config: &ServerConfig, reason: Condition) -> Result<(), StartError> {
         if std::mem::replace(&mut self.reason, reason) != reason {
             // Stop the old threads first, because they reset the shared sockets to blocking mode on exit.
             (self.monitoring, self.rejecting) = (None, None);
-            self.monitoring = StandIn::start(self, config, reason, is_metrics_only)?;
-            self.rejecting = StandIn::start(self, config, reason, |serves| !is_metrics_only(serves))?;
+            let why = Availability::from(Condition::Starting).with(reason, true);
+            self.monitoring = StandIn::start(self, config, why, is_metrics_only)?;
+            self.rejecting = StandIn::start(self, config, why, |serves| !is_metrics_only(serves))?;
         }
         Ok(())
     }

@@ -1,5 +1,9 @@
-//! Responds to clients while the server is alive but cannot serve yet. Probes report it as alive but not ready, so
-//! it is not restarted. RPCs get `Unavailable`, so clients try other members.
+//! Responds while the server is alive but cannot serve yet. Probes report it as alive but not ready, so it is not
+//! restarted.
+//!
+//! To gRPC clients it looks like a member that is down, which all of them know how to avoid: they wait for the server's
+//! SETTINGS frame before they use a connection, and that is sent only after a request. Clients that do not wait get
+//! the status from `api::availability`.
 //!
 //! A single thread polls all connections, because they are few and the responses are short.
 
@@ -22,8 +26,10 @@ use etchd_platform::io::{WakeBackend, Waker};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
 use etchd_platform::tls;
-use etchd_protocol::session::{self, Code, Session, SessionEvent, Transmit};
-use etchd_state::api::status::NOT_HERE;
+use etchd_protocol::session::{self, Session, SessionEvent, Transmit};
+use etchd_state::api::availability::{Availability, Condition, Need};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Status;
 use etchd_stdx::limits::shard::{SEND_BYTES_MAX, SEND_PIECES_MAX, UNREADY_CLIENTS_MAX};
 use etchd_stdx::slab::{Slab, SlabKey};
 use etchd_stdx::time::Monotonic;
@@ -31,25 +37,17 @@ use etchd_stdx::time::Monotonic;
 /// The time between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Why the server does not serve yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum UnreadyReason {
-    /// It is starting, with this text for clients.
-    Starting(&'static str),
-    /// It is repairing corrupt data, which health checks and metrics show.
-    Repairing,
-    /// Its data directory was deleted or replaced, and it waits to be stopped.
-    Displaced,
-}
+/// How long an HTTP/2 client has to send its first request. Probes do that right after their preface.
+const FIRST_REQUEST: Duration = Duration::from_millis(500);
 
-/// Runs slow startup work, and meanwhile rejects clients with the reason `why`. The addresses are released
+/// Runs slow startup work, and meanwhile rejects clients because of `why`. The addresses are released
 /// afterwards.
 ///
 /// # Errors
 /// Returns an error, without running `work`, if the server can't listen.
 pub(crate) fn while_unready<T>(
     config: &ServerConfig,
-    why: &'static str,
+    why: Condition,
     work: impl FnOnce() -> T,
 ) -> Result<T, StartError> {
     // A ready server's connection limit is irrelevant here, because `UNREADY_CLIENTS_MAX` is lower.
@@ -82,7 +80,7 @@ impl StandIn {
     pub(super) fn start(
         listener_set: &ClientListeners,
         config: &ServerConfig,
-        why: UnreadyReason,
+        why: Availability,
         should_serve: impl Fn(ListenerRole) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
         let mut listeners: Vec<StandInListener> = Vec::new();
@@ -140,7 +138,7 @@ fn respond(
     listeners: &[StandInListener],
     secure: Option<tls::ShardTls>,
     rules: HttpRules,
-    why: UnreadyReason,
+    why: Availability,
     over: &Receiver<()>,
 ) -> EarlyClients {
     let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(NoopWaker)))).unwrap_or_default();
@@ -178,6 +176,9 @@ struct EarlyClient {
     session: Session,
     /// True if the session may send: the connection is plaintext, or its TLS handshake is complete.
     is_open: bool,
+    has_request: bool,
+    /// When an HTTP/2 connection without a request is closed.
+    closes_at: Option<Monotonic>,
     unsent: Vec<u8>,
 }
 
@@ -195,6 +196,8 @@ impl EarlyClients {
             serves,
             session,
             is_open,
+            has_request: false,
+            closes_at: None,
             unsent: Vec::new(),
         });
         if !is_open {
@@ -208,7 +211,7 @@ impl EarlyClients {
 
     /// Keeps responding to connected clients for up to `LAST_RESPONSES`, because a probe counts a closed connection
     /// as a failure.
-    fn finish(mut self, why: UnreadyReason) {
+    fn finish(mut self, why: Availability) {
         let until = Clock.now() + LAST_RESPONSES;
         while !self.clients.is_empty() && Clock.now() < until {
             self.turn(why, Clock.now());
@@ -222,7 +225,7 @@ impl EarlyClients {
     }
 
     /// One polling pass over all clients: reads pending input and sends responses, without blocking.
-    fn turn(&mut self, why: UnreadyReason, now: Monotonic) {
+    fn turn(&mut self, why: Availability, now: Monotonic) {
         let keys: Vec<SlabKey> = self.clients.iter().map(|(key, _)| key).collect();
         for key in &keys {
             if self.receive(*key, now).is_err() {
@@ -285,11 +288,16 @@ impl EarlyClients {
 
     /// Responds to the client's pending requests, and sends what the socket takes. Closes the connection if the
     /// session has ended and all is sent.
-    fn send(&mut self, key: SlabKey, why: UnreadyReason, now: Monotonic) -> io::Result<()> {
+    fn send(&mut self, key: SlabKey, why: Availability, now: Monotonic) -> io::Result<()> {
         let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
         client.respond_to_all(&self.rules, self.secure.has(key), why, now);
+        let awaits_request = client.session.is_http2() && !client.has_request;
+        if awaits_request && *client.closes_at.get_or_insert(now + FIRST_REQUEST) <= now {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+
         loop {
-            if client.unsent.is_empty() && client.is_open {
+            if client.unsent.is_empty() && client.is_open && !awaits_request {
                 let mut transmit = Transmit::new(SEND_BYTES_MAX, SEND_PIECES_MAX);
                 client.session.poll_transmit(&mut transmit);
                 client.unsent = transmit.slices().collect::<Vec<_>>().concat();
@@ -325,7 +333,7 @@ impl EarlyClients {
 
 impl EarlyClient {
     /// Handles the session's timeout if it is due, and queues a response to every request received.
-    fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: UnreadyReason, now: Monotonic) {
+    fn respond_to_all(&mut self, rules: &HttpRules, is_encrypted: bool, why: Availability, now: Monotonic) {
         if self.session.next_timeout().is_some_and(|at| at <= now) {
             self.session.handle_timeout(now);
         }
@@ -346,44 +354,40 @@ impl EarlyClient {
         event: SessionEvent,
         rules: &HttpRules,
         is_encrypted: bool,
-        why: UnreadyReason,
+        why: Availability,
         now: Monotonic,
     ) {
-        let (is_repairing, is_displaced) = (why == UnreadyReason::Repairing, why == UnreadyReason::Displaced);
-        let why = match why {
-            UnreadyReason::Starting(text) => text,
-            UnreadyReason::Repairing => http::REPAIRING,
-            UnreadyReason::Displaced => "the data directory was deleted or replaced",
-        };
-        // With this text, etcd's Go client retries even a write at another member.
-        let unavailable = || {
-            if is_displaced { NOT_HERE.message.to_string() } else { format!("etcdserver: not ready: {why}") }
-        };
+        self.has_request = true;
 
         match event {
-            SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
-                self.session.send_status(stream, Code::Unavailable, &unavailable());
+            SessionEvent::Call { stream, route, .. } | SessionEvent::Request { stream, route, .. } => {
+                let status = rejection(why, Rpc::ALL[usize::from(route)].row().need, false);
+                self.session.send_status(stream, status.code, &status.message);
+                // Behind a load balancer, only a new connection reaches another member.
+                self.session.go_away_graceful(now, LAST_RESPONSES);
             }
             SessionEvent::Http { stream, request } => {
                 let has_gateway = rules.has_gateway && self.serves != ListenerRole::Metrics;
                 let (origin, served) = rules.access.check(&request, self.serves, is_encrypted, has_gateway);
                 let step = match served {
-                    // Patroni fails over to another member only on this code.
                     Ok(()) if has_gateway && gateway::is_path(&request.path) => {
-                        HttpStep::Response(http::gateway_error(Code::Unavailable, &unavailable()))
+                        let status = rejection(why, Need::Member, true);
+                        HttpStep::Response(http::gateway_error(status.code, &status.message))
                     }
                     Ok(()) => route(
                         &request,
                         self.serves,
-                        &http::MemberStatus { is_repairing, ..Default::default() },
+                        &http::MemberStatus { availability: why, ..Default::default() },
                     ),
                     Err(reason) => HttpStep::Response(http::not_served(reason, &request.method)),
                 };
+                let (reason, is_repairing) =
+                    (why.reason().unwrap_or_default(), why.has(Condition::Repairing));
                 let response = match step {
                     HttpStep::Response(response) => response,
-                    HttpStep::NeedsRead(waiting) => waiting.finish(Err(why)),
+                    HttpStep::NeedsRead(waiting) => waiting.finish(Err(reason)),
                     HttpStep::NeedsMetrics => http::metrics(ProcessStats::text_at_start(is_repairing)),
-                    HttpStep::NeedsVars | HttpStep::NeedsProfile(_) => http::not_ready(why),
+                    HttpStep::NeedsVars | HttpStep::NeedsProfile(_) => http::not_ready(reason),
                 };
                 let date = http::date(Clock.unix_millis() / 1_000);
                 let fields = fields(&response, &origin, &date);
@@ -398,6 +402,11 @@ impl EarlyClient {
             | SessionEvent::Undone { .. } => {}
         }
     }
+}
+
+/// The status for a request, all of which the stand-in has to reject.
+fn rejection(why: Availability, need: Need, is_json: bool) -> Status {
+    why.check(need, is_json).expect_err("the stand-in runs only in conditions that serve nothing")
 }
 
 #[cfg(test)]
@@ -423,7 +432,7 @@ mod tests {
                 &[(0, listener, ListenerRole::Clients)],
                 None,
                 HttpRules::default(),
-                UnreadyReason::Starting("it imports"),
+                Condition::Importing.into(),
                 &over,
             )
         });
@@ -439,8 +448,16 @@ mod tests {
         };
         for (path, code, body) in [
             ("/livez", "200 OK", "ok\n"),
-            ("/readyz", "503 Service Unavailable", "[-]linearizable_read failed: it imports\n"),
-            ("/health", "503 Service Unavailable", r#"{"health":"false","reason":"RAFT NO LEADER"}"#),
+            (
+                "/readyz",
+                "503 Service Unavailable",
+                "[-]linearizable_read failed: the etcd data is being imported\n",
+            ),
+            (
+                "/health",
+                "503 Service Unavailable",
+                r#"{"health":"false","reason":"the etcd data is being imported"}"#,
+            ),
             ("/metrics", "200 OK", "\netcd_server_has_leader 0\n"),
         ] {
             let response = get(path);
@@ -457,7 +474,12 @@ mod tests {
     #[test]
     fn gateway_requests_get_unavailable_where_the_gateway_is_served() {
         for (serves, has_gateway, code, body) in [
-            (ListenerRole::Clients, true, 503, r#""code":14,"message":"etcdserver: not ready: it imports"}"#),
+            (
+                ListenerRole::Clients,
+                true,
+                503,
+                r#""code":14,"message":"etcdserver: not ready: the etcd data is being imported"}"#,
+            ),
             (ListenerRole::Clients, false, 404, "404 page not found\n"),
             (ListenerRole::Metrics, true, 404, "404 page not found\n"),
         ] {
@@ -465,7 +487,7 @@ mod tests {
             let (_working, over) = channel::<()>();
             let rules = HttpRules { has_gateway, ..HttpRules::default() };
             thread::spawn(move || {
-                respond(&[(0, listener, serves)], None, rules, UnreadyReason::Starting("it imports"), &over)
+                respond(&[(0, listener, serves)], None, rules, Condition::Importing.into(), &over)
             });
             let mut stream = TcpStream::connect(address).expect("it listens");
             let head = "POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 2";
@@ -476,6 +498,26 @@ mod tests {
                 "{response}"
             );
         }
+    }
+
+    #[test]
+    fn a_grpc_client_that_waits_for_settings_finds_no_server() {
+        let (listener, address) = listener();
+        let (_working, over) = channel::<()>();
+        thread::spawn(move || {
+            let listeners = [(0, listener, ListenerRole::Clients)];
+            respond(&listeners, None, HttpRules::default(), Condition::Importing.into(), &over)
+        });
+        let exchange = |request: &[u8]| {
+            let mut stream = TcpStream::connect(address).expect("it listens");
+            let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+            stream.write_all(&[preface, request].concat()).expect("sends");
+            stream.read(&mut [0; 64]).expect("it responds or closes")
+        };
+
+        assert_eq!(exchange(b""), 0);
+        // The HEADERS frame of `GET /`, from HPACK's static table.
+        assert!(exchange(b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01a") > 0);
     }
 
     #[test]
@@ -496,7 +538,7 @@ mod tests {
                 &[(0, listener, ListenerRole::Clients)],
                 Some(secure),
                 HttpRules::default(),
-                UnreadyReason::Starting("it imports"),
+                Condition::Importing.into(),
                 &over,
             )
         });
@@ -524,7 +566,10 @@ mod tests {
             response.extend(received.plain);
         }
         let response = String::from_utf8_lossy(&response);
-        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("it imports"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 503 ") && response.contains("the etcd data is being imported"),
+            "{response}"
+        );
         drop(working);
         thread.join().expect("it ends");
         std::fs::remove_dir_all(&directory).expect("removes them");

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::thread;
 
 use crate::config::ServerConfig;
-use crate::listeners::{ClientListeners, UnreadyReason};
+use crate::listeners::ClientListeners;
 use crate::start::{StartError, StopReason};
 use etchd_platform::os::{restart, signals};
+use etchd_state::api::availability::Condition;
 
 const ADVICE: &str = "once the data directory has the content that you want, restart this member";
 
@@ -31,7 +32,7 @@ pub(super) fn leave(file: &Path) -> StopReason {
 /// The server cannot listen.
 pub(super) fn stay_idle(config: &ServerConfig, connections_max: u64) -> Result<StopReason, StartError> {
     let mut listeners = ClientListeners::open(config, connections_max, None)?;
-    listeners.reject_all(config, UnreadyReason::Displaced)?;
+    listeners.reject_all(config, Condition::Displaced)?;
 
     tracing::warn!(
         what_to_do = ADVICE,

@@ -43,7 +43,6 @@ use crate::recovery::{RecoveredData, raft_error};
 use crate::shard::assemble::{CoreWiring, assemble};
 use crate::shard::{EventLoop, LoopExit, PeerLinks};
 use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE, data_error};
-use crate::status::http::NO_DATA;
 use crate::status::metrics::FeatureMetric;
 use crate::traces;
 use etchd_clients::front::{self, ListenerRole};
@@ -76,6 +75,7 @@ use etchd_protocol::session;
 use etchd_sequencer::boot::{BootPlan, DataDirState, MirrorNote, Origin, ReceivedSnapshot, Survey, classify};
 use etchd_sequencer::etcd::received::SharedOutputs;
 use etchd_sequencer::node::{self, FatalError};
+use etchd_state::api::availability::Condition;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::limits;
@@ -146,7 +146,7 @@ pub fn serve(config: ServerConfig) -> Result<StopReason, StartError> {
     crate::tls_preflight::check_start(&config, state == Ok(DataDirState::Etcd))?;
     // Finishing an install is slow, so report the reason to clients meanwhile.
     let listeners = (state == Ok(DataDirState::Installing))
-        .then(|| ClientListeners::open(&config, connections_max, Some(NO_DATA)));
+        .then(|| ClientListeners::open(&config, connections_max, Some(Condition::NoData)));
     let listeners = listeners.transpose()?;
     boot::rehearse_upgrade(&config)?;
     import::prepare_data_dir(&config, listeners.is_some())?;

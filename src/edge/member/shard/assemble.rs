@@ -122,6 +122,7 @@ pub fn assemble<S: Send>(
         views: metrics_views,
         acceptor: ShardPicker::new(&slots, connections_max),
         peer_listeners: wiring.peer_listeners,
+        listener_roles: front.listeners.clone(),
         lines,
         gathering: CounterCollector::default(),
         slots,

@@ -8,6 +8,7 @@ use super::control::{CoreChannel, CounterCollector, ToFirst, ToOther};
 use super::placement::{FIRST, ShardPicker};
 use super::{PeerLinks, SequencerDriver, ShardSlot};
 use crate::status::metrics::{FeatureMetric, MetricSources, ShardCounts};
+use etchd_clients::front::ListenerRole;
 use etchd_platform::tls;
 use etchd_sequencer::node::{NodeEvent, View};
 use etchd_stdx::limits;
@@ -32,6 +33,8 @@ pub struct FirstCore<S> {
     pub(super) acceptor: ShardPicker,
     /// How many of the listeners are peer listeners, which come first.
     pub(super) peer_listeners: usize,
+    /// What each of the other listeners serves.
+    pub(super) listener_roles: Vec<ListenerRole>,
     /// A line to each other core.
     pub(super) lines: Vec<CoreChannel<S>>,
     pub(super) gathering: CounterCollector,
@@ -53,7 +56,11 @@ impl<S> FirstCore<S> {
         now: Monotonic,
     ) -> Option<S> {
         let links = self.sequencer.links.as_ref().map_or(0, PeerLinks::connections);
-        match self.acceptor.choose(links, now)? {
+        let core = match self.listener_roles.get(listener) {
+            Some(ListenerRole::Metrics) => self.acceptor.choose_for_monitoring(links, now),
+            _ => self.acceptor.choose(links, now),
+        };
+        match core? {
             FIRST => return Some(socket),
             core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,
             core => self.acceptor.undo_choice(core),

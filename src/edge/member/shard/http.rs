@@ -13,7 +13,7 @@ use etchd_platform::io::Waker;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::profile::ProfileRecording;
 use etchd_protocol::session::{ClientLimit, HttpRequest};
-use etchd_sequencer::node::{InstallPhase, View};
+use etchd_sequencer::node::View;
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::UsageStats;
 use etchd_stdx::time::Monotonic;
@@ -91,9 +91,6 @@ impl HttpRequests {
                 // The state of a member without peers is always current.
                 HttpStep::NeedsRead(waiting) if view.local_read_ok => {
                     self.send(front, &requester, now, &waiting.finish(Ok(())));
-                }
-                HttpStep::NeedsRead(waiting) if view.install == InstallPhase::NoData => {
-                    self.send(front, &requester, now, &waiting.finish(Err(http::NO_DATA)));
                 }
                 HttpStep::NeedsRead(waiting) => {
                     front.begin_read_index();
@@ -207,12 +204,7 @@ fn route_request(request: &HttpRequest, serves: ListenerRole, view: &View) -> Ht
             .map(|alarm| http::ActiveAlarm::of(alarm.alarm))
             .collect(),
         has_leader: view.leader != 0,
-        is_learner: view.rejects_clients(),
-        has_no_data: view.install == InstallPhase::NoData,
-        is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
-        is_stale_voter: view.is_stale_voter(),
-        is_superseded: view.is_superseded,
-        is_repairing: view.is_repairing,
+        availability: view.availability,
     };
     route(request, serves, &status)
 }

@@ -769,6 +769,7 @@ impl Shard {
             reports::log_warning(&warning, now);
         }
         self.foreign.warn_if_due(front.counters().bounds_reached()[ClientLimit::Tls as usize], now);
+        self.slot.announce_watched(front.oldest_watched());
         self.slot.announce_pinned(front.oldest_pinned());
         let watches = front.gauges().watch.watchers;
         if watches != self.watches {

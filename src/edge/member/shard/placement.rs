@@ -22,7 +22,7 @@ pub(crate) fn serves_clients(core: usize, cores: usize) -> bool {
 
 /// Chooses a shard for each new connection: the one with the fewest clients.
 ///
-/// Always true: at most `connections_max` connections are open or in transit to a shard.
+/// Always true: at most `connections_max` connections are open or in transit to a shard, besides a few for monitoring.
 pub(crate) struct ShardPicker {
     /// The load of each core, `None` for a core that serves no clients.
     shards: Vec<Option<ShardLoad>>,
@@ -62,6 +62,15 @@ impl ShardPicker {
     /// limit it returns `None`, and logs a rate-limited warning. `links` is the number of the first core's peer
     /// connections, which count towards the limit, but not for the choice.
     pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
+        self.choose_within(self.connections_max, links, now)
+    }
+
+    /// Like [`ShardPicker::choose`] for a metrics listener, which must respond when clients have reached the limit.
+    pub(crate) fn choose_for_monitoring(&mut self, links: u64, now: Monotonic) -> Option<usize> {
+        self.choose_within(self.connections_max + limits::shard::MONITORING_DESCRIPTORS, links, now)
+    }
+
+    fn choose_within(&mut self, connections_max: u64, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
         // If the first core serves clients, its load includes the peer connections.
@@ -71,7 +80,7 @@ impl ShardPicker {
             let load = (connections.saturating_sub(if core == FIRST { links } else { 0 }), core);
             least = Some(least.map_or(load, |least: (u64, usize)| least.min(load)));
         }
-        let Some((_, core)) = least.filter(|_| total < self.connections_max) else {
+        let Some((_, core)) = least.filter(|_| total < connections_max) else {
             self.warn(now);
             return None;
         };
@@ -166,6 +175,9 @@ mod tests {
         assert_eq!(acceptor.choose(0, Monotonic(0)), None);
         acceptor.undo_choice(0);
         assert_eq!(acceptor.choose(0, Monotonic(0)), Some(0));
+
+        let probes = std::iter::from_fn(|| acceptor.choose_for_monitoring(0, Monotonic(0))).count();
+        assert_eq!(probes as u64, limits::shard::MONITORING_DESCRIPTORS);
     }
 
     #[test]

@@ -17,9 +17,11 @@ use etchd_platform::os::heap;
 use etchd_platform::os::memory::MemoryGauge;
 use etchd_platform::os::restart;
 use etchd_platform::os::system;
+use etchd_sequencer::node::ReaderPins;
 use etchd_sequencer::node::{
     FromSequencer, InstallPhase, NodeEffect, NodeEvent, NodeReport, SequencerNode, ToSequencer, View,
 };
+use etchd_state::api::availability::Availability;
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{MailboxReceiver, MailboxSender, Publisher};
 use etchd_stdx::time::Monotonic;
@@ -42,9 +44,8 @@ struct WatchedViewState {
     /// Whether authentication is on, and the revision of users and roles.
     auth: (bool, u64),
     has_leader: bool,
-    is_left_behind: bool,
+    availability: Availability,
     install: (u32, InstallPhase),
-    is_superseded: bool,
 }
 
 /// Runs the node, and connects it to the shards, the disk and other members.
@@ -162,17 +163,20 @@ impl SequencerDriver {
             self.next_slice = None;
         }
         if may_clean
-            && self.node.wants_cleaning(None)
+            && self.node.wants_cleaning(ReaderPins::NONE)
             && self.publisher.have_readers_reached(self.compacted.1)
         {
             // Every revision that a shard pinned before leaving the epoch is now visible.
             let sent = self.links.as_ref().and_then(|links| links.snapshots.oldest_pinned());
-            let oldest_pinned = slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min();
-            if self.node.wants_cleaning(oldest_pinned) {
+            let pins = ReaderPins {
+                oldest: slots.iter().filter_map(ShardSlot::oldest_pinned).chain(sent).min(),
+                of_watches: slots.iter().filter_map(ShardSlot::oldest_watched).min(),
+            };
+            if self.node.wants_cleaning(pins) {
                 // Without a pause between slices the loop would never sleep, and the scheduler would make it wait
                 // for a CPU. The timer is also set after the last slice, so that another turn follows for whatever
                 // waited for cleaning to end, such as a checkpoint or requests that lacked space.
-                let pause = if self.node.clean(oldest_pinned) {
+                let pause = if self.node.clean(pins) {
                     Duration::ZERO
                 } else {
                     Duration::from_nanos(limits::slice::CLEAN_INTERVAL_NANOSECONDS)
@@ -254,9 +258,8 @@ impl SequencerDriver {
                         compact_revision,
                         auth: (view.auth.is_enabled(), view.auth.revision()),
                         has_leader: view.leader != 0,
-                        is_left_behind: view.is_left_behind,
+                        availability: view.availability,
                         install: (view.generation, view.install),
-                        is_superseded: view.is_superseded,
                     };
                     restart::set_has_peers(view.members.len() > 1);
                     self.publisher.publish(*view);
@@ -425,7 +428,7 @@ impl SequencerDriver {
     /// When the next turn is due, ignoring the peer connections. Shards send no notification when they release an old
     /// view or unpin a revision, so this includes the polls for that.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
-        let wants_cleaning = self.node.wants_cleaning(None);
+        let wants_cleaning = self.node.wants_cleaning(ReaderPins::NONE);
         let waits_for_epoch = self.publisher.retired_count() > 0
             || wants_cleaning && !self.publisher.have_readers_reached(self.compacted.1);
         let retry = match (waits_for_epoch, wants_cleaning) {

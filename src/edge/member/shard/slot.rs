@@ -13,6 +13,8 @@ pub struct ShardSlot(Arc<ShardGauges>);
 struct ShardGauges {
     /// The lowest revision that running reads and watches need, or `Revision::MAX`.
     oldest_pinned: AtomicI64,
+    /// The same for the watches alone.
+    oldest_watched: AtomicI64,
     /// True if a new view has to wake the shard.
     interest: AtomicBool,
     /// The number of connections, including those that are being closed.
@@ -28,6 +30,7 @@ impl ShardSlot {
     pub fn new() -> ShardSlot {
         ShardSlot(Arc::new(ShardGauges {
             oldest_pinned: AtomicI64::new(Revision::MAX),
+            oldest_watched: AtomicI64::new(Revision::MAX),
             interest: AtomicBool::new(false),
             open: AtomicU64::new(0),
             adopted: AtomicU64::new(0),
@@ -45,6 +48,16 @@ impl ShardSlot {
     /// reclaimed.
     pub fn oldest_pinned(&self) -> Option<Revision> {
         Some(self.0.oldest_pinned.load(Ordering::Acquire)).filter(|pinned| *pinned != Revision::MAX)
+    }
+
+    /// Publishes the part of the shard's pins that its watches hold. It decides only when clients get responses.
+    pub(super) fn announce_watched(&self, pinned: Option<Revision>) {
+        self.0.oldest_watched.store(pinned.unwrap_or(Revision::MAX), Ordering::Release);
+    }
+
+    /// The lowest revision that the shard's watches still need, as last published.
+    pub(super) fn oldest_watched(&self) -> Option<Revision> {
+        Some(self.0.oldest_watched.load(Ordering::Acquire)).filter(|pinned| *pinned != Revision::MAX)
     }
 
     /// Announces whether a new view must wake the shard. Call this before the shard enters the epoch in which it

@@ -15,7 +15,7 @@ use etchd_clients::gateway;
 use etchd_consensus::cluster::version_json;
 use etchd_protocol::session::{Code, HttpRequest};
 use etchd_protocol::wire::grpc::status::quote;
-use etchd_state::api::status::{LEFT_BEHIND, SPLIT_BRAIN};
+use etchd_state::api::availability::{Availability, Probe};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::percent;
 use etchd_stdx::time::timestamp;
@@ -60,25 +60,9 @@ pub struct MemberStatus {
     pub alarms: Vec<ActiveAlarm>,
     /// True if a leader is known.
     pub has_leader: bool,
-    /// True if this member is a learner that does not serve clients.
-    pub is_learner: bool,
-    /// True if this member is a learner that serves clients, but its data is too old.
-    pub is_stale_learner: bool,
-    /// True if the member has dropped its data to load a snapshot.
-    pub has_no_data: bool,
-    /// True if this voter rejects serializable reads, because it has no disk space or memory to follow the leader.
-    pub is_stale_voter: bool,
-    /// True if this member rejects clients because it hears another leader.
-    pub is_superseded: bool,
-    /// True until a repair from the peers is complete.
-    pub is_repairing: bool,
+    /// What the member may serve.
+    pub availability: Availability,
 }
-
-/// Why the member is not ready during a repair.
-pub const REPAIRING: &str = "the member is repairing corrupt data from its peers";
-
-/// Why a read fails while the member has no data.
-pub const NO_DATA: &str = "the member is installing a snapshot from a peer";
 
 /// The next step for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -274,7 +258,7 @@ fn version_response(status: &MemberStatus) -> EndpointResponse {
 }
 
 /// Handles `/health`: checks the alarms that `exclude` does not name, then the leader, and then a linearizable read.
-/// With `serializable=true`, only the alarms are checked. A repair or a split brain fails like a missing leader.
+/// With `serializable=true`, only the alarms are checked. A condition that fails reads is reported first.
 fn handle_health(query: &str, status: &MemberStatus) -> HttpStep {
     let excluded = parameter_values(query, "exclude");
     let alarm = status.alarms.iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
@@ -284,11 +268,8 @@ fn handle_health(query: &str, status: &MemberStatus) -> HttpStep {
     if parameter_values(query, "serializable").first().is_some_and(|value| value == "true") {
         return HttpStep::Response(health_response(None));
     }
-    if status.is_repairing {
-        return HttpStep::Response(health_response(Some(REPAIRING.to_owned())));
-    }
-    if status.is_superseded {
-        return HttpStep::Response(health_response(Some(SPLIT_BRAIN.to_owned())));
+    if let Some(reason) = status.availability.failure_of(Probe::Read) {
+        return HttpStep::Response(health_response(Some(reason.to_owned())));
     }
     if !status.has_leader {
         return HttpStep::Response(health_response(Some("RAFT NO LEADER".to_owned())));
@@ -311,13 +292,10 @@ fn health_response(bad: Option<String>) -> EndpointResponse {
 }
 
 /// Runs the named checks of `kind`, which is `livez` or `readyz`. If a check needs a linearizable read, returns a step
-/// that requests it. During a repair, that check fails at once instead.
+/// that requests it. If the member's condition fails that check, no read is needed.
 fn run_checks(kind: &'static str, names: Vec<&'static str>, query: &str, status: &MemberStatus) -> HttpStep {
     let verbose = has_parameter(query, "verbose");
-    if status.is_repairing {
-        return HttpStep::Response(checks_response(kind, &names, verbose, status, Err(REPAIRING)));
-    }
-    if names.contains(&LINEARIZABLE_READ) {
+    if names.contains(&LINEARIZABLE_READ) && status.availability.failure_of(Probe::Read).is_none() {
         let status = status.clone();
         return HttpStep::NeedsRead(WaitingRequest(StatusQuery::Checks { kind, names, verbose, status }));
     }
@@ -336,22 +314,14 @@ fn checks_response(
     let mut report = String::new();
     let mut checks = Vec::with_capacity(names.len());
     for name in names {
+        let fails = |probe| status.availability.failure_of(probe);
         let failure = match *name {
-            DATA_CORRUPTION if status.is_repairing => Some(REPAIRING),
-            DATA_CORRUPTION => {
-                status.alarms.contains(&ActiveAlarm::Corrupt).then_some("alarm activated: CORRUPT")
-            }
-            NON_LEARNER if status.is_stale_learner => Some("this learner's data is too old"),
-            NON_LEARNER => status.is_learner.then_some("not supported for learner"),
-            SERIALIZABLE_READ | LINEARIZABLE_READ if kind == READYZ && status.is_superseded => {
-                Some(SPLIT_BRAIN)
-            }
-            LINEARIZABLE_READ => read.err(),
-            // A restart would only restart the install, so liveness passes.
-            SERIALIZABLE_READ if status.has_no_data && kind == READYZ => Some(NO_DATA),
-            SERIALIZABLE_READ if status.is_stale_voter && kind == READYZ => Some(LEFT_BEHIND),
-            // A serializable read needs only memory, so any server that responds can do it.
-            _ => None,
+            DATA_CORRUPTION => fails(Probe::Intact)
+                .or(status.alarms.contains(&ActiveAlarm::Corrupt).then_some("alarm activated: CORRUPT")),
+            NON_LEARNER => fails(Probe::Voter),
+            LINEARIZABLE_READ => fails(Probe::Read).or(read.err()),
+            // A serializable read needs only memory, so any server that responds is alive.
+            _ => fails(Probe::LocalRead).filter(|_| kind == READYZ),
         };
         match failure {
             Some(reason) => report.push_str(&format!("[-]{name} failed: {reason}\n")),
@@ -539,6 +509,7 @@ pub fn fields<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etchd_state::api::availability::Condition;
 
     fn good() -> MemberStatus {
         MemberStatus {
@@ -550,7 +521,7 @@ mod tests {
 
     #[test]
     fn a_superseded_member_is_alive_but_not_ready() {
-        let status = MemberStatus { is_superseded: true, ..good() };
+        let status = MemberStatus { availability: Condition::Superseded.into(), ..good() };
         let targets =
             ["/livez", "/health?serializable=true", "/health", "/readyz", "/readyz/serializable_read"];
         assert_eq!(
@@ -561,7 +532,7 @@ mod tests {
 
     #[test]
     fn a_stale_voter_is_alive_but_not_ready_for_serializable_reads() {
-        let status = MemberStatus { is_stale_voter: true, ..good() };
+        let status = MemberStatus { availability: Condition::LeftBehind.into(), ..good() };
         let targets = ["/livez", "/readyz/serializable_read", "/readyz?exclude=linearizable_read"];
         assert_eq!(targets.map(|target| send_request("GET", target, &status, Ok(())).0), [200, 503, 503]);
     }
@@ -633,7 +604,7 @@ mod tests {
         assert_eq!(body("/readyz?verbose=", &good()), (200, verbose.to_owned()));
         assert_eq!(body("/readyz/non_learner?verbose", &good()), (200, "[+]non_learner ok\nok\n".to_owned()));
         let learner = MemberStatus {
-            is_learner: true,
+            availability: Condition::Learner.into(),
             alarms: vec![ActiveAlarm::Corrupt, ActiveAlarm::NoSpace],
             ..good()
         };
@@ -727,7 +698,7 @@ mod tests {
     #[test]
     fn results_are_counted() {
         let mut counters = HealthCounters::default();
-        let learner = MemberStatus { is_learner: true, ..good() };
+        let learner = MemberStatus { availability: Condition::Learner.into(), ..good() };
         for (target, status) in
             [("/health", good()), ("/health", MemberStatus::default()), ("/readyz", learner)]
         {

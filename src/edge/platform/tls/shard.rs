@@ -87,6 +87,8 @@ pub struct TlsClients {
     silent: VecDeque<(Monotonic, SlabKey)>,
     silent_live: usize,
     silent_bytes: usize,
+    /// This shard's part of `SILENT_BYTES_MAX`.
+    silent_bytes_max: usize,
     /// Clients in [`TlsStage::Closing`], oldest first.
     closing: VecDeque<(Monotonic, SlabKey)>,
     /// Clients whose handshake waits for a thread, in order. Some may be gone.
@@ -131,8 +133,10 @@ impl TlsClients {
         endpoint: &'static str,
         listeners: Arc<[ListenerSecurity]>,
         queue: HandshakeQueue,
+        shards: usize,
     ) -> TlsClients {
-        TlsClients { endpoint, listeners, queue: Some(queue), ..TlsClients::default() }
+        let silent_bytes_max = SILENT_BYTES_MAX / shards;
+        TlsClients { endpoint, listeners, queue: Some(queue), silent_bytes_max, ..TlsClients::default() }
     }
 
     /// True if this listener accepts TLS, whether or not it also accepts plaintext.
@@ -171,11 +175,11 @@ impl TlsClients {
     /// Closes the oldest clients that have not yet sent a whole TLS record, while there are too many such clients or
     /// they buffer too many bytes. A client that has just connected is closed only because of the byte limit.
     fn evict_silent_clients(&mut self, now: Monotonic) {
-        while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
+        while self.silent_live > SILENT_MAX || self.silent_bytes > self.silent_bytes_max {
             let Some((since, key)) = self.silent.front().copied() else { return };
             let is_silent = self.is_silent(key);
             let is_young = now.since(since) < Duration::from_millis(GRACE_MILLISECONDS);
-            if is_silent && is_young && self.silent_bytes <= SILENT_BYTES_MAX {
+            if is_silent && is_young && self.silent_bytes <= self.silent_bytes_max {
                 return;
             }
             self.silent.pop_front();

@@ -21,6 +21,8 @@ type HandshakeJob = (Box<Handshake>, HandshakeReply);
 #[derive(Clone)]
 pub struct HandshakeThreads {
     jobs: SyncSender<HandshakeJob>,
+    /// The number of shards that share them.
+    shards: usize,
 }
 
 /// The part of the configuration that a shard needs for encrypted clients.
@@ -37,7 +39,7 @@ pub struct ShardTls {
 impl ShardTls {
     /// Creates a shard's set of TLS connections. The handshake threads wake the shard with `waker`.
     pub fn clients(self, waker: Waker) -> TlsClients {
-        TlsClients::new(self.endpoint, self.listeners, self.threads.queue(waker))
+        TlsClients::new(self.endpoint, self.listeners, self.threads.queue(waker), self.threads.shards)
     }
 }
 
@@ -86,7 +88,7 @@ impl HandshakeThreads {
             };
             Builder::new().name("etchd-tls".into()).spawn(work)?;
         }
-        Ok(HandshakeThreads { jobs })
+        Ok(HandshakeThreads { jobs, shards })
     }
 
     /// Creates the queue for the shard that `waker` wakes.

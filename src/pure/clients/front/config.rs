@@ -1,6 +1,7 @@
 //! The startup configuration of a shard's front.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use super::http_policy::HttpAccessPolicy;
@@ -82,6 +83,8 @@ pub struct FrontConfig {
     pub connections_max: usize,
     /// The memory limit of the process, in bytes.
     pub memory_limit: u64,
+    /// The bytes that the connections of all shards hold, which every shard's ledger updates.
+    pub held_bytes: Arc<AtomicUsize>,
 }
 
 impl FrontConfig {
@@ -126,14 +129,15 @@ impl FrontConfig {
             ids,
             connections_max: usize::MAX,
             memory_limit: u64::MAX,
+            held_bytes: Arc::default(),
         }
     }
 
-    /// The memory limit for all sessions of a shard: `SHARD_HELD_BYTES_MAX`, or less in a small container, but
+    /// The memory limit for all sessions of the member: `HELD_BYTES_MAX`, or less in a small container, but
     /// always enough for the longest request.
     pub fn held_bytes_max(&self) -> usize {
-        let part = self.memory_limit / limits::shard::SHARD_HELD_MEMORY_DIVISOR;
-        let most = limits::shard::SHARD_HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));
+        let part = self.memory_limit / limits::shard::HELD_MEMORY_DIVISOR;
+        let most = limits::shard::HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));
         most.max(self.session.http_body_bytes_max)
     }
 }

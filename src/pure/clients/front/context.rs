@@ -130,7 +130,7 @@ impl ShardContext {
             granted_keys: GrantedKeys::default(),
             scheduler: ClientScheduler::default(),
             recorder: RequestRecorder::new(&config),
-            memory: MemoryLedger::new(config.held_bytes_max()),
+            memory: MemoryLedger::new(&config, config.held_bytes_max()),
             authenticator: Authenticator::new(config.jwt.clone()),
             credential_jobs: JobQueue::default(),
             http: VecDeque::new(),

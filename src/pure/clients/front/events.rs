@@ -8,15 +8,12 @@ use super::calls::CallOrigin;
 use super::config::ListenerRole;
 use super::connections::connection::ClientConnection;
 use super::context::{HttpOrigin, ShardContext};
-use super::leaderless::LeaderlessState;
 use super::overtaking;
 use super::request::{ConnectionScope, IncomingRequest};
 use super::run;
 use super::services::{self, RpcHandler, lease};
-use super::superseded;
 use etchd_protocol::session::{HttpRequest, MetadataValues, RequestMetadata, SessionEvent, StreamId};
-use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{Rpc, SchedulingClass, ServedBy, StreamingKind};
+use etchd_state::api::rpcs::{Rpc, SchedulingClass, StreamingKind};
 use etchd_state::api::status::{self, Status};
 use etchd_state::usage::UsageMetric;
 use etchd_stdx::limits;
@@ -199,7 +196,7 @@ fn begin(
     message: &Bytes,
     begin: impl FnOnce(&mut IncomingRequest<'_>),
 ) {
-    let checked = check_can_serve(rpc, &meta, scope.view, scope.context.leaderless);
+    let checked = check_can_serve(scope, rpc, &meta, message);
     let ClientConnection { key, client: owner, .. } = *scope.connection;
     let origin = CallOrigin {
         connection: key,
@@ -238,25 +235,22 @@ fn count_and_limit_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<
 
 /// Checks whether this member can serve an RPC now.
 fn check_can_serve(
+    ConnectionScope { context, view, .. }: &ConnectionScope<'_>,
     rpc: Rpc,
     meta: &RequestMetadata,
-    view: &View,
-    leaderless: LeaderlessState,
+    message: &Bytes,
 ) -> Result<(), Status> {
     if meta.client_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
-    // A learner serves ranges only if they are serializable, which is checked later.
-    if view.rejects_clients() && rpc.row().served_by == ServedBy::Voters {
-        return Err(run::learner_rejection(view, meta));
+    if !view.availability.is_complete() {
+        let need = services::need_of(rpc, message, context.config.txn_ops_max);
+        view.availability.check_on_arrival(need, meta.is_json)?;
     }
-    if meta.require_leader && view.leader == 0 && leaderless.rejects() {
+    if meta.require_leader && view.leader == 0 && context.leaderless.rejects() {
         return Err(status::NO_LEADER);
     }
-    if view.is_left_behind && rpc == Rpc::Watch {
-        return Err(status::NOT_HERE);
-    }
-    superseded::check(rpc, view)
+    Ok(())
 }
 
 /// Opens a request stream. During shutdown, it ends immediately with `STOPPED`.

@@ -1,8 +1,7 @@
 //! Ends the streams of a member that receives no updates, so that their clients fail over to another member.
 //!
-//! If there is no leader, this ends the streams that require one (`hasleader`), as in etcd. If the disk is full,
-//! it ends all watches and everything else that waits for events, because etcd would exit then. The same happens
-//! on a learner whose data is too old, and immediately on a superseded member.
+//! If there is no leader, this ends the streams that require one (`hasleader`), as in etcd. It also ends the
+//! streams that the member may no longer serve (`api::availability`), for example because its disk is full.
 //!
 //! Requests that require a leader and arrive while there is none get a grace period of one election timeout.
 //! During it, streams start and are treated like existing ones, and other requests wait for a leader (see `run`).
@@ -13,8 +12,8 @@
 use std::time::Duration;
 
 use super::calls::{Call, CallState, CallTable};
-use super::superseded;
 use etchd_sequencer::node::View;
+use etchd_state::api::availability::{Need, StreamEnd};
 use etchd_state::api::status::{self, Status};
 use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
 use etchd_stdx::slab::SlabKey;
@@ -57,17 +56,20 @@ impl LeaderlessState {
         wait: Duration,
         now: Monotonic,
     ) -> Option<(Vec<SlabKey>, Status)> {
-        if view.is_superseded {
+        let stream_end = view.availability.stream_end();
+        if stream_end == StreamEnd::Immediately {
             *self = LeaderlessState::No;
-            return Some((superseded::open_ended_calls(calls), status::NOT_HERE));
+            let ending = calls.iter().filter(|(_, call)| is_unserved(call, view)).map(|(key, _)| key);
+            return Some((ending.collect(), status::NOT_HERE));
         }
-        let has_leader = view.leader != 0;
-        if has_leader && !view.is_left_behind {
+
+        let (has_leader, is_behind) = (view.leader != 0, stream_end == StreamEnd::AfterGrace);
+        if has_leader && !is_behind {
             *self = LeaderlessState::No;
             return None;
         }
         let election = wait / LEADERLESS_ELECTIONS_MAX;
-        let reasons = [!has_leader, view.is_left_behind];
+        let reasons = [!has_leader, is_behind];
         // A different reason ends different streams, which have already been without updates for long enough.
         if matches!(*self, LeaderlessState::Ended(before) if before != reasons) {
             *self = LeaderlessState::Until(now);
@@ -83,7 +85,7 @@ impl LeaderlessState {
             LeaderlessState::Until(at) if at <= now => {
                 *self = LeaderlessState::Ended(reasons);
                 let ends = |call: &Call| match &call.state {
-                    _ if view.is_left_behind && call.hub_stream().is_some() => true,
+                    _ if is_behind && is_unserved(call, view) => true,
                     _ if has_leader => false,
                     CallState::Watch { meta, .. } | CallState::KeepAlive { meta, .. } => meta.require_leader,
                     CallState::Observer(observer) => observer.requires_leader,
@@ -92,11 +94,18 @@ impl LeaderlessState {
                 };
                 let ending = calls.iter().filter(|(_, call)| ends(call)).map(|(key, _)| key);
                 // Clients abandon a watch after `no leader`, even one that did not require a leader.
-                let status = if view.is_left_behind { status::NOT_HERE } else { status::NO_LEADER };
+                let status = if is_behind { status::NOT_HERE } else { status::NO_LEADER };
                 return Some((ending.collect(), status));
             }
             LeaderlessState::Electing(_) | LeaderlessState::Until(_) | LeaderlessState::Ended(_) => {}
         }
         None
     }
+}
+
+/// True for a call that would otherwise stay open, such as a watch or a lock waiter, and that the member may not serve.
+#[cold]
+fn is_unserved(call: &Call, view: &View) -> bool {
+    let need = if call.hub_stream().is_some() { Need::Updates } else { call.origin.rpc.row().need };
+    call.is_endless() && view.availability.check_on_arrival(need, false).is_err()
 }

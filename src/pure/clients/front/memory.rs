@@ -1,6 +1,6 @@
 //! A shard's ledger of client memory: its budgets, and the totals that they limit.
 //!
-//! Owns: the budgets, and the sum of the connections' accounts for the shard and for each client.
+//! Owns: the budgets, and the sum of the connections' accounts for the member, the shard and each client.
 //! Always true: those sums include each connection with the bytes that [`MemoryLedger::record`] last saw.
 //!
 //! This table has every limit on the memory that clients can occupy. Each reaction happens where that memory is
@@ -10,7 +10,7 @@
 //! |---|---|---|---|
 //! | proposals in flight | [`MemoryBudgets::proposals`]; a quarter of *free* for all shards | `sequencer` | requests wait |
 //! | queued watch events | [`MemoryBudgets::watch_queues`]; another quarter | `watch::WatchHub` | watchers fall behind |
-//! | the buffers of all connections | [`FrontConfig::held_bytes_max`], plus half of that | the session | new streams are rejected |
+//! | the buffers of all shards' connections | [`FrontConfig::held_bytes_max`], plus half of that | the session | new streams are rejected |
 //! | the buffers of one connection, by purpose | `limits::account` | the session | its requests and lists wait or are rejected |
 //! | the buffers of one client | `--client-max-bytes` | the session, `events` | requests are rejected |
 //! | what stalled responses pin | [`MemoryBudgets::pinned`] | `pinned` | the largest are aborted |
@@ -19,12 +19,21 @@
 //! The first three rows add up. The next two divide the third among connections and clients. The last two
 //! are backstops: they also count memory that the others have allowed, because that sum can exceed *free*.
 
-use super::config::FrontConfig;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::config::{FrontConfig, ListenerRole};
 use super::connections::connection::ClientConnection;
 use super::schedule::shares::ClientShares;
 use etchd_protocol::session::MemoryPressure;
 use etchd_sequencer::node::View;
 use etchd_state::usage::HeldResource;
+
+/// A shard updates the member's total once its own has changed by this many bytes, so small requests write nothing that
+/// other cores read.
+const ANNOUNCED_STEP_BYTES: usize = 128 << 10;
+/// The bytes that a connection to a metrics listener may hold even under pressure, which is enough for a probe.
+const PROBE_BYTES: usize = 64 << 10;
 
 /// The budgets that follow the sequencer's latest memory measurement, in bytes.
 #[derive(Clone, Copy, Default)]
@@ -46,13 +55,25 @@ pub(crate) struct MemoryLedger {
     pub(super) budgets: MemoryBudgets,
     /// The bytes that all connections hold.
     held_bytes: usize,
-    held_bytes_max: usize,
+    /// The part of `member_bytes` that is this shard's.
+    announced_bytes: usize,
+    member_bytes: Arc<AtomicUsize>,
+    member_bytes_max: usize,
+    shards: usize,
 }
 
 impl MemoryLedger {
-    /// The ledger of a shard that is under memory pressure while its connections hold more than `held_bytes_max`.
-    pub(super) fn new(held_bytes_max: usize) -> MemoryLedger {
-        MemoryLedger { budgets: MemoryBudgets::default(), held_bytes: 0, held_bytes_max }
+    /// The ledger of a shard that is under memory pressure while the member's connections hold more than
+    /// `member_bytes_max`.
+    pub(super) fn new(config: &FrontConfig, member_bytes_max: usize) -> MemoryLedger {
+        MemoryLedger {
+            budgets: MemoryBudgets::default(),
+            held_bytes: 0,
+            announced_bytes: 0,
+            member_bytes: Arc::clone(&config.held_bytes),
+            member_bytes_max,
+            shards: config.shards,
+        }
     }
 
     /// Recomputes the memory budgets from the free memory and the client limits in `view`.
@@ -79,6 +100,7 @@ impl MemoryLedger {
     pub(super) fn record(&mut self, connection: &mut ClientConnection) {
         let held = connection.session.held_bytes() + connection.oversized_send;
         self.held_bytes = self.held_bytes - std::mem::replace(&mut connection.held_bytes, held) + held;
+        self.announce();
         // All shards share a client's total, so it is maintained only while it has a limit.
         connection.memory.set(if self.budgets.client.is_some() { held as u64 } else { 0 });
     }
@@ -86,28 +108,46 @@ impl MemoryLedger {
     /// Takes a closed connection out of the shard's total. Dropping it releases its part of its client's total.
     pub(super) fn remove(&mut self, connection: &ClientConnection) {
         self.held_bytes -= connection.held_bytes;
+        self.announce();
     }
 
-    /// A connection's memory allowance in bytes while the shard is over its limit, and `None` otherwise. Half the limit
-    /// is split equally among clients, then among each client's connections, so all allowances add up to at most half
-    /// the limit.
+    #[inline]
+    fn announce(&mut self) {
+        if self.held_bytes.abs_diff(self.announced_bytes) >= ANNOUNCED_STEP_BYTES {
+            let before = std::mem::replace(&mut self.announced_bytes, self.held_bytes);
+            self.member_bytes.fetch_add(self.held_bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    /// The bytes that the connections of all shards hold.
+    #[inline]
+    pub(super) fn member_bytes(&self) -> usize {
+        self.member_bytes.load(Ordering::Relaxed) - self.announced_bytes + self.held_bytes
+    }
+
+    /// A connection's memory allowance in bytes while the member is over its limit, and `None` otherwise. Half the limit
+    /// is split equally among shards, then clients, then each client's connections, so all allowances add up to at most
+    /// half the limit.
     #[inline]
     pub(crate) fn allowance_under_pressure(
         &self,
         connection: &ClientConnection,
         shares: &ClientShares,
     ) -> Option<usize> {
-        (self.held_bytes > self.held_bytes_max)
-            .then(|| self.held_bytes_max / 2 / shares.memory_share_divisor(connection.client))
+        (self.member_bytes() > self.member_bytes_max).then(|| {
+            let share =
+                self.member_bytes_max / 2 / self.shards / shares.memory_share_divisor(connection.client);
+            if connection.serves == ListenerRole::Metrics { share.max(PROBE_BYTES) } else { share }
+        })
     }
 
-    /// Reports to a connection's session whether the shard or its client is short of memory.
+    /// Reports to a connection's session whether the member or its client is short of memory.
     #[inline]
     pub(super) fn set_pressure(&self, connection: &mut ClientConnection, shares: &ClientShares) {
         let excess =
             |most| connection.memory.client().held(HeldResource::Bytes).saturating_sub(most) as usize;
         connection.session.set_pressure(MemoryPressure {
-            is_shard_full: self
+            is_member_full: self
                 .allowance_under_pressure(connection, shares)
                 .is_some_and(|share| connection.held_bytes > share),
             client_excess: self.budgets.client.map_or(0, excess),

@@ -46,7 +46,6 @@ mod run;
 mod schedule;
 mod sequencer;
 mod services;
-mod superseded;
 #[cfg(test)]
 mod tests;
 mod watch_pins;
@@ -383,7 +382,12 @@ impl ClientFrontend {
 
     /// The lowest revision that running reads and watches need.
     pub fn oldest_pinned(&self) -> Option<Revision> {
-        self.context.calls.oldest_pinned().into_iter().chain(self.context.watches.hub.pinned()).min()
+        self.context.calls.oldest_pinned().into_iter().chain(self.oldest_watched()).min()
+    }
+
+    /// The lowest revision that watches need.
+    pub fn oldest_watched(&self) -> Option<Revision> {
+        self.context.watches.hub.pinned()
     }
 
     /// True if the client still waits for the response to this HTTP request: none was sent, and the client has neither

@@ -24,19 +24,15 @@ use super::reads;
 use super::record::{CounterReadings, meter};
 use super::request::{ConnectionScope, IncomingRequest, NextAction};
 use super::services::{self, RpcHandler, ViewFreshness, auth, lease};
-use super::superseded;
-use etchd_protocol::session::RequestMetadata;
-use etchd_sequencer::node::{FromSequencer, InstallPhase, SequencerReply, SequencerRequest, View};
-use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::{self, Status};
+use etchd_sequencer::node::{FromSequencer, SequencerReply, SequencerRequest, View};
+use etchd_state::api::availability::StreamEnd;
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::limits;
 use etchd_stdx::slab::SlabKey;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::WorkBudget;
 
-/// Starts a single-message request, or makes it wait for a leader or for ReadIndex. A learner rejects linearizable
-/// reads here.
+/// Starts a single-message request, or makes it wait for a leader or for ReadIndex.
 pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     let (origin, view, message) = (request.origin(), request.view(), request.message);
     if request.meta.require_leader && view.leader == 0 {
@@ -51,12 +47,9 @@ pub(super) fn begin(request: &mut IncomingRequest<'_>) {
         RpcHandler::Call(_) | RpcHandler::Stream(..) => ViewFreshness::ANY,
     };
     if let (ViewFreshness::Revision(revision), false) = (freshness, request.is_ahead()) {
-        let may_catch_up = revision > view.kv.revision() && view.leader != 0 && !view.is_left_behind;
+        let gets_updates = view.leader != 0 && view.availability.stream_end() == StreamEnd::Never;
+        let may_catch_up = revision > view.kv.revision() && gets_updates;
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
-    }
-    if view.rejects_clients() && freshness == ViewFreshness::Linearizable {
-        let rejection = learner_rejection(view, &request.meta);
-        return request.without_admission().end(&rejection);
     }
     let meta = std::mem::take(&mut request.meta);
     let mut call = Call::new(origin, CallState::ReadIndex { message: message.clone(), meta });
@@ -64,17 +57,6 @@ pub(super) fn begin(request: &mut IncomingRequest<'_>) {
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.send_request(key, SequencerRequest::ReadIndex);
-}
-
-/// The status with which a learner rejects a request. A shadow member (a learner that checks itself against etcd for
-/// days) gives gateway clients `Unavailable`, because Patroni and others fail over only on that. All other cases get
-/// the usual learner error, the only one on which etcd's gRPC client fails over.
-pub(super) fn learner_rejection(view: &View, meta: &RequestMetadata) -> Status {
-    if view.verdict.is_some() && meta.is_json {
-        status::LEARNER_UNAVAILABLE
-    } else {
-        status::NOT_SUPPORTED_FOR_LEARNER
-    }
 }
 
 /// Makes a serializable read wait for one ReadIndex, but no longer than an election timeout.
@@ -126,23 +108,20 @@ fn read_cost_counters(request: &mut IncomingRequest<'_>) -> CounterReadings {
     CounterReadings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
-/// Runs the RPC's handler, and then the action that it returns, or ends the request with its error. The request may be
-/// rejected first if this member's data is missing or stale, or if it wrongly leads as a sole voter.
+/// Runs the RPC's handler, and then the action that it returns, or ends the request with its error.
 fn call_handler(request: &mut IncomingRequest<'_>) {
     let (RpcHandler::Call(handle) | RpcHandler::Read(handle, _)) = services::handler(request.origin().rpc)
     else {
         unreachable!("streams of requests do not come here")
     };
     let (rpc, view) = (request.origin().rpc, request.view());
-    // After a rejected watch, Patroni reloads its cache with a serializable read, and changes members only if
-    // that fails too. A learner's reads are stale by the client's choice, and so are an operator's.
-    let is_stale =
-        view.is_stale_voter() && !matches!(rpc, Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize);
-    let lacks_data = (is_stale || view.install == InstallPhase::NoData)
-        && services::reads_keys(rpc, request.message, request.config().txn_ops_max);
     // The request may have waited since it was checked.
-    let result = superseded::check(rpc, view)
-        .and_then(|()| if lacks_data { Err(status::NOT_HERE) } else { handle(request) });
+    let result = if view.availability.is_complete() {
+        handle(request)
+    } else {
+        let need = services::need_of(rpc, request.message, request.config().txn_ops_max);
+        view.availability.check(need, request.meta.is_json).and_then(|()| handle(request))
+    };
     let (meta, message) = (std::mem::take(&mut request.meta), request.message);
     let to = request.without_admission();
     match result.map(|handled| handled.next()) {

@@ -13,6 +13,7 @@ use etchd_protocol::wire::grpc::request;
 use etchd_protocol::wire::h2::frame::kind;
 use etchd_protocol::wire::h2::testkit::{data, frames, headers, hello, raw_frame, window_update};
 use etchd_sequencer::node::{SequencerReply, SequencerRequest};
+use etchd_state::api::availability::{Availability, Condition};
 use etchd_state::api::codec::encode;
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{PutRequest, RangeRequest, RequestOp, TxnRequest};
@@ -98,9 +99,7 @@ fn view(store: &mut Store) -> View {
         term: Term(1),
         leader: 2,
         is_learner: false,
-        is_left_behind: false,
-        is_repairing: false,
-        is_superseded: false,
+        is_cleaning_awaited: false,
         full_disk: None,
         memory: None,
         spare_memory: u64::MAX,
@@ -117,7 +116,7 @@ fn view(store: &mut Store) -> View {
         lock_rules: etchd_consensus::peers::LockRules::EntersAgain,
         verdict: None,
         keeps_version: false,
-        serves_as_learner: false,
+        availability: Availability::default(),
         fresh_at: None,
     }
 }
@@ -224,7 +223,7 @@ impl World {
         store.end_txn();
         let view = view(&mut store);
         let mut front = front();
-        front.context.memory = memory::MemoryLedger::new(held_bytes_max);
+        front.context.memory = memory::MemoryLedger::new(&front.context.config, held_bytes_max);
         World {
             front,
             view,
@@ -467,7 +466,26 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
 }
 
 #[test]
-fn the_bound_of_a_shard_fits_its_container_and_its_longest_request() {
+fn the_buffers_of_other_shards_count_but_spare_probes() {
+    for (elsewhere, serves, is_rejected) in [
+        (0, ListenerRole::Clients, false),
+        (2 << 20, ListenerRole::Clients, true),
+        (2 << 20, ListenerRole::Metrics, false),
+    ] {
+        let mut world = World::new(0);
+        let config = &mut world.front.context.config;
+        (config.shards, config.listeners) = (1_024, vec![serves]);
+        config.held_bytes.store(elsewhere, std::sync::atomic::Ordering::Relaxed);
+        world.front.context.memory = memory::MemoryLedger::new(config, 1 << 20);
+
+        let client = world.connect();
+        world.get(client, 1, b"small");
+        assert_eq!(world.reached(ClientLimit::Memory) > 0, is_rejected, "{elsewhere} {serves:?}");
+    }
+}
+
+#[test]
+fn the_bound_of_a_member_fits_its_container_and_its_longest_request() {
     for (limit_mib, body_mib, held_mib) in [(4_096, 4, 512), (128, 4, 64), (4_096, 800, 800)] {
         let mut config = FrontConfig { memory_limit: limit_mib << 20, ..config() };
         config.session.http_body_bytes_max = body_mib << 20;
@@ -548,7 +566,7 @@ fn a_stop_keeps_the_socket_of_a_client_that_still_reads() {
 /// Without memory pressure, a client may leave a stream unread and keep its others.
 #[test]
 fn stalled_clients_stay_when_there_is_memory() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let slow = world.connect();
     world.get(slow, 1, b"large");
     world.wait(1_000);
@@ -573,7 +591,7 @@ fn watch(stream: u32) -> Vec<u8> {
 #[test]
 fn keepalives_wait_until_responses_are_taken() {
     const MESSAGES: usize = 2_000;
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     world.send(client, &hello(&[(4, 0)])[24..]);
     let fields = request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost");
@@ -611,7 +629,7 @@ fn keepalives_wait_until_responses_are_taken() {
 /// If a lease was revoked at a revision, no response may claim that it was alive at that revision.
 #[test]
 fn a_keepalive_gets_a_response_with_the_revision_from_before_the_renewal() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     let fields = request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost");
     world.send(client, &[headers(1, false, &fields), data(1, false, &framed(&[0x08, 5]))].concat());
@@ -705,7 +723,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
 
 #[test]
 fn without_a_leader_streams_end_that_want_one() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     let wants =
         [&request::fields("/etcdserverpb.Watch/Watch", "localhost")[..], &[("hasleader", "true")]].concat();
@@ -724,7 +742,7 @@ fn without_a_leader_streams_end_that_want_one() {
 /// The clients of a dead leader connect to the other members before those have elected a new one.
 #[test]
 fn without_a_leader_new_requests_wait_for_one_election() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     let request = |stream, path, message: &[u8], ends| {
         let fields = [&request::fields(path, "localhost")[..], &[("hasleader", "true")]].concat();
@@ -753,10 +771,10 @@ fn without_a_leader_new_requests_wait_for_one_election() {
 
 #[test]
 fn watches_leave_a_member_that_is_left_behind() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     world.send(client, &watch(1));
-    world.view.is_left_behind = true;
+    world.view.availability = Condition::LeftBehind.into();
     world.settle();
     assert!(world.ended(client).is_empty());
     world.wait(4);
@@ -767,15 +785,15 @@ fn watches_leave_a_member_that_is_left_behind() {
 
 #[test]
 fn a_superseded_member_ends_watches_and_rejects_new_ones_at_once() {
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     let client = world.connect();
     world.send(client, &watch(1));
-    world.view.is_superseded = true;
+    world.view.availability = Condition::Superseded.into();
     world.settle();
     assert_eq!(world.ended(client), [1]);
     world.send(client, &watch(3));
     assert_eq!(world.ended(client), [1, 3]);
-    world.view.is_superseded = false;
+    world.view.availability = Availability::default();
     world.send(client, &watch(5));
     assert_eq!(world.ended(client), [1, 3]);
 }

@@ -36,8 +36,8 @@ impl WatchPins {
     }
 
     /// Lets compaction remove the history that lagging watchers still need: for all streams if free space has fallen
-    /// too far below its peak, and otherwise for those whose client has read nothing for `WATCH_STALL_SECONDS`. Streams
-    /// are checked once per second.
+    /// too far below its peak, and otherwise for those whose client has read nothing for `WATCH_STALL_SECONDS`, or for
+    /// one second while a client waits for the space. Streams are checked once per second.
     pub(super) fn check(
         &mut self,
         hub: &mut WatchHub,
@@ -55,12 +55,13 @@ impl WatchPins {
             return;
         }
         self.next_check = now + Duration::from_secs(1);
+        let stalled_seconds_max = if view.is_cleaning_awaited { 1 } else { WATCH_STALL_SECONDS };
         let before = std::mem::take(&mut self.readers);
         for (stream, sent_messages) in hub.pinning_streams(&view.kv) {
             let position = (sent_messages, unsent_bytes(stream));
             let stalled = before.get(&stream).filter(|reader| reader.position == position);
             let stalled_seconds = stalled.map_or(0, |reader| reader.stalled_seconds + 1);
-            if stalled_seconds < WATCH_STALL_SECONDS {
+            if stalled_seconds < stalled_seconds_max {
                 self.readers.insert(stream, ReaderProgress { position, stalled_seconds });
             } else {
                 hub.release_pin(stream);

@@ -599,7 +599,7 @@ impl RpcSession {
         let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Responses)];
         levels.extend(uses.map(|(name, what)| (name, account.held(what), account.bytes_max(what))));
         let messages = account.held(MemoryPurpose::Messages);
-        levels.push(("messages", messages, etchd_stdx::limits::shard::SHARD_HELD_BYTES_MAX));
+        levels.push(("messages", messages, etchd_stdx::limits::shard::HELD_BYTES_MAX));
         levels.push(("events", self.events.len(), EVENTS_WAITING_MAX));
         levels
     }

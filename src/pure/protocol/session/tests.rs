@@ -1087,7 +1087,7 @@ fn messages_are_inflated_when_they_are_taken() {
 fn without_memory_new_streams_are_rejected() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[]), data(1, false, &framed(&[1; 100])[..50])].concat());
-    client.session.set_pressure(MemoryPressure { is_shard_full: true, client_excess: 0 });
+    client.session.set_pressure(MemoryPressure { is_member_full: true, client_excess: 0 });
     client.send(&[head(3, "Unary", &[]), data(1, false, &[1; 10])].concat());
     let codes: Vec<(u32, u32)> = client
         .received()

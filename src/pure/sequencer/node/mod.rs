@@ -14,6 +14,7 @@
 //! timers, and gets the shared [`SharedNodeState`]. If a component needs another one, the node passes it as an argument.
 //! There are no cyclic dependencies between the files.
 
+mod announcements;
 mod apply;
 mod apply_times;
 mod auto_compaction;
@@ -79,10 +80,12 @@ pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, RuntimeSettings, SettingsChange, SettingsChanged,
 };
 pub use stages::StageTimes;
+pub use storage::ReaderPins;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{HeldMemory, SequencerQueues, TestNode};
 pub use view::{InstallPhase, View};
 
+use announcements::Announcements;
 use apply::{ApplyProgress, ApplyStep};
 use auto_compaction::AutoCompactor;
 use core::StopState;
@@ -116,6 +119,7 @@ use etchd_consensus::raft::{
 };
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{BatchBuffer, WalIdentity, WalPoisoned, WalWriter, WriteBatch};
+use etchd_state::api::availability::{Availability, Condition};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::api::requests::{LogOperation, MemberAttributes};
 use etchd_state::api::status;
@@ -127,7 +131,7 @@ use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::fetch::FetchWait;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_stdx::types::{LogIndex, Term};
 use etchd_stdx::work::WorkBudget;
 use etchd_store::files::{JobToken, NoSpace};
 use etchd_store::mvcc::KvView;
@@ -148,6 +152,7 @@ pub struct SequencerNode {
     leases: LeaseExpiry,
     leader_queries: LeaderQueries,
     membership: MembershipChanges,
+    announcements: Announcements,
     list_check: ListCheck,
     foreign_leader: ForeignLeader,
     transfer: LeaderTransfer,
@@ -230,6 +235,7 @@ impl SequencerNode {
             leases: LeaseExpiry::default(),
             leader_queries: LeaderQueries::default(),
             membership: MembershipChanges::default(),
+            announcements: Announcements::default(),
             list_check: ListCheck::default(),
             foreign_leader: ForeignLeader::default(),
             transfer: LeaderTransfer::default(),
@@ -334,7 +340,7 @@ impl SequencerNode {
             SequencerRequest::MoveLeader(to) => self.transfer.move_leader(core, ticket, to),
             SequencerRequest::Defragment => {
                 core.report(NodeReport::Defragmenting);
-                self.storage.defragment(ticket, now);
+                self.storage.defragment(core, ticket);
             }
             SequencerRequest::ChangeSettings(change) => {
                 if core.change_settings(*change) {
@@ -375,6 +381,7 @@ impl SequencerNode {
         };
         let Message { from, kind, commit: acknowledged, .. } = message;
         self.membership.adjust_exit_time(core, &message);
+        self.announcements.handle_message(&message);
         let taken = match kind {
             MessageKind::TimeoutNow => self.transfer.handle_timeout_now(core, message),
             _ => core.raft.handle_message(from, message),
@@ -614,6 +621,9 @@ impl SequencerNode {
         self.run_timers();
         self.drive_raft();
         self.apply_entries();
+        while let Some(waiter) = self.announcements.poll(&mut self.core) {
+            self.complete_waiter(waiter, ApplyOutcome::Members, None);
+        }
         self.self_repair.turn(&mut self.core, &mut self.transfer);
         if let Some(state) = self.installer.turn(&mut self.core, &self.storage) {
             self.replace_state(*state);
@@ -671,6 +681,7 @@ impl SequencerNode {
             leases,
             leader_queries,
             membership,
+            announcements,
             list_check,
             foreign_leader,
             transfer,
@@ -697,6 +708,7 @@ impl SequencerNode {
             leader_queries.next_timeout(),
             transfer.next_timeout(),
             tokens.next_timeout(),
+            announcements.next_timeout(),
             installer.next_timeout(core),
             foreign_leader.next_timeout(),
             self_repair.next_timeout(core),
@@ -725,6 +737,7 @@ impl SequencerNode {
     /// # Panics
     /// Panics while an entry is half applied.
     pub fn view(&mut self) -> View {
+        let availability = self.availability();
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "nothing is published inside an entry");
         let bytes = core.applier.store().bytes();
@@ -744,11 +757,9 @@ impl SequencerNode {
             term: core.applied_term,
             leader: core.raft.leader().map_or(0, |leader| leader.0),
             is_learner: core.raft.conf_state().learners.contains(&core.own_id()),
-            serves_as_learner: core.policy.learner_age_max.is_some(),
+            availability,
             fresh_at: self.data_age.fresh_at,
-            is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
-            is_repairing: core.repair.is_some(),
-            is_superseded: self.foreign_leader.is_superseded(),
+            is_cleaning_awaited: self.storage.cleaner.has_clients(),
             full_disk: self.storage.full_disk(),
             memory: self.storage.permanent_memory(),
             spare_memory: self.storage.spare_memory(),
@@ -767,6 +778,21 @@ impl SequencerNode {
             verdict: self.shadow.as_ref().map(|shadow| Arc::clone(shadow.verdict())),
             keeps_version: core.policy.version_policy != VersionPolicy::Raise,
         }
+    }
+
+    /// The conditions that keep this member from serving as usual.
+    fn availability(&self) -> Availability {
+        let core = &self.core;
+        let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
+        let is_behind = self.storage.is_left_behind(core) || self.data_age.is_too_old;
+        let learner = if self.shadow.is_some() { Condition::Shadow } else { Condition::Learner };
+
+        Availability::default()
+            .with(Condition::Repairing, core.repair.is_some())
+            .with(learner, is_learner && core.policy.learner_age_max.is_none())
+            .with(Condition::Superseded, self.foreign_leader.is_superseded())
+            .with(Condition::NoData, self.installer.generation_and_phase().1 == InstallPhase::NoData)
+            .with(if is_learner { Condition::StaleLearner } else { Condition::LeftBehind }, is_behind)
     }
 
     /// Prepares the snapshot for a member that is too far behind. Returns `message` with the snapshot's metadata
@@ -789,11 +815,10 @@ impl SequencerNode {
         (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
     }
 
-    /// True if [`SequencerNode::clean`] can run now and has cleaning or hashing to do. `oldest_pinned` is the
-    /// lowest revision that a running read or watch still needs.
+    /// True if [`SequencerNode::clean`] can run now and has cleaning or hashing to do.
     #[inline]
-    pub fn wants_cleaning(&self, oldest_pinned: Option<Revision>) -> bool {
-        let is_wanted = self.hashes.is_hashing() || self.storage.wants_cleaning(&self.core, oldest_pinned);
+    pub fn wants_cleaning(&self, pins: ReaderPins) -> bool {
+        let is_wanted = self.hashes.is_hashing() || self.storage.wants_cleaning(&self.core, pins);
         is_wanted
             && !self.core.applier.is_busy()
             && self.cleaning_wait.is_over()
@@ -807,20 +832,20 @@ impl SequencerNode {
     }
 
     /// Does a bounded amount of cleaning (the removal of compacted history), or of a pending hash, whose result
-    /// goes to its requester. `oldest_pinned` is the lowest revision that a running read or watch still needs. The
-    /// caller has waited until every shard has seen the view with the current compact revision. Returns true if the
+    /// goes to its requester.
+    /// The caller has waited until every shard has seen the view with the current compact revision. Returns true if the
     /// next call needs no pause: a client or the quota waits for the space, or no client is served yet.
     ///
     /// # Panics
     /// Panics while an entry is half applied.
-    pub fn clean(&mut self, oldest_pinned: Option<Revision>) -> bool {
+    pub fn clean(&mut self, pins: ReaderPins) -> bool {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_awaited() || !core.is_ready();
         let work = &mut WorkBudget::fetching(core.config.clean_units);
-        let is_due = !self.hashes.blocks_cleaner() && self.storage.wants_cleaning(core, oldest_pinned);
+        let is_due = !self.hashes.blocks_cleaner() && self.storage.wants_cleaning(core, pins);
         if is_due || !self.hashes.is_hashing() {
-            self.storage.clean(core, oldest_pinned, self.hashes.compaction_hashes(), work);
+            self.storage.clean(core, pins, self.hashes.compaction_hashes(), work);
             self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
             core.fetch(work, &mut self.cleaning_wait);
             self.publish_view_and_replies();
@@ -1068,6 +1093,7 @@ impl SequencerNode {
             leases: _,
             leader_queries: _,
             membership: _,
+            announcements: _,
             list_check,
             foreign_leader: _,
             transfer: _,
@@ -1207,6 +1233,11 @@ impl SequencerNode {
         let stages = self.timeline.applied(index);
         // Entries that another process or another member has proposed have no waiter here.
         match id.and_then(|id| core.requests.take_waiter(id)) {
+            Some(waiter @ (RequestWaiter::Client(_) | RequestWaiter::Member(_)))
+                if matches!(outcome, ApplyOutcome::Members) && core.leads() =>
+            {
+                self.announcements.hold(core, index, waiter);
+            }
             Some(waiter) => self.complete_waiter(waiter, outcome, stages),
             None if core.is_ready() && outcome.revision_of_write().is_some() => {
                 core.others_wrote_at = Some(core.now)

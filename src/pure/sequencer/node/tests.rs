@@ -495,8 +495,8 @@ fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
     fixture.settle();
     assert!(!fixture.replies().contains(&300));
     assert_eq!(fixture.view().kv.compact_revision(), 201, "reads below fail at once");
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.settle();
     assert!(matches!(
@@ -506,6 +506,9 @@ fn a_physical_compaction_gets_a_response_when_its_space_is_back() {
     assert!(matches!(fixture.reply(301), SequencerReply::Done));
     assert!(fixture.view().db_bytes_in_use < before / 50, "one version of two hundred is left");
 }
+
+const DOWNLOAD: ReaderPins = ReaderPins { oldest: Some(20), of_watches: None };
+const WATCHER: ReaderPins = ReaderPins { oldest: Some(20), of_watches: Some(20) };
 
 #[test]
 fn a_pinned_revision_holds_cleaning_back() {
@@ -517,12 +520,12 @@ fn a_pinned_revision_holds_cleaning_back() {
     let reader = fixture.node.view();
     fixture.propose(100, LogOperation::Compaction(CompactionRequest { revision: 51, physical: false }));
     fixture.settle();
-    while fixture.node.wants_cleaning(Some(20)) {
-        assert!(!fixture.node.clean(Some(20)), "nobody waits for this compaction");
+    while fixture.node.wants_cleaning(DOWNLOAD) {
+        assert!(!fixture.node.clean(DOWNLOAD), "nobody waits for this compaction");
     }
     let version = reader.kv.get(b"a", 20).expect("the version that the reader needs");
     assert_eq!(version.main, 20);
-    assert!(fixture.node.wants_cleaning(None), "the rest waits for the revision to be unpinned");
+    assert!(fixture.node.wants_cleaning(ReaderPins::NONE), "the rest waits for the revision to be unpinned");
 }
 
 /// A client that no longer reads its snapshot must not block clients that compact.
@@ -537,15 +540,36 @@ fn a_physical_compaction_does_not_wait_for_readers() {
     let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
     fixture.send_request(300, SequencerRequest::Propose(proposal));
     fixture.settle();
-    while fixture.node.wants_cleaning(Some(20)) {
-        assert!(fixture.node.clean(Some(20)), "no pause follows a slice that a client waits for");
+    while fixture.node.wants_cleaning(DOWNLOAD) {
+        assert!(fixture.node.clean(DOWNLOAD), "no pause follows a slice that a client waits for");
     }
     fixture.settle();
     assert!(matches!(
         fixture.reply(300),
         SequencerReply::Applied(ApplyOutcome::Compaction { revision: 51, .. })
     ));
-    assert!(fixture.node.wants_cleaning(None), "what is read stays until then");
+    assert!(fixture.node.wants_cleaning(ReaderPins::NONE), "what is read stays until then");
+}
+
+#[test]
+fn a_physical_compaction_waits_for_watchers_and_a_defragmentation_for_every_reader() {
+    let mut fixture = fixture();
+    (0..50).for_each(|n| fixture.put(n, "a"));
+    fixture.settle();
+    let compaction = LogOperation::Compaction(CompactionRequest { revision: 51, physical: true });
+    let proposal = Proposal { until_clean: true, ..fixture.proposal(compaction) };
+    fixture.send_request(300, SequencerRequest::Propose(proposal));
+    fixture.settle();
+    fixture.send_request(301, SequencerRequest::Defragment);
+
+    for (pins, replies) in [(WATCHER, &[][..]), (DOWNLOAD, &[300]), (ReaderPins::NONE, &[300, 301])] {
+        while fixture.node.wants_cleaning(pins) {
+            fixture.node.clean(pins);
+        }
+        fixture.settle();
+        assert_eq!(&fixture.replies()[50..], replies);
+        assert_eq!(fixture.view().is_cleaning_awaited, replies.len() < 2);
+    }
 }
 
 #[test]
@@ -1076,8 +1100,8 @@ fn a_corrupt_file_is_written_again() {
     fixture.settle();
     fixture.send_request(2, SequencerRequest::Defragment);
     fixture.files.clear();
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.settle();
     let records = |fixture: &NodeFixture| -> Vec<FileName> {
@@ -1147,8 +1171,8 @@ fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
         }
         if defragments {
             fixture.send_request(100, SequencerRequest::Defragment);
-            while fixture.node.wants_cleaning(None) {
-                fixture.node.clean(None);
+            while fixture.node.wants_cleaning(ReaderPins::NONE) {
+                fixture.node.clean(ReaderPins::NONE);
             }
         }
         let is_urgent = (0..100).find_map(|_| {
@@ -1168,8 +1192,8 @@ fn a_checkpoint_without_space_is_made_later() {
     fixture.put(1, "a");
     fixture.settle();
     fixture.send_request(2, SequencerRequest::Defragment);
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.turn();
     let write = fixture.jobs.iter().position(|(_, job)| matches!(job, FileJob::Write { .. }));
@@ -1208,8 +1232,8 @@ fn a_compaction_makes_space_on_a_full_disk() {
     assert_eq!(fixture.files, [], "nothing could be won");
     fixture.propose(10, LogOperation::Compaction(CompactionRequest { revision: 21, physical: true }));
     fixture.settle();
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.settle();
     let removed = fixture.files.iter().any(|job| matches!(job, Job::Removed(FileName::Records(_))));
@@ -1269,8 +1293,8 @@ fn nobody_is_woken_while_a_file_is_looked_at() {
     fixture.put(1, "a");
     fixture.settle();
     fixture.send_request(2, SequencerRequest::Defragment);
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.settle();
     for _ in 0..2 {

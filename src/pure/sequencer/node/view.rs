@@ -7,6 +7,7 @@ use super::reports::FullDisk;
 use super::settings::RuntimeSettings;
 use etchd_consensus::cluster::{Member, RemovedMembers};
 use etchd_consensus::peers::LockRules;
+use etchd_state::api::availability::Availability;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Alarms, Applier, LockMarks};
@@ -60,19 +61,14 @@ pub struct View {
     pub term: Term,
     /// Id of the leader, 0 if none is known.
     pub leader: u64,
-    /// True if this member has no vote. It serves few requests then, unless it `serves_as_learner`.
+    /// True if this member has no vote.
     pub is_learner: bool,
-    /// The flag `--learner-serves`.
-    pub serves_as_learner: bool,
+    /// What this member may serve.
+    pub availability: Availability,
     /// For a serving learner: this view includes everything that any client observed before this time.
     pub fresh_at: Option<Monotonic>,
-    /// True if the other members continue without this one, because its disk is full, or because it is a
-    /// learner whose data is too old.
-    pub is_left_behind: bool,
-    /// True until a repair from the peers is complete.
-    pub is_repairing: bool,
-    /// True if this member leads as the sole voter, but hears the real leader of its cluster. It rejects clients.
-    pub is_superseded: bool,
+    /// True while a physical compaction or a defragmentation waits for the cleaner.
+    pub is_cleaning_awaited: bool,
     /// This member's full disk, if any.
     pub full_disk: Option<FullDisk>,
     /// This member's last memory measurement, excluding evictable memory.
@@ -112,16 +108,6 @@ pub struct View {
 }
 
 impl View {
-    /// True for a learner without `--learner-serves`, which rejects most client requests, as etcd's learners do.
-    pub fn rejects_clients(&self) -> bool {
-        self.is_learner && !self.serves_as_learner
-    }
-
-    /// True for a voter that the other members have left behind. It rejects serializable reads.
-    pub fn is_stale_voter(&self) -> bool {
-        self.is_left_behind && !self.is_learner
-    }
-
     /// The view of a stopped member's state after the entry `applied`.
     pub fn of_stopped_member(state: &mut Applier, applied: (Term, LogIndex)) -> View {
         let bytes = state.store().bytes();
@@ -140,11 +126,9 @@ impl View {
             term: applied.0,
             leader: 0,
             is_learner: false,
-            serves_as_learner: false,
+            availability: Availability::default(),
             fresh_at: None,
-            is_left_behind: false,
-            is_repairing: false,
-            is_superseded: false,
+            is_cleaning_awaited: false,
             full_disk: None,
             memory: None,
             spare_memory: u64::MAX,

@@ -6,6 +6,7 @@
 //! Always true: requests are checked in etcd's order, and errors have etcd's codes and texts.
 //! Not here: connections, storage.
 
+pub mod availability;
 pub mod canonical;
 pub mod codec;
 pub mod cost;

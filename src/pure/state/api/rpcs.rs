@@ -4,6 +4,8 @@
 //! Always true: the table has all services that etcd registers on its client port.
 //! Not here: what an RPC does, and how an unknown path is rejected (`wire/grpc/head`).
 
+use super::availability::Need;
+
 /// How many messages each side of a call sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(dead_code, reason = "the protocol's values are complete")]
@@ -91,15 +93,6 @@ impl SchedulingClass {
     }
 }
 
-/// Which members serve an RPC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServedBy {
-    /// A learner rejects it.
-    Voters,
-    /// A learner serves it, too, unless it is a linearizable read.
-    All,
-}
-
 /// A row of the RPC table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RpcSpec {
@@ -117,8 +110,8 @@ pub struct RpcSpec {
     pub priority: RequestPriority,
     /// How its requests are scheduled.
     pub class: SchedulingClass,
-    /// Which members serve it.
-    pub served_by: ServedBy,
+    /// What it needs from its member. A serializable `Range` and a read-only `Txn` need less.
+    pub need: Need,
     /// The label `type` of its requests in `etcd_server_request_duration_seconds`; `None` if etcd does not
     /// count them there.
     pub duration_type: Option<&'static str>,
@@ -141,7 +134,7 @@ macro_rules! duration_type {
 
 macro_rules! rpcs {
     ($($name:ident: $service:literal, $method:literal, $kind:ident, $permission:ident, $priority:ident,
-       $class:ident, $served_by:ident, $duration_type:tt, [$($gateway_path:literal),*];)*) => {
+       $class:ident, $need:ident, $duration_type:tt, [$($gateway_path:literal),*];)*) => {
         /// An RPC.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
@@ -175,7 +168,7 @@ macro_rules! rpcs {
             permission: RpcPermission::$permission,
             priority: RequestPriority::$priority,
             class: SchedulingClass::$class,
-            served_by: ServedBy::$served_by,
+            need: Need::$need,
             duration_type: duration_type!($name, $duration_type),
             gateway_paths: &[$($gateway_path),*],
         }),*];
@@ -183,62 +176,62 @@ macro_rules! rpcs {
 }
 
 rpcs! {
-    Range: "etcdserverpb.KV", "Range", Unary, Keys, Normal, List, All, timed, ["kv/range"];
-    RangeStream: "etcdserverpb.KV", "RangeStream", ServerStream, Keys, Normal, List, Voters, untimed, [];
-    Put: "etcdserverpb.KV", "Put", Unary, AtApply, Normal, Plain, Voters, timed, ["kv/put"];
-    DeleteRange: "etcdserverpb.KV", "DeleteRange", Unary, AtApply, Normal, Relief, Voters, timed, ["kv/deleterange"];
-    Txn: "etcdserverpb.KV", "Txn", Unary, Keys, Normal, Transaction, Voters, timed, ["kv/txn"];
-    Compact: "etcdserverpb.KV", "Compact", Unary, Admin, Normal, Relief, Voters, "Compaction", ["kv/compaction"];
-    Watch: "etcdserverpb.Watch", "Watch", Bidi, Keys, Normal, Plain, Voters, untimed, ["watch"];
-    LeaseGrant: "etcdserverpb.Lease", "LeaseGrant", Unary, User, Normal, Plain, Voters, timed, ["lease/grant"];
-    LeaseRevoke: "etcdserverpb.Lease", "LeaseRevoke", Unary, User, High, Plain, Voters, timed, ["lease/revoke", "kv/lease/revoke"];
-    LeaseKeepAlive: "etcdserverpb.Lease", "LeaseKeepAlive", Bidi, Keys, Normal, Liveness, Voters, untimed, ["lease/keepalive"];
-    LeaseTimeToLive: "etcdserverpb.Lease", "LeaseTimeToLive", Unary, Keys, Normal, LeaseList, Voters, untimed, ["lease/timetolive", "kv/lease/timetolive"];
-    LeaseLeases: "etcdserverpb.Lease", "LeaseLeases", Unary, Keys, Normal, LeaseList, Voters, untimed, ["lease/leases", "kv/lease/leases"];
-    MemberAdd: "etcdserverpb.Cluster", "MemberAdd", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/add"];
-    MemberRemove: "etcdserverpb.Cluster", "MemberRemove", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/remove"];
-    MemberUpdate: "etcdserverpb.Cluster", "MemberUpdate", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/update"];
-    MemberList: "etcdserverpb.Cluster", "MemberList", Unary, User, Normal, Plain, Voters, untimed, ["cluster/member/list"];
-    MemberPromote: "etcdserverpb.Cluster", "MemberPromote", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/promote"];
-    Alarm: "etcdserverpb.Maintenance", "Alarm", Unary, AdminToChange, Normal, Relief, Voters, timed, ["maintenance/alarm"];
-    Status: "etcdserverpb.Maintenance", "Status", Unary, User, Normal, Plain, All, untimed, ["maintenance/status"];
-    Defragment: "etcdserverpb.Maintenance", "Defragment", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/defragment"];
-    Hash: "etcdserverpb.Maintenance", "Hash", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/hash"];
-    HashKV: "etcdserverpb.Maintenance", "HashKV", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/hashkv"];
-    Snapshot: "etcdserverpb.Maintenance", "Snapshot", ServerStream, Admin, Normal, Plain, All, untimed, ["maintenance/snapshot"];
-    MoveLeader: "etcdserverpb.Maintenance", "MoveLeader", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/transfer-leadership"];
-    Downgrade: "etcdserverpb.Maintenance", "Downgrade", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/downgrade"];
-    AuthEnable: "etcdserverpb.Auth", "AuthEnable", Unary, Admin, Normal, Plain, Voters, timed, ["auth/enable"];
-    AuthDisable: "etcdserverpb.Auth", "AuthDisable", Unary, Admin, Normal, Plain, Voters, timed, ["auth/disable"];
-    AuthStatus: "etcdserverpb.Auth", "AuthStatus", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/status"];
-    Authenticate: "etcdserverpb.Auth", "Authenticate", Unary, Open, Normal, Unlimited, Voters, timed, ["auth/authenticate"];
-    AuthUserAdd: "etcdserverpb.Auth", "UserAdd", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/add"];
-    AuthUserGet: "etcdserverpb.Auth", "UserGet", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/user/get"];
-    AuthUserList: "etcdserverpb.Auth", "UserList", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/list"];
-    AuthUserDelete: "etcdserverpb.Auth", "UserDelete", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/delete"];
-    AuthUserChangePassword: "etcdserverpb.Auth", "UserChangePassword", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/changepw"];
-    AuthUserGrantRole: "etcdserverpb.Auth", "UserGrantRole", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/grant"];
-    AuthUserRevokeRole: "etcdserverpb.Auth", "UserRevokeRole", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/revoke"];
-    AuthRoleAdd: "etcdserverpb.Auth", "RoleAdd", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/add"];
-    AuthRoleGet: "etcdserverpb.Auth", "RoleGet", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/role/get"];
-    AuthRoleList: "etcdserverpb.Auth", "RoleList", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/list"];
-    AuthRoleDelete: "etcdserverpb.Auth", "RoleDelete", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/delete"];
-    AuthRoleGrantPermission: "etcdserverpb.Auth", "RoleGrantPermission", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/grant"];
-    AuthRoleRevokePermission: "etcdserverpb.Auth", "RoleRevokePermission", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/revoke"];
-    Lock: "v3lockpb.Lock", "Lock", Unary, Keys, Normal, Contest, Voters, untimed, ["lock/lock"];
-    Unlock: "v3lockpb.Lock", "Unlock", Unary, Keys, Normal, Plain, Voters, untimed, ["lock/unlock"];
-    Campaign: "v3electionpb.Election", "Campaign", Unary, Keys, Normal, Contest, Voters, untimed, ["election/campaign"];
-    Proclaim: "v3electionpb.Election", "Proclaim", Unary, Keys, Normal, Plain, Voters, untimed, ["election/proclaim"];
-    ElectionLeader: "v3electionpb.Election", "Leader", Unary, Keys, Normal, Plain, Voters, untimed, ["election/leader"];
-    Observe: "v3electionpb.Election", "Observe", ServerStream, Keys, Normal, Plain, Voters, untimed, ["election/observe"];
-    Resign: "v3electionpb.Election", "Resign", Unary, Keys, Normal, Plain, Voters, untimed, ["election/resign"];
-    HealthCheck: "grpc.health.v1.Health", "Check", Unary, Open, Normal, Liveness, Voters, untimed, [];
-    HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, Liveness, Voters, untimed, [];
-    HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, Liveness, Voters, untimed, [];
-    ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, Unlimited, Voters, untimed, [];
-    UsageTop: "etchdpb.Usage", "Top", Unary, Monitor, Normal, Unlimited, All, untimed, [];
-    UsageSize: "etchdpb.Usage", "Size", Unary, Monitor, Normal, Unlimited, All, untimed, [];
-    ShadowReport: "etchdpb.Shadow", "Report", Unary, User, Normal, Plain, All, untimed, [];
+    Range: "etcdserverpb.KV", "Range", Unary, Keys, Normal, List, Read, timed, ["kv/range"];
+    RangeStream: "etcdserverpb.KV", "RangeStream", ServerStream, Keys, Normal, List, Read, untimed, [];
+    Put: "etcdserverpb.KV", "Put", Unary, AtApply, Normal, Plain, Write, timed, ["kv/put"];
+    DeleteRange: "etcdserverpb.KV", "DeleteRange", Unary, AtApply, Normal, Relief, Write, timed, ["kv/deleterange"];
+    Txn: "etcdserverpb.KV", "Txn", Unary, Keys, Normal, Transaction, Write, timed, ["kv/txn"];
+    Compact: "etcdserverpb.KV", "Compact", Unary, Admin, Normal, Relief, Write, "Compaction", ["kv/compaction"];
+    Watch: "etcdserverpb.Watch", "Watch", Bidi, Keys, Normal, Plain, Updates, untimed, ["watch"];
+    LeaseGrant: "etcdserverpb.Lease", "LeaseGrant", Unary, User, Normal, Plain, Write, timed, ["lease/grant"];
+    LeaseRevoke: "etcdserverpb.Lease", "LeaseRevoke", Unary, User, High, Plain, Write, timed, ["lease/revoke", "kv/lease/revoke"];
+    LeaseKeepAlive: "etcdserverpb.Lease", "LeaseKeepAlive", Bidi, Keys, Normal, Liveness, Member, untimed, ["lease/keepalive"];
+    LeaseTimeToLive: "etcdserverpb.Lease", "LeaseTimeToLive", Unary, Keys, Normal, LeaseList, Member, untimed, ["lease/timetolive", "kv/lease/timetolive"];
+    LeaseLeases: "etcdserverpb.Lease", "LeaseLeases", Unary, Keys, Normal, LeaseList, Member, untimed, ["lease/leases", "kv/lease/leases"];
+    MemberAdd: "etcdserverpb.Cluster", "MemberAdd", Unary, Admin, Normal, Plain, Write, untimed, ["cluster/member/add"];
+    MemberRemove: "etcdserverpb.Cluster", "MemberRemove", Unary, Admin, Normal, Plain, Write, untimed, ["cluster/member/remove"];
+    MemberUpdate: "etcdserverpb.Cluster", "MemberUpdate", Unary, Admin, Normal, Plain, Write, untimed, ["cluster/member/update"];
+    MemberList: "etcdserverpb.Cluster", "MemberList", Unary, User, Normal, Plain, Member, untimed, ["cluster/member/list"];
+    MemberPromote: "etcdserverpb.Cluster", "MemberPromote", Unary, Admin, Normal, Plain, Write, untimed, ["cluster/member/promote"];
+    Alarm: "etcdserverpb.Maintenance", "Alarm", Unary, AdminToChange, Normal, Relief, Member, timed, ["maintenance/alarm"];
+    Status: "etcdserverpb.Maintenance", "Status", Unary, User, Normal, Plain, Diagnosis, untimed, ["maintenance/status"];
+    Defragment: "etcdserverpb.Maintenance", "Defragment", Unary, Admin, Normal, Plain, Member, untimed, ["maintenance/defragment"];
+    Hash: "etcdserverpb.Maintenance", "Hash", Unary, Admin, Normal, Plain, Hashes, untimed, ["maintenance/hash"];
+    HashKV: "etcdserverpb.Maintenance", "HashKV", Unary, Admin, Normal, Plain, Hashes, untimed, ["maintenance/hashkv"];
+    Snapshot: "etcdserverpb.Maintenance", "Snapshot", ServerStream, Admin, Normal, Plain, Backup, untimed, ["maintenance/snapshot"];
+    MoveLeader: "etcdserverpb.Maintenance", "MoveLeader", Unary, Admin, Normal, Plain, Member, untimed, ["maintenance/transfer-leadership"];
+    Downgrade: "etcdserverpb.Maintenance", "Downgrade", Unary, Admin, Normal, Plain, Member, untimed, ["maintenance/downgrade"];
+    AuthEnable: "etcdserverpb.Auth", "AuthEnable", Unary, Admin, Normal, Plain, Write, timed, ["auth/enable"];
+    AuthDisable: "etcdserverpb.Auth", "AuthDisable", Unary, Admin, Normal, Plain, Write, timed, ["auth/disable"];
+    AuthStatus: "etcdserverpb.Auth", "AuthStatus", Unary, AtApply, Normal, Plain, Write, timed, ["auth/status"];
+    Authenticate: "etcdserverpb.Auth", "Authenticate", Unary, Open, Normal, Unlimited, Login, timed, ["auth/authenticate"];
+    AuthUserAdd: "etcdserverpb.Auth", "UserAdd", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/add"];
+    AuthUserGet: "etcdserverpb.Auth", "UserGet", Unary, AtApply, Normal, Plain, Write, timed, ["auth/user/get"];
+    AuthUserList: "etcdserverpb.Auth", "UserList", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/list"];
+    AuthUserDelete: "etcdserverpb.Auth", "UserDelete", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/delete"];
+    AuthUserChangePassword: "etcdserverpb.Auth", "UserChangePassword", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/changepw"];
+    AuthUserGrantRole: "etcdserverpb.Auth", "UserGrantRole", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/grant"];
+    AuthUserRevokeRole: "etcdserverpb.Auth", "UserRevokeRole", Unary, Admin, Normal, Plain, Write, timed, ["auth/user/revoke"];
+    AuthRoleAdd: "etcdserverpb.Auth", "RoleAdd", Unary, Admin, Normal, Plain, Write, timed, ["auth/role/add"];
+    AuthRoleGet: "etcdserverpb.Auth", "RoleGet", Unary, AtApply, Normal, Plain, Write, timed, ["auth/role/get"];
+    AuthRoleList: "etcdserverpb.Auth", "RoleList", Unary, Admin, Normal, Plain, Write, timed, ["auth/role/list"];
+    AuthRoleDelete: "etcdserverpb.Auth", "RoleDelete", Unary, Admin, Normal, Plain, Write, timed, ["auth/role/delete"];
+    AuthRoleGrantPermission: "etcdserverpb.Auth", "RoleGrantPermission", Unary, Admin, Normal, Plain, Write, timed, ["auth/role/grant"];
+    AuthRoleRevokePermission: "etcdserverpb.Auth", "RoleRevokePermission", Unary, Admin, Normal, Plain, Write, timed, ["auth/role/revoke"];
+    Lock: "v3lockpb.Lock", "Lock", Unary, Keys, Normal, Contest, Write, untimed, ["lock/lock"];
+    Unlock: "v3lockpb.Lock", "Unlock", Unary, Keys, Normal, Plain, Write, untimed, ["lock/unlock"];
+    Campaign: "v3electionpb.Election", "Campaign", Unary, Keys, Normal, Contest, Write, untimed, ["election/campaign"];
+    Proclaim: "v3electionpb.Election", "Proclaim", Unary, Keys, Normal, Plain, Write, untimed, ["election/proclaim"];
+    ElectionLeader: "v3electionpb.Election", "Leader", Unary, Keys, Normal, Plain, Read, untimed, ["election/leader"];
+    Observe: "v3electionpb.Election", "Observe", ServerStream, Keys, Normal, Plain, Read, untimed, ["election/observe"];
+    Resign: "v3electionpb.Election", "Resign", Unary, Keys, Normal, Plain, Write, untimed, ["election/resign"];
+    HealthCheck: "grpc.health.v1.Health", "Check", Unary, Open, Normal, Liveness, Updates, untimed, [];
+    HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, Liveness, Updates, untimed, [];
+    HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, Liveness, Updates, untimed, [];
+    ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, Unlimited, Member, untimed, [];
+    UsageTop: "etchdpb.Usage", "Top", Unary, Monitor, Normal, Unlimited, Report, untimed, [];
+    UsageSize: "etchdpb.Usage", "Size", Unary, Monitor, Normal, Unlimited, Sizes, untimed, [];
+    ShadowReport: "etchdpb.Shadow", "Report", Unary, User, Normal, Plain, Report, untimed, [];
 }
 
 impl Rpc {

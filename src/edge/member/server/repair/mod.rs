@@ -17,11 +17,10 @@ use std::time::Duration;
 use self::listener::{HeardPeers, PeerListener, lacks_end_mark_path};
 use super::early_listener::EarlyListener;
 use crate::config::ServerConfig;
-use crate::listeners::{ClientListeners, UnreadyReason};
+use crate::listeners::ClientListeners;
 use crate::peer_client::{SHORT_TIMEOUT, get, request_members};
 use crate::recovery::{self, RecoveredData, RepairDecision, RepairDiagnosis, RepairStore};
 use crate::start::{CORRUPTION_ADVICE, StartError, data_error};
-use crate::status::http::REPAIRING;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::repair::{RepairBlocker, RepairMarker, RepairStage};
 use etchd_platform::disk::{DataDirectory, NoteKind};
@@ -29,6 +28,7 @@ use etchd_platform::log::progress::StartupNotifier;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::{restart, system};
 use etchd_sequencer::boot::Survey;
+use etchd_state::api::availability::Condition;
 use etchd_stdx::limits::import::FREE_SPACE_BYTES;
 
 /// The number of repairs within [`DAY`] after which a disk counts as failing.
@@ -87,7 +87,7 @@ pub(super) fn open(
     if let Some(marker) = &marker {
         let evidence = data.evidence().directories().pop().unwrap_or_default();
         tracing::warn!(reason = marker.reason, evidence = %evidence.display(), "repairing this member from its peers");
-        listeners.reject_all(config, UnreadyReason::Repairing)?;
+        listeners.reject_all(config, Condition::Repairing)?;
     }
     Ok((log, marker))
 }
@@ -221,8 +221,8 @@ impl RepairWaiter<'_> {
         if !self.is_allowed && !lacks_only_end_mark || *has_all_members && !has_peers {
             return Ok(RepairDecision::Stop);
         }
-        self.listeners.reject_all(config, UnreadyReason::Repairing)?;
-        let _waiting = StartupNotifier::begin(REPAIRING);
+        self.listeners.reject_all(config, Condition::Repairing)?;
+        let _waiting = StartupNotifier::begin(Condition::Repairing.reason());
         let elections = if marker.members.is_empty() { LISTEN_ELECTIONS } else { 1 };
         let until =
             Clock.now() + if has_peers { self.recheck } else { config.sequencer.election * elections };

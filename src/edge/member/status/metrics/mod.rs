@@ -28,6 +28,7 @@ use etchd_consensus::peers::PeerCounts;
 use etchd_consensus::raft::RaftStatus;
 use etchd_protocol::session::ClientLimit;
 use etchd_sequencer::node::{ApplyStats, FullDisk, NodeCounters, View};
+use etchd_state::api::availability::Condition;
 use etchd_state::api::rpcs::{Rpc, StreamingKind};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::histogram::Histogram;
@@ -192,7 +193,7 @@ fn add_corruption_metrics(families: &mut MetricFamilies, now: &MetricSources) {
         MetricType::COUNTER,
         repairs.into_iter().map(|(source, count)| counter(&[("source", source)], count)),
     );
-    add_repair_in_progress(families, now.view.is_repairing);
+    add_repair_in_progress(families, now.view.availability.has(Condition::Repairing));
     families.gauge(
         "etchd_scrub_last_completed_timestamp_seconds",
         "Unix time at which the scrubber last finished verifying all files, or 0 if it has not since startup.",

@@ -134,6 +134,11 @@ impl PinBudget {
         }
     }
 
+    /// True if the member's orphans and its `buffers` take at most half of the limit.
+    pub(super) fn is_far_above(self, buffers: u64) -> bool {
+        self.orphans + if self.resource == PinnedResource::Memory { buffers } else { 0 } <= self.limit / 2
+    }
+
     /// How many bytes of records this shard may copy out of orphans (replaced segments that responses keep alive). The
     /// copies may fill only half of the limit, so that they cause no abort.
     pub(super) fn copy_space(self) -> u64 {

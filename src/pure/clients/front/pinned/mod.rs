@@ -37,6 +37,9 @@ const PAUSE_PER_SLICE: Duration = Duration::from_millis(2);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The additional pause while no segment is newly orphaned.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
+/// While that is so and every budget is far away, a scan can only find that clients have left an orphan sparse. It then
+/// waits for this many times as long.
+const SAFE_PAUSE_FACTOR: u32 = 100;
 
 /// What the clients of one shard pin.
 #[derive(Default)]
@@ -46,6 +49,8 @@ pub(super) struct PinTracker {
     ledger: PinLedger,
     /// No scan begins before this time.
     paused_until: Monotonic,
+    /// No scan begins before this time while it could not abort anything.
+    safe_until: Monotonic,
     /// The total number of orphans ever created when the last scan began. `None` if that scan left work to do.
     settled_at: Option<u64>,
     next_timeout: Option<Monotonic>,
@@ -53,6 +58,8 @@ pub(super) struct PinTracker {
     pub(super) fetch: Option<Fetch>,
     #[cfg(any(test, feature = "testing"))]
     pub(super) is_disabled: bool,
+    #[cfg(test)]
+    pub(super) scans: u64,
 }
 
 impl PinTracker {
@@ -89,6 +96,10 @@ impl PinTracker {
             };
             return victims;
         }
+        if self.is_settled(view) && context.now < self.safe_until && is_far_from_budgets(context, view) {
+            self.next_timeout = Some(context.now + IDLE_PAUSE);
+            return victims;
+        }
         if self.next_scan_at(view) <= context.now {
             victims.extend(self.continue_scan(context, connections, view));
         }
@@ -99,8 +110,12 @@ impl PinTracker {
     /// When the scan continues, or the next one begins. The pause is longer while there is no new orphan or
     /// leftover work.
     fn next_scan_at(&self, view: &View) -> Monotonic {
-        let is_idle = self.scan.is_none() && self.settled_at == Some(view.kv.orphans().created());
-        self.paused_until + if is_idle { IDLE_PAUSE } else { Duration::ZERO }
+        self.paused_until + if self.is_settled(view) { IDLE_PAUSE } else { Duration::ZERO }
+    }
+
+    /// True if the last scan left no work, and no segment was orphaned since.
+    fn is_settled(&self, view: &View) -> bool {
+        self.scan.is_none() && self.settled_at == Some(view.kv.orphans().created())
     }
 
     /// Runs a slice of the scan, starting one if necessary. When it completes, this schedules the next one, and
@@ -112,9 +127,7 @@ impl PinTracker {
         view: &View,
     ) -> Vec<AbortTarget> {
         let orphans = view.kv.orphans();
-        let budgets @ [memory, in_memory, _] =
-            [PinnedResource::Memory, PinnedResource::OrphansInMemory, PinnedResource::OrphansInFiles]
-                .map(|resource| PinBudget::of(view, resource, context.memory.budgets, context.config.shards));
+        let budgets @ [memory, in_memory, _] = budgets_of(context, view);
         let mut scan = self.scan.take().unwrap_or_else(|| {
             self.settled_at = Some(orphans.created());
             PinScan::new(memory.copy_space().min(in_memory.copy_space()))
@@ -125,7 +138,12 @@ impl PinTracker {
             self.scan = Some(scan);
             return Vec::new();
         }
-        self.paused_until = context.now + PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
+        #[cfg(test)]
+        {
+            self.scans += 1;
+        }
+        let pause = PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
+        (self.paused_until, self.safe_until) = (context.now + pause, context.now + pause * SAFE_PAUSE_FACTOR);
         self.fetch = scan.cold.take_fetch();
         self.ledger = scan.ledger.carry_over_from(&self.ledger, context.now);
         if self.ledger.has_new_sparse() {
@@ -133,6 +151,18 @@ impl PinTracker {
         }
         budgets.into_iter().flat_map(|budget| self.ledger.take_victims(budget, context.now)).collect()
     }
+}
+
+fn budgets_of(context: &ShardContext, view: &View) -> [PinBudget; 3] {
+    [PinnedResource::Memory, PinnedResource::OrphansInMemory, PinnedResource::OrphansInFiles]
+        .map(|resource| PinBudget::of(view, resource, context.memory.budgets, context.config.shards))
+}
+
+/// True if all orphans and buffers of the member together take less than half of each budget.
+fn is_far_from_budgets(context: &ShardContext, view: &View) -> bool {
+    let buffers =
+        context.memory.member_bytes() + context.watches.hub.counts().queued_bytes * context.config.shards;
+    budgets_of(context, view).into_iter().all(|budget| budget.is_far_above(buffers as u64))
 }
 
 /// True if there are orphans, or if the shard's buffers approach its share of the budget.

@@ -361,6 +361,11 @@ pub(crate) fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
         .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
 }
 
+/// True for a transaction that only reads.
+pub(crate) fn is_read_only_txn(message: &Bytes, ops_max: usize) -> bool {
+    decode_txn(message, ops_max).is_ok_and(|txn| validate::is_read_only(&txn))
+}
+
 /// Estimates the memory that a transaction's ranges and previous values hold until the client reads the response.
 /// `None` if an operation may return more than [`WHOLE_RECORDS_MAX`] records.
 fn response_bytes(txn: &TxnRequest) -> Option<usize> {

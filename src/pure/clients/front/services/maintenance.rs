@@ -27,8 +27,8 @@ use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
 /// The size that Status reports for an empty database: one page, because etcdctl divides by it.
 const EMPTY_BYTES: u64 = 4_096;
 
-/// Responds from the latest view. `errors` lists a missing leader, alarms, a full disk, full memory, a member that
-/// is left behind, and a split brain.
+/// Responds from the latest view. `errors` lists a missing leader, alarms, a full disk, full memory, and whatever
+/// else keeps the member from serving.
 pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let admitted = request.admit(RequiredAccess::Nothing)?;
@@ -62,8 +62,7 @@ pub(crate) fn status(request: &mut IncomingRequest<'_>) -> HandlerResult {
             .chain(alarms.iter().map(ToString::to_string))
             .chain(full_disk)
             .chain(full_memory)
-            .chain((view.is_left_behind && !view.is_full()).then(|| status::LEFT_BEHIND.to_owned()))
-            .chain(view.is_superseded.then(|| status::SPLIT_BRAIN.to_owned()))
+            .chain(view.availability.errors().map(str::to_owned))
             .collect(),
         db_size_in_use: saturating_i64(view.db_bytes_in_use.max(EMPTY_BYTES)),
         is_learner: view.is_learner,

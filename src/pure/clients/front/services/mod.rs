@@ -29,6 +29,7 @@ use super::locks::contest::{self, with_unknown_code};
 use super::locks::{election, lock, steps};
 use super::request::{ConnectionScope, HandlerResult, IncomingRequest, Responder};
 use etchd_sequencer::node::{InstallPhase, SequencerReply};
+use etchd_state::api::availability::Need;
 use etchd_state::api::requests::{AuthOperation, EmptyRequest};
 use etchd_state::api::responses::{EmptyResponse, HeaderOnly};
 use etchd_state::api::rpcs::Rpc;
@@ -141,16 +142,16 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
     }
 }
 
-/// True if the handler of a request reads the key space.
-pub(crate) fn reads_keys(rpc: Rpc, message: &Bytes, ops_max: usize) -> bool {
+/// What a request needs from its member. This may decode the message, so only a member that does not serve everything
+/// asks.
+#[cold]
+pub(crate) fn need_of(rpc: Rpc, message: &Bytes, ops_max: usize) -> Need {
     match rpc {
-        Rpc::Txn => {
-            kv::freshness_of_txn(message, ops_max) == ViewFreshness::Linearizable
-                || kv::is_serializable_read(message, ops_max)
+        Rpc::Range if kv::freshness_of_range(message, ops_max) != ViewFreshness::Linearizable => {
+            Need::LocalRead
         }
-        Rpc::Range | Rpc::RangeStream | Rpc::ElectionLeader | Rpc::Observe => true,
-        Rpc::Hash | Rpc::HashKV | Rpc::Snapshot | Rpc::UsageSize => true,
-        _ => false,
+        Rpc::Txn if kv::is_read_only_txn(message, ops_max) => Need::Read,
+        _ => rpc.row().need,
     }
 }
 

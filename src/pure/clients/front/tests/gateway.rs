@@ -139,7 +139,8 @@ fn each_watch_response_is_one_chunk_however_long_it_is() {
 #[test]
 fn a_voter_that_is_left_behind_serves_no_stale_reads_in_json() {
     for (is_left_behind, status) in [(false, b"HTTP/1.1 200"), (true, b"HTTP/1.1 503")] {
-        let view = View { is_left_behind, ..view(&mut Store::new(1)) };
+        let availability = Availability::default().with(Condition::LeftBehind, is_left_behind);
+        let view = View { availability, ..view(&mut Store::new(1)) };
         assert!(exchange(&view, "/v3/kv/range", r#"{"key":"aw==","serializable":true}"#).starts_with(status));
     }
 }

@@ -9,7 +9,7 @@ fn rejected(rpc: Rpc, space: u64, request: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
         store.put(format!("k{key:06}").as_bytes(), b"value", 0);
     }
     store.end_txn();
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     world.view = view(&mut store);
     for (connection, end) in [(world.connect(), &b"l"[..]), (world.connect(), b"k002")] {
         world.front.handle_bytes(connection, &request(end), &world.view, world.now);

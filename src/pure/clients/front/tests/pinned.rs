@@ -12,8 +12,7 @@ struct Scene {
 
 impl Scene {
     fn new() -> Scene {
-        let mut scene =
-            Scene { world: World::new(limits::shard::SHARD_HELD_BYTES_MAX), store: Store::new(1) };
+        let mut scene = Scene { world: World::new(limits::shard::HELD_BYTES_MAX), store: Store::new(1) };
         scene.publish();
         scene
     }
@@ -202,4 +201,23 @@ fn copied_events_count_once_for_all_their_stalled_watchers() {
         scene.world.wait(2);
         assert_eq!(scene.world.reached(ClientLimit::Pinned) > 0, expects_aborts);
     }
+}
+
+#[test]
+fn frozen_clients_are_rarely_scanned_until_a_budget_comes_near() {
+    let mut scene = Scene::new();
+    scene.fill(20, 100_000, 0);
+    let client = scene.stall(&request(1, "/etcdserverpb.KV/Range", [b"k", b"l"], 0));
+    scene.fill(20, 1, 0);
+    scene.compact();
+    scene.world.wait(1);
+    assert!(scene.pinned() > 0);
+
+    let before = scene.world.front.pinned.scans;
+    scene.world.wait(10);
+    assert!(scene.world.front.pinned.scans - before <= 5);
+
+    scene.set_spare_memory(100_000);
+    scene.world.wait(1);
+    assert_eq!(scene.world.resets(client), [1]);
 }

@@ -13,7 +13,7 @@ fn world() -> World {
         store.end_txn();
     }
     store.compact(5);
-    let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
+    let mut world = World::new(limits::shard::HELD_BYTES_MAX);
     world.view = view(&mut store);
     world
 }

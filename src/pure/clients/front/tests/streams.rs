@@ -155,7 +155,8 @@ fn a_voter_that_is_left_behind_serves_no_stale_reads() {
         for is_left_behind in [false, true] {
             let mut fixture = Fixture::new(RemotePeer::default());
             fixture.put("a", "stale");
-            fixture.world.view.is_left_behind = is_left_behind;
+            fixture.world.view.availability =
+                Availability::default().with(Condition::LeftBehind, is_left_behind);
             fixture.world.send(fixture.client, &[hello(&[]), call(1, rpc.row().path, &message)].concat());
             fixture.world.settle();
             assert_eq!(fixture.has_got("stale"), !is_left_behind, "{rpc:?}");
@@ -164,10 +165,31 @@ fn a_voter_that_is_left_behind_serves_no_stale_reads() {
 }
 
 #[test]
+fn every_rpc_is_rejected_exactly_where_the_table_says() {
+    for condition in Condition::ALL {
+        for rpc in Rpc::ALL {
+            let mut fixture = Fixture::new(RemotePeer::default());
+            let availability = Availability::from(*condition);
+            fixture.world.view.availability = availability;
+            fixture.world.view.local_read_ok = true;
+            let write =
+                TxnRequest { success: vec![RequestOp::Put(Default::default())], ..TxnRequest::default() };
+            let message = if *rpc == Rpc::Txn { encode(&write) } else { Vec::new() };
+            fixture.world.send(fixture.client, &[hello(&[]), call(1, rpc.row().path, &message)].concat());
+
+            let got =
+                ["no connection available", "not ready", "for learner"].map(|text| fixture.has_got(text));
+            let is_rejected = availability.check(rpc.row().need, false).is_err();
+            assert_eq!(got.contains(&true), is_rejected, "{rpc:?} at {condition:?}");
+        }
+    }
+}
+
+#[test]
 fn status_reports_a_member_that_is_left_behind() {
     for is_left_behind in [false, true] {
         let mut fixture = Fixture::new(RemotePeer::default());
-        fixture.world.view.is_left_behind = is_left_behind;
+        fixture.world.view.availability = Availability::default().with(Condition::LeftBehind, is_left_behind);
         fixture.world.send(fixture.client, &[hello(&[]), call(1, Rpc::Status.row().path, &[])].concat());
         fixture.world.settle();
         assert!(fixture.has_ended());
@@ -316,6 +338,20 @@ fn a_watcher_keeps_compacted_revisions_while_its_client_reads() {
     }
     assert!(fixture.pins_compacted());
     assert!(fixture.catches_up() && !fixture.pins_compacted());
+}
+
+#[test]
+fn a_client_that_waits_for_the_space_waits_only_for_watchers_that_read() {
+    let mut fixture = overtaken();
+    fixture.world.view.is_cleaning_awaited = true;
+    for _ in 0..4 {
+        fixture.read(100);
+        fixture.world.wait(1);
+    }
+    assert!(fixture.pins_compacted());
+
+    fixture.world.wait(1);
+    assert!(!fixture.pins_compacted());
 }
 
 #[test]

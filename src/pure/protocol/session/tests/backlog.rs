@@ -83,7 +83,7 @@ fn long_calls_that_wait_leave_the_window_open_and_all_arrive_later() {
 #[test]
 fn short_calls_that_wait_close_the_window_at_a_limit() {
     const BYTES: usize = 60_000;
-    let full = MemoryPressure { is_shard_full: true, client_excess: 0 };
+    let full = MemoryPressure { is_member_full: true, client_excess: 0 };
     let mut uploader = Uploader::new(true);
     (0..300).for_each(|_| uploader.call(BYTES, &[]));
     let extra = (uploader.complete_calls() * BYTES).saturating_sub(EXTRA_WINDOW_BYTES_MAX);

@@ -12,8 +12,8 @@ use etchd_stdx::limits::account::{REQUESTS_BYTES_MAX, RESPONSES_BYTES_MAX, UNFIN
 /// Memory pressure from outside one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryPressure {
-    /// True if the shard's sessions are over their combined limit, and this one is over its share.
-    pub is_shard_full: bool,
+    /// True if the member's sessions are over their combined limit, and this one is over its share.
+    pub is_member_full: bool,
     /// The bytes by which all connections of the client together exceed `--client-max-bytes`.
     pub client_excess: usize,
 }
@@ -27,7 +27,7 @@ impl MemoryPressure {
     /// total of all incomplete requests on its connection. The per-client limit does not cap a single request, so it
     /// applies only if the client would exceed it even without this request.
     pub fn rejects(self, own: usize, unfinished: usize) -> Option<ClientLimit> {
-        if self.is_shard_full {
+        if self.is_member_full {
             return Some(ClientLimit::Memory);
         }
         (self.client_excess > own && unfinished > UNFINISHED_BYTES_FREE).then_some(ClientLimit::ClientBytes)

@@ -54,7 +54,7 @@ pub enum ClientLimit {
     Http1,
     /// `REQUESTS_BYTES_MAX`: HTTP headers, or messages of unfinished requests, take too much memory.
     KeptBytes,
-    /// `SHARD_HELD_BYTES_MAX`: the sessions of the shard take too much memory.
+    /// `HELD_BYTES_MAX`: the sessions of the member take too much memory.
     Memory,
     /// A message exceeds the size limit.
     MessageBytes,

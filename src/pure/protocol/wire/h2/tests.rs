@@ -583,7 +583,7 @@ fn reset(stream: u32) -> Vec<u8> {
 /// A server that rejects all streams, and has already rejected `streams` of them.
 fn rejecting(streams: u32) -> Server {
     let mut server = Server::greeted(&[]);
-    server.connection.pressure.is_shard_full = true;
+    server.connection.pressure.is_member_full = true;
     for i in 0..streams {
         server.feed(&headers(2 * i + 1, false, &GET));
         assert_eq!(server.verdict(), format!("reset {} 7", 2 * i + 1));
@@ -630,7 +630,7 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
     type Ending = fn(&mut Server);
     let cases: [(&str, Ending); 6] = [
         ("refused", |server| {
-            server.connection.pressure.is_shard_full = true;
+            server.connection.pressure.is_member_full = true;
             server.feed(&headers(1, false, &GET));
         }),
         ("reset", |server| {

@@ -33,9 +33,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         term: Term(2),
         leader: 7,
         is_learner: false,
-        is_left_behind: false,
-        is_repairing: false,
-        is_superseded: false,
+        is_cleaning_awaited: false,
         full_disk: None,
         memory: None,
         spare_memory: u64::MAX,
@@ -52,7 +50,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         lock_rules: etchd_consensus::peers::LockRules::EntersAgain,
         verdict: None,
         keeps_version: false,
-        serves_as_learner: false,
+        availability: Default::default(),
         fresh_at: None,
     }
 }

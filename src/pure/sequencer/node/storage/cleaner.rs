@@ -6,6 +6,37 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{SliceStep, WorkBudget};
 use etchd_store::mvcc::Store;
 
+/// The lowest revisions that readers still need, which the cleaner must keep.
+#[derive(Clone, Copy, Debug)]
+pub struct ReaderPins {
+    /// Of all running reads, watches and snapshot transfers.
+    pub oldest: Option<Revision>,
+    /// Of the watches alone.
+    pub of_watches: Option<Revision>,
+}
+
+impl ReaderPins {
+    /// No reader needs an old revision.
+    pub const NONE: ReaderPins = ReaderPins { oldest: None, of_watches: None };
+}
+
+/// A client whose pass cannot begin while readers need revisions below `revision`.
+struct WaitingClient {
+    ticket: Ticket,
+    revision: Revision,
+    /// The outcome of a physical compaction, or `None` for a defragmentation.
+    outcome: Option<ApplyOutcome>,
+}
+
+impl WaitingClient {
+    /// As in etcd, a physical compaction does not wait for a snapshot download, and a defragmentation does. Both wait for
+    /// watchers, which lose their pins if they stop reading (`clients::front::watch_pins`).
+    fn is_unblocked(&self, pins: ReaderPins) -> bool {
+        let pinned = if self.outcome.is_some() { pins.of_watches } else { pins.oldest };
+        pinned.is_none_or(|pinned| pinned >= self.revision)
+    }
+}
+
 /// Drives the garbage collection of the key space.
 ///
 /// Always true: `cleaned_to` never decreases and is at most the compact revision.
@@ -16,9 +47,10 @@ pub(crate) struct CleanerDriver {
     last_compaction: Revision,
     /// The pass in progress.
     pass: Option<ScheduledPass>,
-    /// The clients that wait for physical compactions, with the revisions and the outcomes.
-    compactions: Vec<(Revision, Ticket, ApplyOutcome)>,
-    defragments: Vec<Ticket>,
+    /// The clients that wait for a later pass.
+    waiting: Vec<WaitingClient>,
+    /// The clients that the pass in progress serves.
+    served: Vec<WaitingClient>,
     /// True while the quota waits for space.
     space_demanded: bool,
     /// True once a pass has freed the space that the quota was waiting for.
@@ -30,9 +62,7 @@ pub(crate) struct CleanerDriver {
 #[derive(Clone, Copy)]
 struct ScheduledPass {
     up_to: Revision,
-    /// The compact revision when the pass began. The pass serves clients that wait for this revision or an
-    /// earlier one. Versions that a reader still needs are kept, and no client waits for a reader, which may
-    /// have stopped.
+    /// The compact revision when the pass began. Versions that a reader still needs are kept.
     compacted: Revision,
     forced: bool,
 }
@@ -50,8 +80,8 @@ impl CleanerDriver {
                 compacted: cleaned_to,
                 forced: false,
             }),
-            compactions: Vec::new(),
-            defragments: Vec::new(),
+            waiting: Vec::new(),
+            served: Vec::new(),
             space_demanded: false,
             space_made: false,
             cleans_all_to: None,
@@ -61,19 +91,19 @@ impl CleanerDriver {
     /// Takes over the clients and the demand for space that were waiting on `former`, the cleaner of a replaced
     /// store.
     pub(super) fn inherit(&mut self, former: CleanerDriver) {
-        (self.compactions, self.defragments) = (former.compactions, former.defragments);
+        self.waiting = former.served.into_iter().chain(former.waiting).collect();
         self.space_demanded = former.space_demanded;
     }
 
-    /// Holds the reply to a physical compaction until all versions below `revision` that no reader needs are
-    /// removed.
+    /// Holds the reply to a physical compaction until the versions below `revision` are removed.
     pub(super) fn wait(&mut self, ticket: Ticket, outcome: ApplyOutcome, revision: Revision) {
-        self.compactions.push((revision, ticket, outcome));
+        self.waiting.push(WaitingClient { ticket, revision, outcome: Some(outcome) });
     }
 
-    /// Requests a pass that removes all dead records, and holds the client's reply until it has ended.
-    pub(crate) fn defragment(&mut self, ticket: Ticket) {
-        self.defragments.push(ticket);
+    /// Requests a pass that removes all records that are dead at `revision`, and holds the client's reply until it has
+    /// ended.
+    pub(crate) fn defragment(&mut self, ticket: Ticket, revision: Revision) {
+        self.waiting.push(WaitingClient { ticket, revision, outcome: None });
     }
 
     /// The revision up to which compacted versions have been removed.
@@ -109,12 +139,17 @@ impl CleanerDriver {
 
     /// True if all dead records must be removed, because a client or the quota waits for that.
     pub(crate) fn is_forced(&self) -> bool {
-        self.space_demanded || !self.defragments.is_empty()
+        self.space_demanded || self.served.iter().any(|client| client.outcome.is_none())
     }
 
     /// True if a client or the quota waits for the end of cleaning.
     pub(crate) fn is_awaited(&self) -> bool {
-        self.is_forced() || !self.compactions.is_empty()
+        self.space_demanded || self.has_clients()
+    }
+
+    /// True while a physical compaction or a defragmentation waits.
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.waiting.is_empty() || !self.served.is_empty()
     }
 
     /// True while a pass is in progress.
@@ -122,52 +157,52 @@ impl CleanerDriver {
         self.pass.is_some()
     }
 
-    /// True if there is cleaning to do: a pass is running or awaited, or compacted versions are left that no reader
-    /// pins.
-    pub(super) fn has_cleaning_work(
-        &self,
-        compact_revision: Revision,
-        oldest_pinned: Option<Revision>,
-    ) -> bool {
-        let up_to = compact_revision.min(oldest_pinned.unwrap_or(Revision::MAX));
-        self.pass.is_some() || self.is_awaited() || self.cleaned_to < up_to
+    /// True if there is cleaning to do: a pass is running or can serve someone, or compacted versions are left that no
+    /// reader pins.
+    pub(super) fn has_cleaning_work(&self, compact_revision: Revision, pins: ReaderPins) -> bool {
+        let up_to = compact_revision.min(pins.oldest.unwrap_or(Revision::MAX));
+        self.pass.is_some()
+            || self.space_demanded
+            || self.cleaned_to < up_to
+            || self.waiting.iter().any(|client| client.is_unblocked(pins))
     }
 
-    /// Removes compacted versions until `work` is spent, keeping what reads at `oldest_pinned` or later need.
-    /// Returns the replies to clients whose wait is over.
+    /// Removes compacted versions until `work` is spent, keeping what readers need. Returns the replies to clients whose
+    /// wait is over.
     pub(super) fn clean(
         &mut self,
         store: &mut Store,
-        oldest_pinned: Option<Revision>,
+        pins: ReaderPins,
         work: &mut WorkBudget,
     ) -> Vec<(Ticket, SequencerReply)> {
-        let compacted = store.compact_revision();
-        let now = compacted.min(oldest_pinned.unwrap_or(Revision::MAX)).max(self.cleaned_to);
-        let forced = self.is_forced();
-        let pass = *self.pass.get_or_insert(ScheduledPass { up_to: now, compacted, forced });
+        let pass = self.pass.unwrap_or_else(|| self.begin_pass(store.compact_revision(), pins));
         match store.clean(pass.up_to, pass.forced, work) {
             SliceStep::More => Vec::new(),
             SliceStep::Done(()) => self.finish_pass(pass),
         }
     }
 
-    /// Ends a pass, and returns the replies to the compactions that it covers. Only a forced pass, which removes
-    /// all dead records, also completes defragmentations and `demand_space` requests.
+    /// Begins a pass, which serves the clients that no reader blocks.
+    fn begin_pass(&mut self, compacted: Revision, pins: ReaderPins) -> ScheduledPass {
+        self.served = self.waiting.extract_if(.., |client| client.is_unblocked(pins)).collect();
+        let up_to = compacted.min(pins.oldest.unwrap_or(Revision::MAX)).max(self.cleaned_to);
+        *self.pass.insert(ScheduledPass { up_to, compacted, forced: self.is_forced() })
+    }
+
+    /// Ends a pass, and returns the replies to its clients. Only a forced pass, which removes all dead records,
+    /// completes a `demand_space` request.
     fn finish_pass(&mut self, pass: ScheduledPass) -> Vec<(Ticket, SequencerReply)> {
         self.pass = None;
         self.cleaned_to = self.cleaned_to.max(pass.up_to);
         self.last_compaction = pass.compacted;
-        let mut done = Vec::new();
-        let (ready, waiting) =
-            self.compactions.drain(..).partition(|(revision, ..)| *revision <= pass.compacted);
-        self.compactions = waiting;
-        let ready: Vec<(Revision, Ticket, ApplyOutcome)> = ready;
-        done.extend(ready.into_iter().map(|(_, ticket, outcome)| (ticket, SequencerReply::Applied(outcome))));
         if pass.forced {
             self.space_made = std::mem::take(&mut self.space_demanded);
-            done.extend(self.defragments.drain(..).map(|ticket| (ticket, SequencerReply::Done)));
         }
-        done
+
+        let reply = |client: WaitingClient| {
+            (client.ticket, client.outcome.map_or(SequencerReply::Done, SequencerReply::Applied))
+        };
+        self.served.drain(..).map(reply).collect()
     }
 }
 
@@ -177,10 +212,10 @@ mod tests {
 
     #[test]
     fn a_start_after_a_compaction_cleans_once() {
-        assert!(!CleanerDriver::new(-1).has_cleaning_work(-1, None));
+        assert!(!CleanerDriver::new(-1).has_cleaning_work(-1, ReaderPins::NONE));
         let mut cleaner = CleanerDriver::new(5);
-        assert!(cleaner.has_cleaning_work(5, None));
-        cleaner.clean(&mut Store::new(1), None, &mut WorkBudget::new(100));
-        assert!(!cleaner.has_cleaning_work(5, None));
+        assert!(cleaner.has_cleaning_work(5, ReaderPins::NONE));
+        cleaner.clean(&mut Store::new(1), ReaderPins::NONE, &mut WorkBudget::new(100));
+        assert!(!cleaner.has_cleaning_work(5, ReaderPins::NONE));
     }
 }

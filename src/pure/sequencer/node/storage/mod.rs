@@ -30,6 +30,7 @@ use admission::{AdmissionRequest, AdmissionVerdict, ReclaimStatus, WriteAdmissio
 use appends::AppendReservations;
 use checkpoints::CheckpointScheduler;
 use cleaner::CleanerDriver;
+pub use cleaner::ReaderPins;
 use disarm::AutoDisarm;
 use eviction::Eviction;
 use log::WalDriver;
@@ -682,9 +683,10 @@ impl StorageManager {
 
     /// Schedules a pass that frees the space of all dead records, and a corruption check of all files. The client's
     /// reply waits for the space to be freed.
-    pub(super) fn defragment(&mut self, ticket: Ticket, now: Monotonic) {
-        self.cleaner.defragment(ticket);
-        self.scrubber.request(now);
+    pub(super) fn defragment(&mut self, core: &mut SharedNodeState, ticket: Ticket) {
+        self.cleaner.defragment(ticket, core.applier.store().compact_revision());
+        self.scrubber.request(core.now);
+        core.is_view_outdated = true;
     }
 
     /// Handles a corrupt file. If its content is still in memory, the file is kept as evidence and then replaced.
@@ -749,11 +751,10 @@ impl StorageManager {
         self.cleaner.wait(ticket, outcome, core.applier.store().compact_revision());
     }
 
-    /// True if compacted history can be removed now, and the memory policy has not paused that. `oldest_pinned` is
-    /// the lowest revision that a running read or watch still needs.
-    pub(super) fn wants_cleaning(&self, core: &SharedNodeState, oldest_pinned: Option<Revision>) -> bool {
+    /// True if compacted history can be removed now, and the memory policy has not paused that.
+    pub(super) fn wants_cleaning(&self, core: &SharedNodeState, pins: ReaderPins) -> bool {
         !self.memory.pauses_cleaner()
-            && self.cleaner.has_cleaning_work(core.applier.store().compact_revision(), oldest_pinned)
+            && self.cleaner.has_cleaning_work(core.applier.store().compact_revision(), pins)
     }
 
     /// Removes compacted history until `work` is spent. Then proposes or rejects the requests that waited for
@@ -762,12 +763,12 @@ impl StorageManager {
     pub(super) fn clean(
         &mut self,
         core: &mut SharedNodeState,
-        oldest_pinned: Option<Revision>,
+        pins: ReaderPins,
         hashes: &[HistoryHash],
         work: &mut WorkBudget,
     ) {
         let cleaned_to = self.cleaner.cleaned_to();
-        let done = self.cleaner.clean(core.applier.store_mut(), oldest_pinned, work);
+        let done = self.cleaner.clean(core.applier.store_mut(), pins, work);
         if self.cleaner.cleaned_to() > cleaned_to && core.is_ready() {
             self.report_cleaned(core, hashes);
         }

@@ -43,7 +43,7 @@ impl QuotaGate {
     pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
         bytes.retained < bytes.total
-            || cleaner.has_cleaning_work(core.applier.store().compact_revision(), None)
+            || cleaner.has_cleaning_work(core.applier.store().compact_revision(), super::ReaderPins::NONE)
     }
 
     /// Raises the alarm, and rejects the request once that is done.

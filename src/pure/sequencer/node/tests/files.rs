@@ -147,8 +147,8 @@ impl NodeFixture {
     /// Cleans until the node pauses or finishes, without completing any file job.
     fn clean_ahead_of_disk(&mut self) {
         self.measure(0);
-        while self.node.wants_cleaning(None) {
-            self.node.clean(None);
+        while self.node.wants_cleaning(ReaderPins::NONE) {
+            self.node.clean(ReaderPins::NONE);
             self.turn();
             self.fetches.drain(..).for_each(Fetch::carry_out);
             self.measure(0);
@@ -184,7 +184,7 @@ fn the_cleaner_does_not_wait_for_a_checkpoint_that_has_no_space() {
     fixture.clean_ahead_of_disk();
     fixture.node.handle_file_done(JobToken::Checkpoint, Err(NoSpace), fixture.now);
     fixture.measure(0);
-    assert!(fixture.node.wants_cleaning(None));
+    assert!(fixture.node.wants_cleaning(ReaderPins::NONE));
 }
 
 #[test]
@@ -240,8 +240,8 @@ fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
         fixture.node.core.policy.corruption_checks.compactions = compactions;
         fixture.propose(2, LogOperation::Compaction(CompactionRequest { revision: 2, physical: false }));
         fixture.settle();
-        while fixture.node.wants_cleaning(None) {
-            fixture.node.clean(None);
+        while fixture.node.wants_cleaning(ReaderPins::NONE) {
+            fixture.node.clean(ReaderPins::NONE);
             fixture.settle();
             fixture.fetches.drain(..).for_each(Fetch::carry_out);
         }

@@ -214,3 +214,32 @@ fn a_follower_acknowledges_entries_and_probes_but_not_a_commit_update() {
     has_response(MessageKind::Heartbeat, 0, 3);
     assert!(has_response(MessageKind::Append, 0, 3), "a probe follows a heartbeat");
 }
+
+#[test]
+fn the_response_to_a_membership_change_waits_until_the_others_know_of_its_commit() {
+    for is_confirmed in [true, false] {
+        let mut fixture = leader();
+        let connected = [8, 9].map(|id| (MemberId(id), fixture.now));
+        fixture.node.handle_event(NodeEvent::Connected(connected.into()), fixture.now);
+        fixture.now = fixture.now + Duration::from_millis(10);
+        let update = Member { id: 9, peer_urls: vec!["http://elsewhere:1".into()], ..Member::default() };
+        let context = etchd_consensus::cluster::context::encode(&update).into();
+        let change = ConfChange { id: 77, kind: ConfChangeKind::UpdateNode, member: MemberId(9), context };
+        fixture.send_request(1, SequencerRequest::ChangeMembers(change));
+        fixture.settle();
+
+        fixture.hear(MessageKind::AppendResponse);
+        let context = fixture.heartbeat_context.clone();
+        fixture.gets_response_from(8, MessageKind::HeartbeatResponse, context.clone());
+        assert!(fixture.replies().is_empty(), "member 9 lacks the entry");
+
+        if is_confirmed {
+            fixture.gets_response_from(9, MessageKind::AppendResponse, Bytes::new());
+            fixture.gets_response_from(9, MessageKind::HeartbeatResponse, context);
+        } else {
+            fixture.now = fixture.now + Duration::from_millis(200);
+            fixture.settle();
+        }
+        assert!(matches!(fixture.reply(1), SequencerReply::Applied(ApplyOutcome::Members)));
+    }
+}

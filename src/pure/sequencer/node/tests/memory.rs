@@ -3,6 +3,7 @@
 use super::space::{follower, large_put};
 use super::*;
 use crate::node::memory_use::extra_bytes_for_restart;
+use etchd_state::api::availability::Condition;
 use etchd_state::api::cost;
 use etchd_state::api::requests::{
     AuthOperation, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, CompareOperand, Permission,
@@ -62,8 +63,8 @@ impl NodeFixture {
         for _ in 0..2 {
             self.uses(used, Duration::ZERO);
             self.settle();
-            while self.node.wants_cleaning(None) {
-                self.node.clean(None);
+            while self.node.wants_cleaning(ReaderPins::NONE) {
+                self.node.clean(ReaderPins::NONE);
             }
         }
     }
@@ -137,8 +138,8 @@ fn short_memory_rejects_puts_until_deletes_have_made_space() {
     );
     fixture.propose(5, LogOperation::Compaction(CompactionRequest { revision: 5, physical: false }));
     fixture.settle();
-    while fixture.node.wants_cleaning(None) {
-        fixture.node.clean(None);
+    while fixture.node.wants_cleaning(ReaderPins::NONE) {
+        fixture.node.clean(ReaderPins::NONE);
     }
     fixture.settle();
     assert!(fixture.view().db_bytes < 100, "no defragmentation is needed");
@@ -270,11 +271,14 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
     fixture.has_memory(SHORT);
     assert!(!fixture.follows(LogOperation::DeleteRange(delete(0, 1_000))));
     fixture.has_memory(SHORT);
-    assert!(!fixture.view().is_left_behind, "what others hold may be given back in a moment");
+    assert!(
+        !fixture.view().availability.has(Condition::LeftBehind),
+        "what others hold may be given back in a moment"
+    );
     fixture.uses(SHORT, Duration::from_secs(1));
     fixture.settle();
     assert!(
-        fixture.view().is_left_behind
+        fixture.view().availability.has(Condition::LeftBehind)
             && fixture.reports.iter().any(|report| matches!(report, NodeReport::EntryWaits { .. }))
     );
     fixture.sent.clear();
@@ -283,7 +287,10 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
         "no probe is answered"
     );
     fixture.has_memory(LIMIT / 2);
-    assert_eq!((fixture.view().kv.live_keys(), fixture.view().is_left_behind), (1, false));
+    assert_eq!(
+        (fixture.view().kv.live_keys(), fixture.view().availability.has(Condition::LeftBehind)),
+        (1, false)
+    );
     assert!(fixture.follows(put_of(20_000)));
 }
 
@@ -305,14 +312,14 @@ fn a_follower_appends_only_the_puts_that_leave_its_reserve() {
     fixture.has_memory(full);
     fixture.uses(full, Duration::from_secs(1));
     fixture.settle();
-    assert!(fixture.view().is_left_behind);
+    assert!(fixture.view().availability.has(Condition::LeftBehind));
     assert_eq!(
         fixture.node.core.raft.last_index(),
         fixture.node.core.applied,
         "a restart has nothing to replay"
     );
     fixture.has_memory(SHORT);
-    assert!(fixture.follows(put_of(1)) && !fixture.view().is_left_behind);
+    assert!(fixture.follows(put_of(1)) && !fixture.view().availability.has(Condition::LeftBehind));
 }
 
 #[test]
@@ -331,9 +338,12 @@ fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_
     fixture.send_request(1, SequencerRequest::ReadIndex);
     fixture.node.handle_event(NodeEvent::SnapshotRejected(fixture.node.core.applied.next()), fixture.now);
     fixture.settle();
-    assert_eq!((fixture.rejected(1), fixture.view().is_left_behind), (Some(RequestRejection::NotHere), true));
+    assert_eq!(
+        (fixture.rejected(1), fixture.view().availability.has(Condition::LeftBehind)),
+        (Some(RequestRejection::NotHere), true)
+    );
     assert!(fixture.follows(put_of(1)));
-    assert!(!fixture.view().is_left_behind);
+    assert!(!fixture.view().availability.has(Condition::LeftBehind));
 }
 
 #[test]

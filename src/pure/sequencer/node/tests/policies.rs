@@ -96,7 +96,7 @@ fn cleaning_has_its_turn_between_the_hashes_that_other_members_request() {
         );
     }
     while !fixture.replies().contains(&200) {
-        fixture.node.clean(None);
+        fixture.node.clean(ReaderPins::NONE);
         fixture.settle();
     }
     assert_eq!(fixture.responses.len(), 1);
@@ -124,8 +124,8 @@ impl NodeFixture {
     }
 
     pub(super) fn clean(&mut self) {
-        while self.node.wants_cleaning(None) {
-            self.node.clean(None);
+        while self.node.wants_cleaning(ReaderPins::NONE) {
+            self.node.clean(ReaderPins::NONE);
         }
         self.settle();
     }
@@ -382,8 +382,9 @@ fn a_compaction_is_reported_with_its_own_revision_while_a_reader_pins_an_older_o
     (0..20).for_each(|n| fixture.put(n, "a"));
     fixture.propose(100, LogOperation::Compaction(CompactionRequest { revision: 15, physical: false }));
     fixture.settle();
-    while fixture.node.wants_cleaning(Some(7)) {
-        fixture.node.clean(Some(7));
+    let pins = ReaderPins { oldest: Some(7), of_watches: None };
+    while fixture.node.wants_cleaning(pins) {
+        fixture.node.clean(pins);
     }
     fixture.settle();
     let report = fixture.reports.last();

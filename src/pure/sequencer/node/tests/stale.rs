@@ -1,6 +1,7 @@
 //! Tests of what a member reports when it may be out of date.
 
 use super::*;
+use etchd_state::api::availability::Condition;
 
 #[test]
 fn views_report_the_term_of_the_last_applied_entry() {
@@ -38,7 +39,7 @@ impl NodeFixture {
             Message { kind, from: MemberId(20), to: MemberId(MEMBER), term: Term(9), ..Message::default() };
         assert_eq!(self.node.handle_message(message), Err(MessageRejected::SoleVoter));
         self.settle();
-        self.node.view().is_superseded
+        self.node.view().availability.has(Condition::Superseded)
     }
 }
 
@@ -52,13 +53,13 @@ fn a_sole_voter_is_superseded_while_it_hears_a_leader() {
         for seconds in [60, 1, 1, 1, 1, 1, 1, 1, 1] {
             fixture.now = fixture.now + Duration::from_secs(seconds);
             fixture.settle();
-            assert!(fixture.view().is_superseded);
+            assert!(fixture.view().availability.has(Condition::Superseded));
         }
     }
     assert!(fixture.hears_stranger(MessageKind::PreVote));
     fixture.now = fixture.now + Duration::from_secs(1);
     fixture.settle();
-    assert!(!fixture.view().is_superseded);
+    assert!(!fixture.view().availability.has(Condition::Superseded));
 }
 
 #[test]

@@ -511,9 +511,9 @@ impl<T: Default> H2Connection<T> {
         if end && body_left.is_some_and(|length| length > 0) {
             return Err(H2Error::Stream(id, H2ErrorCode::Protocol));
         }
-        if self.streams.len() >= self.streams_max as usize || self.pressure.is_shard_full {
+        if self.streams.len() >= self.streams_max as usize || self.pressure.is_member_full {
             self.counters.streams_refused += 1;
-            self.bounds.note(if self.pressure.is_shard_full {
+            self.bounds.note(if self.pressure.is_member_full {
                 ClientLimit::Memory
             } else {
                 ClientLimit::Streams
