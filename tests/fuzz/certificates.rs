@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use etchd_platform::tls::{ServerVerifier, revoked_serials};
+use etchd_platform::tls::{ServerVerifier, cas_in, revoked_serials};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, CidrSubnet,
     CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyIdMethod, KeyPair,
@@ -18,6 +18,7 @@ const SEPARATOR: &[u8] = b"\xfe\xfe\xfe\xfe";
 
 pub(crate) fn run(input: &[u8]) {
     revoked_serials(input);
+    cas_in(input);
     verify(input);
 }
 
@@ -91,5 +92,5 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let crl = crl.signed_by(&root).expect("it signs").der().to_vec();
     let chain = [&leaf.der()[..], middle.der(), root.der()].join(SEPARATOR);
     assert!(verify(&chain) && verify(leaf.der()) && revoked_serials(&crl).is_some(), "the seeds are valid");
-    vec![chain, leaf.der().to_vec(), crl]
+    vec![chain, leaf.der().to_vec(), crl, (middle.pem() + &root.pem()).into_bytes()]
 }

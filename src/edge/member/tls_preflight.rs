@@ -57,6 +57,19 @@ pub fn takeover_obstacles(config: &ServerConfig) -> Vec<TlsProblem> {
             });
         }
     }
+    for (flag, settings, scope) in [
+        ("trusted-ca-file", client_settings(config), ProblemScope::Clients),
+        ("peer-trusted-ca-file", peer_settings(config), ProblemScope::Peers),
+    ] {
+        found.extend(settings.and_then(tls::lacks_usable_ca).map(|(path, cause)| TlsProblem {
+            what: format!(
+                "--{flag} {} has no usable CA, so every certificate would be rejected: {cause}",
+                path.display()
+            ),
+            advice: "provide the CA's certificate as a PEM file",
+            scope,
+        }));
+    }
     for (path, error) in peer_settings(config).map(tls::rejected_by_peers).unwrap_or_default() {
         found.push(TlsProblem {
             what: format!(

@@ -122,6 +122,14 @@ impl SafeguardPlan {
 fn hash_password_in(file: &Path) -> Result<PasswordHash, String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     let text = match text.lines().collect::<Vec<_>>()[..] {
+        // Nobody would type these, and root would be locked out.
+        [line] if line.starts_with('\u{feff}') => {
+            return Err("the file begins with a byte order mark: save it as UTF-8 without one".to_owned());
+        }
+        [line] if line.contains('\0') => return Err("the file is UTF-16 text: save it as UTF-8".to_owned()),
+        [line] if line.trim() != line => {
+            return Err("the password begins or ends with whitespace: remove that".to_owned());
+        }
         [line] if !line.is_empty() => Secret(line.to_owned()),
         _ => return Err("expected one line with the password".to_owned()),
     };

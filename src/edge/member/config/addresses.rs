@@ -191,9 +191,19 @@ fn listeners(
         let same = listens.iter_mut().find(|listen| listen.target == target && listen.serves == serves);
         match same {
             Some(same) if serves != ListenerRole::Metrics => {
-                if same.spoken != spoken {
-                    same.spoken = tls::ListenerSecurity::Both;
+                if same.spoken == spoken {
+                    continue;
                 }
+                // `http://[::]` beside `https://0.0.0.0` would open the IPv4 address to plaintext, too.
+                if !same.url.ends_with(&format!("//{}", url.socket_path())) && !url.scheme.is_unix() {
+                    found.reject(format!(
+                        "{} and {} are the same address, which would serve both TLS and plaintext: use different \
+                         ports or hosts, or write the address in the same way if you want that",
+                        same.url,
+                        url.as_str()
+                    ));
+                }
+                same.spoken = tls::ListenerSecurity::Both;
             }
             _ => listens.push(ListenerConfig { url: url.as_str().to_owned(), target, serves, spoken }),
         }

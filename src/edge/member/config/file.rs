@@ -1,6 +1,8 @@
 //! The configuration file (`--config-file`): YAML whose keys are flag names, some of them in nested maps. As in
 //! etcd, flags and environment variables have no effect alongside it, except for those listed in `options`.
 
+use std::collections::BTreeMap;
+
 use super::flags::{self, Flag, FlagKind, FlagSupport, HelpGroup};
 use super::yaml::{self, NO, YES, Yaml, YamlMap};
 
@@ -12,6 +14,8 @@ pub(crate) type FileSetting = (&'static Flag, String);
 pub(crate) struct ConfigFile {
     /// The settings. Each flag occurs once. Most empty strings are omitted, like empty environment variables.
     pub settings: Vec<FileSetting>,
+    /// The items of the settings that are written as lists. An item may contain commas.
+    pub lists: BTreeMap<&'static str, Vec<String>>,
     /// Warnings about parts of the file that have no effect.
     pub warnings: Vec<String>,
     /// Ignored keys that resemble a setting, each with its path and the setting that it probably meant.
@@ -245,6 +249,10 @@ fn read_section(
                     ));
                 }
                 contents.settings.push((flag, text));
+                match value {
+                    Yaml::Array(items) => contents.lists.insert(flag.name, words_of(&name, flag, items)?),
+                    _ => contents.lists.remove(flag.name),
+                };
             }
         } else if let Some((_, key)) = GO_NAMES.iter().find(|(known, _)| [place, &deeper].contains(known)) {
             return Err(format!(
@@ -309,19 +317,22 @@ fn to_flag_text(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<
             return Err(type_mismatch_error(value, name, go_type_of(flag), &expected_syntax(flag.kind)));
         }
         (_, Yaml::String(text)) => text.clone(),
-        (_, Yaml::Array(items)) => {
-            let word = |item: &Yaml| match item {
-                Yaml::String(word) | Yaml::Number { written: word, .. } => Ok(word.clone()),
-                other => Err(type_mismatch_error(other, name, "string", &expected_syntax(flag.kind))),
-            };
-            items.iter().map(word).collect::<Result<Vec<String>, String>>()?.join(",")
-        }
+        (_, Yaml::Array(items)) => words_of(name, flag, items)?.join(","),
         (_, Yaml::Number { json: number, .. }) if name == "auto-compaction-retention" => number.clone(),
         // A name or token may be all digits. Keep its spelling, since `007` and `7` are different tokens.
         (_, Yaml::Number { written, .. }) => written.clone(),
         (_, _) => return Err(type_mismatch_error(value, name, "string", &expected_syntax(flag.kind))),
     };
     Ok(Some(text))
+}
+
+/// The items of a list, as they are written.
+fn words_of(name: &str, flag: &Flag, items: &[Yaml]) -> Result<Vec<String>, String> {
+    let word = |item: &Yaml| match item {
+        Yaml::String(word) | Yaml::Number { written: word, .. } => Ok(word.clone()),
+        other => Err(type_mismatch_error(other, name, "string", &expected_syntax(flag.kind))),
+    };
+    items.iter().map(word).collect()
 }
 
 /// The Go type of etcd's field for a flag.

@@ -41,6 +41,8 @@ enum FlagValue {
 #[derive(Clone, Debug, Default)]
 pub struct FlagOptions {
     set: BTreeMap<&'static str, FlagValue>,
+    /// The items of the values that a configuration file has as lists.
+    lists: BTreeMap<&'static str, Vec<String>>,
     /// True if the values come from a configuration file.
     from_file: bool,
     /// See [`FlagOptions::ignored_data_dir`].
@@ -208,6 +210,16 @@ impl FlagOptions {
         match self.value(name) {
             FlagValue::Text(text) => text,
             other => unreachable!("--{name} is no text: {other:?}"),
+        }
+    }
+
+    /// The items of a string flag: those of a list in the configuration file as they are, or else its trimmed,
+    /// comma-separated parts. An empty value has none.
+    pub fn items(&self, name: &str) -> Vec<String> {
+        match (self.lists.get(name), self.text(name)) {
+            (Some(items), _) => items.clone(),
+            (None, text) if text.is_empty() => Vec::new(),
+            (None, text) => text.split(',').map(|item| item.trim().to_owned()).collect(),
         }
     }
 
@@ -380,6 +392,7 @@ pub fn parse_into(
         let contents = file::read(&bytes).map_err(|text| OptionsError::Rejected(vec![text], Vec::new()))?;
         notices.extend(contents.warnings.into_iter().map(ConfigNotice::Adjusted));
         let (mut settings, mut errors) = read_settings(contents.settings);
+        settings.lists = contents.lists;
         errors.extend(merge_flags_beside_file(&mut settings, options, &variable, &mut notices));
         let is_needed =
             |flag: &_, text: &_| read(flag, text).is_ok_and(|value| is_stricter(flag, value, &settings));

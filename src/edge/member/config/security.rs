@@ -179,9 +179,17 @@ impl TlsFlagNames {
     }
 
     /// Fails if a flag restricts client certificates, but the listeners would not request any: with auto TLS, or
-    /// without a CA file. etcd ignores such a flag and admits everyone. `lacks_certificate` is true if the server
+    /// without a CA file. etcd ignores such a flag and admits everyone. A list of empty names fails, too. `lacks_certificate` is true if the server
     /// has neither a certificate file nor a key file.
     fn check_restrictions(&self, options: &FlagOptions, lacks_certificate: bool) -> Result<(), ConfigError> {
+        for flag in [self.allowed_names, self.allowed_hosts] {
+            if list(options, flag).is_empty() && !options.items(flag).is_empty() {
+                return Err(ConfigError(format!(
+                    "--{flag} lists only empty names: list the names to admit, or remove it to admit every name"
+                )));
+            }
+        }
+
         let [auth, cas, auto, certificate] = ["client-cert-auth", "trusted-ca-file", "auto-tls", "cert-file"]
             .map(|flag| format!("{}{flag}", self.prefix));
         let first_set = |flags: &[&str]| {
@@ -242,8 +250,7 @@ fn read_tls_version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersi
     }
 }
 
-/// The trimmed, non-empty items of a comma-separated flag.
-pub(super) fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
-    let text = options.text(flag);
-    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+/// The non-empty items of a flag.
+fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
+    options.items(flag).into_iter().filter(|item| !item.is_empty()).collect()
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::unready::StandIn;
 pub(crate) use self::unready::{NoopWaker, while_unready};
 use crate::config::security::{GeneratedCertificate, TlsConfig};
-use crate::config::{ListenTarget, ServerConfig};
+use crate::config::{ListenTarget, ListenerConfig, ServerConfig};
 use crate::start::{CLIENT_ADDRESS, StartError};
 use etchd_clients::front::ListenerRole;
 use etchd_platform::log;
@@ -177,18 +177,25 @@ fn tls_server(config: &ServerConfig) -> Result<Option<Arc<tls::TlsServer>>, Star
     let is_secure =
         config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::ListenerSecurity::Plain);
     let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
-    tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
+    // etcd leaves this check to Go's HTTP/2 server, which it sets up only for these listeners.
+    let is_checked = |listen: &ListenerConfig| {
+        listen.spoken != tls::ListenerSecurity::Plain
+            && matches!(listen.serves, ListenerRole::Clients | ListenerRole::Http)
+    };
+    if config.addresses.listen_client.iter().any(is_checked) {
+        tls::check_suites(&clients.settings.suites).map_err(unusable_suites)?;
+    }
+
     generate_certificate(clients)?;
-    tls::TlsServer::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
+    tls::TlsServer::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files(""))
 }
 
 /// Loads the TLS configuration for peers, and generates its certificate with auto TLS. `None` without a
 /// certificate. The files must be valid even if no address uses TLS.
 fn load_peer_tls(config: &ServerConfig) -> Result<Option<tls::PeerTls>, StartError> {
     let Some(peers) = &config.security.peers else { return Ok(None) };
-    tls::check_suites(&peers.settings.suites).map_err(unusable_suites)?;
     generate_certificate(peers)?;
-    tls::PeerTls::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
+    tls::PeerTls::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files("peer-"))
 }
 
 /// Reads the peer TLS settings without generating a certificate. `None` if there are none or they are unusable.
@@ -202,11 +209,14 @@ fn unusable_suites(what: String) -> StartError {
     StartError::Other { what, advice: "correct --cipher-suites, or remove it to use the defaults".to_owned() }
 }
 
-/// The startup error for a certificate or key file that cannot be loaded.
-fn unusable_files(what: String) -> StartError {
-    StartError::Other {
+/// The startup error for a certificate, key or CA file that cannot be loaded. `prefix` is that of their flags.
+fn unusable_files(prefix: &str) -> impl FnOnce(String) -> StartError {
+    move |what| StartError::Other {
         what,
-        advice: "provide a certificate and its matching key as PEM files that this user can read".to_owned(),
+        advice: format!(
+            "provide a certificate (--{prefix}cert-file), its matching key (--{prefix}key-file) and any CAs \
+             (--{prefix}trusted-ca-file) as PEM files that this user can read"
+        ),
     }
 }
 

@@ -5,7 +5,6 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 
 pub(super) use super::x509::MALFORMED;
@@ -58,10 +57,16 @@ pub(super) fn host_list(certificate: &Certificate<'_>) -> Vec<String> {
     addresses.chain(certificate.dns_names().iter().map(|name| (*name).to_owned())).collect()
 }
 
+/// The certificates in the contents of a certificate file.
+pub(super) fn chain_in(contents: &[u8]) -> Vec<CertificateDer<'static>> {
+    let blocks = etchd_state::credentials::pem::blocks(contents).into_iter();
+    blocks.filter(|block| block.label == "CERTIFICATE").map(|block| block.der.into()).collect()
+}
+
 /// True if the first certificate in this PEM file is a server certificate for `host`, so that a client can use the
 /// file itself as its CA file.
 pub fn is_own_ca_for(file: &Path, host: IpAddr) -> bool {
-    let certificate = fs::read(file).ok().and_then(|pem| CertificateDer::from_pem_slice(&pem).ok());
+    let certificate = fs::read(file).ok().and_then(|pem| chain_in(&pem).into_iter().next());
     let Some(certificate) = certificate else { return false };
     Certificate::parse(&certificate).is_ok_and(|parsed| {
         CertificatePurpose::Server.is_allowed_by(&parsed) && parsed.ip_addresses().contains(&host)

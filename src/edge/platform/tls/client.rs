@@ -1,10 +1,9 @@
 //! Blocking TLS connections to other servers.
 
-use std::ffi::OsString;
+use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::{env, fs};
 
 use rustls::client::ResolvesClientCert;
 use rustls::{
@@ -12,15 +11,13 @@ use rustls::{
     WantsVerifier,
 };
 
+use super::files::open_error;
 use super::identity::ReloadingIdentity;
 use super::outbound::{ServerVerifier, TlsConnector};
-use super::trust::{CaBundle, TrustStore, read_ca_file};
+use super::system_cas::system_cas;
+use super::trust::{CaBundle, TrustStore, cas_in};
 use super::{error_text, suites};
 use crate::net::is_timeout;
-
-/// The environment variables that name CAs besides the system's: a file, and a list of directories.
-const CERT_FILE: &str = "SSL_CERT_FILE";
-const CERT_DIR: &str = "SSL_CERT_DIR";
 
 /// The client certificate and the trusted CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,12 +61,8 @@ impl TlsClient {
         }
         let provider = suites::provider(&[])?;
         let first = match settings.ca_file.as_deref() {
-            _ if settings.trusts_all => Vec::new(),
-            // As in Go, only both variables together replace the system's CAs.
-            None if non_empty_env_var(CERT_FILE).is_some() && non_empty_env_var(CERT_DIR).is_some() => {
-                Vec::new()
-            }
-            file => read_ca_file(file)?,
+            Some(file) if !settings.trusts_all => fs::read(file).map_err(|error| open_error(file, &error))?,
+            _ => Vec::new(),
         };
         let identity = if shows_none {
             None
@@ -83,8 +76,7 @@ impl TlsClient {
     }
 
     /// Builds the TLS connector with its trusted CAs. Unless every server is trusted, these are the CAs read at
-    /// startup, plus later changes to the CA file or, if there is none, to the files in `SSL_CERT_FILE` and
-    /// `SSL_CERT_DIR`.
+    /// startup, plus later changes to the CA file or, if there is none, to the system's CAs.
     fn set_up_trust(&self) -> TrustStore<TlsConnector> {
         let builder = self.builder.clone();
         let identity = self.identity.clone().map(|identity| identity as Arc<dyn ResolvesClientCert>);
@@ -95,18 +87,14 @@ impl TlsClient {
             return TrustStore::fixed(make(None));
         }
         let named = self.settings.ca_file.clone();
-        let read = move || {
-            let files = named.clone().map_or_else(ca_files_from_env, |file| vec![file]);
-            let mut all = CaBundle::default();
-            for bundle in files.iter().filter_map(|file| read_pem_file(file)).map(|pem| CaBundle::parse(&pem))
-            {
-                all.is_partial |= bundle.is_partial;
-                all.certificates.extend(bundle.certificates);
-            }
-            all
+        let read = move || match &named {
+            Some(file) => CaBundle::parse(&read_pem_file(file).unwrap_or_default()),
+            None => CaBundle::of(system_cas(normalize_pem)),
         };
-        let initial =
-            [CaBundle::parse(&normalize_pem(self.first.clone())).certificates, read().certificates].concat();
+        let initial = match self.settings.ca_file {
+            Some(_) => cas_in(&normalize_pem(self.first.clone())),
+            None => read().certificates,
+        };
         TrustStore::new(initial, move || Arc::new(read()), Vec::new(), move |roots| make(Some(roots)))
     }
 
@@ -118,17 +106,6 @@ impl TlsClient {
         let session = self.trust.get_or_init(|| self.set_up_trust()).get().connect(host)?;
         Ok(StreamOwned::new(session, stream))
     }
-}
-
-fn non_empty_env_var(name: &str) -> Option<OsString> {
-    env::var_os(name).filter(|value| !value.is_empty())
-}
-
-/// The files in the directories of `SSL_CERT_DIR`, followed by `SSL_CERT_FILE`.
-fn ca_files_from_env() -> Vec<PathBuf> {
-    let directories = non_empty_env_var(CERT_DIR).unwrap_or_default();
-    let entries = env::split_paths(&directories).flat_map(fs::read_dir).flatten().flatten();
-    entries.map(|entry| entry.path()).chain(non_empty_env_var(CERT_FILE).map(PathBuf::from)).collect()
 }
 
 /// Reads a PEM file and normalizes it with [`normalize_pem`]. `None` if it is unreadable or not a regular file,

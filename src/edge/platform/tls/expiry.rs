@@ -9,7 +9,6 @@ use std::thread;
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 
 use super::certificate::{self, ValidityPeriod};
 use super::files::ReloadedFiles;
@@ -220,7 +219,7 @@ fn is_in_warning_period(validity: &ValidityPeriod, now: u64) -> bool {
 /// The validity period of the first certificate to expire in a PEM file. Expired CAs are ignored unless all have
 /// expired, because they may be left over from the last rotation.
 fn validity(contents: &[u8], kind: CertificateFileKind) -> Result<ValidityPeriod, String> {
-    let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);
+    let certificates = super::cas_in(contents).into_iter();
     let all: Vec<ValidityPeriod> =
         certificates.filter_map(|certificate| certificate::validity(&certificate).ok()).collect();
     let now = Clock.unix_time().as_secs();

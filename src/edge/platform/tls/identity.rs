@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
@@ -17,7 +16,7 @@ use super::files::ReloadedFiles;
 use etchd_state::credentials::pem::{self, ExpectedPem, PemMismatch};
 
 /// The keys that rustls signs with. etcd also accepts 1024-bit RSA.
-const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
+const KEYS: &str = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, Ed25519 or ML-DSA";
 
 /// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
 /// good pair stays in use. This happens for a moment whenever an operator replaces the two files.
@@ -38,8 +37,9 @@ impl ReloadingIdentity {
         provider: Arc<CryptoProvider>,
     ) -> Result<ReloadingIdentity, String> {
         let paths = [certificate, key];
+        let named = format!("certificate {}, key {}", paths[0].display(), paths[1].display());
         let files = ReloadedFiles::new(paths.to_vec(), move |contents| {
-            parse_key_pair(&contents[0], &contents[1], &provider)
+            parse_key_pair(&contents[0], &contents[1], &provider).map_err(|error| format!("{error} ({named})"))
         });
         let good = Mutex::new(files.get().0?);
         Ok(ReloadingIdentity { files, paths, good })
@@ -114,14 +114,23 @@ pub(super) fn parse_key_pair(
     key_pem: &[u8],
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, String> {
-    let chain: Vec<CertificateDer<'static>> =
-        CertificateDer::pem_slice_iter(chain_pem).collect::<Result<_, _>>().unwrap_or_default();
+    let chain = certificate::chain_in(chain_pem);
     let Some(leaf) = chain.first() else { return Err(missing_certificate_error(chain_pem)) };
-    let Ok(key) = PrivateKeyDer::from_pem_slice(key_pem) else { return Err(missing_key_error(key_pem)) };
-    let key = provider
-        .key_provider
-        .load_private_key(key)
-        .map_err(|error| format!("tls: failed to parse private key ({error}): the key must be {KEYS}"))?;
+    let is_key = |block: &pem::PemBlock| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
+    let Some(block) = pem::blocks(key_pem).into_iter().find(is_key) else {
+        return Err(missing_key_error(key_pem));
+    };
+
+    // As in Go, the label does not decide the format.
+    let der = || block.der.clone();
+    let formats =
+        [PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Sec1(der().into())];
+    let key = formats.into_iter().find_map(|der| provider.key_provider.load_private_key(der).ok());
+    let key = key.ok_or_else(|| match PemMismatch::find(key_pem, ExpectedPem::PrivateKey) {
+        Some(cause) => format!("tls: failed to parse private key: {cause}"),
+        None => format!("tls: failed to parse private key: the key must be {KEYS}"),
+    })?;
+
     let public = certificate::public_key(leaf)?;
     if key.public_key().is_some_and(|known| *known != *public) {
         return Err("tls: private key does not match public key".to_owned());

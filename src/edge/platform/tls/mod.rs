@@ -28,6 +28,7 @@ mod server;
 mod settings;
 mod shard;
 mod suites;
+mod system_cas;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -43,12 +44,13 @@ pub use expiry::{CertificateEnds, CertificatesInUse, warnings};
 pub use generated::generate;
 pub use members::{PeerTls, PeerTunnel, TunnelInput};
 pub use outbound::ServerVerifier;
-pub use preflight::{check_crl, has_invalid_server_name, rejected_by_peers, unusable_cas};
+pub use preflight::{check_crl, has_invalid_server_name, lacks_usable_ca, rejected_by_peers, unusable_cas};
 pub use server::TlsServer;
 pub use settings::{TlsSettings, TlsVersion};
 pub use shard::{ListenerSecurity, TlsClients, TlsEvent};
 pub use suites::{check as check_suites, missing as missing_suites};
+pub use system_cas::system_cas;
 pub use threads::{HandshakeThreads, ShardTls};
-pub use trust::StartupCas;
+pub use trust::{StartupCas, cas_in};
 #[cfg(feature = "internals")]
 pub use x509::revoked_serials;

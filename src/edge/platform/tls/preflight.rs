@@ -10,10 +10,11 @@ use rustls::pki_types::{ServerName, UnixTime};
 
 use super::files::open_error;
 use super::settings::TlsSettings;
-use super::trust::{CaBundle, startup_cas};
+use super::trust::startup_cas;
 use super::x509::{CertificatePurpose, TrustRoots};
 use super::{certificate, verifier};
 use etchd_consensus::cluster::urls::{self, UrlScheme};
+use etchd_state::credentials::pem::{ExpectedPem, PemMismatch};
 
 /// Checks that the CRL can be read, if any certificate will be compared with it.
 ///
@@ -36,7 +37,7 @@ pub fn rejected_by_peers(settings: &TlsSettings) -> Vec<(&Path, String)> {
     let Ok(roots) = startup_cas(settings).map(TrustRoots::new) else { return Vec::new() };
     let check = |path: &Path, purpose| {
         // A pipe can be read only once.
-        let chain = CaBundle::parse(&path.is_file().then(|| fs::read(path).ok())??).certificates;
+        let chain = certificate::chain_in(&path.is_file().then(|| fs::read(path).ok())??);
         if chain.is_empty() {
             return None;
         }
@@ -57,6 +58,19 @@ pub fn rejected_by_peers(settings: &TlsSettings) -> Vec<(&Path, String)> {
         uses.into_iter().filter_map(|(path, purpose)| Some((path, check(path, purpose)?))).collect();
     rejected.dedup();
     rejected
+}
+
+/// If the CA file has no usable CA, so that every certificate is rejected: the file and the cause.
+pub fn lacks_usable_ca(settings: &TlsSettings) -> Option<(&Path, String)> {
+    let (path, cas) = (settings.ca_file.as_deref()?, startup_cas(settings).ok()?);
+    let defects: Vec<_> = cas.iter().map(|der| TrustRoots::defect(der)).collect::<Option<_>>()?;
+
+    let of_file = || {
+        let contents = path.is_file().then(|| fs::read(path).ok())??;
+        PemMismatch::find(&contents, ExpectedPem::Certificate)
+    };
+    let cause = defects.first().map(ToString::to_string);
+    Some((path, cause.unwrap_or_else(|| of_file().unwrap_or(PemMismatch::Corrupt).to_string())))
 }
 
 /// The unusable certificates in the CA file: the 1-based position of each, and the reason.

@@ -63,18 +63,12 @@ const REQUIRED: [&str; 2] =
 /// The named cipher suites plus those of TLS 1.3, or all suites if `names` is empty, in the order of [`PREFERENCE`].
 ///
 /// # Errors
-/// A name is unknown, or the suites that HTTP/2 requires are missing. The text is that of etcd.
+/// A name is unknown. The text is that of etcd.
 fn of(names: &[String]) -> Result<Vec<SupportedCipherSuite>, String> {
     if names.is_empty() {
         return Ok(PREFERENCE.to_vec());
     }
     let named = names.iter().map(|name| find(name)).collect::<Result<Vec<_>, _>>()?;
-    if !names.iter().any(|name| REQUIRED.contains(&name.as_str())) {
-        return Err(format!(
-            "http2: TLSConfig.CipherSuites is missing an HTTP/2-required AES_128_GCM_SHA256 cipher (need at least one of {})",
-            REQUIRED.join(" or ")
-        ));
-    }
     let is_on = |suite: &SupportedCipherSuite| suite.tls13().is_some() || named.contains(&Some(*suite));
     Ok(PREFERENCE.into_iter().filter(is_on).collect())
 }
@@ -93,9 +87,15 @@ pub(super) fn provider(names: &[String]) -> Result<Arc<CryptoProvider>, String> 
 /// Checks that these names can be used for HTTP/2.
 ///
 /// # Errors
-/// A name is unknown, or a required suite is missing. The text is etcd's.
+/// A required suite is missing. The text is etcd's.
 pub fn check(names: &[String]) -> Result<(), String> {
-    of(names).map(drop)
+    if names.is_empty() || names.iter().any(|name| REQUIRED.contains(&name.as_str())) {
+        return Ok(());
+    }
+    Err(format!(
+        "http2: TLSConfig.CipherSuites is missing an HTTP/2-required AES_128_GCM_SHA256 cipher (need at least one of {})",
+        REQUIRED.join(" or ")
+    ))
 }
 
 /// True if the CPU has AES instructions.
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(of(&some).map(|all| all.len()), Ok(4));
         assert_eq!(missing(&some), Ok(vec!["TLS_RSA_WITH_AES_128_CBC_SHA"]));
         assert_eq!(of(&names(&["FOO"])), Err("unexpected TLS cipher suite \"FOO\"".to_owned()));
-        let others = of(&names(&["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]));
+        let others = check(&names(&["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"]));
         assert!(others.is_err_and(|text| text.contains("missing an HTTP/2-required")));
     }
 }

@@ -530,6 +530,20 @@ fn resumed_sessions_are_checked_again() {
 }
 
 #[test]
+fn clients_and_their_cas_may_have_ml_dsa_keys() {
+    let files = Files::new("tls-ml-dsa");
+    for algorithm in [&rcgen::PKCS_ML_DSA_44, &rcgen::PKCS_ML_DSA_65, &rcgen::PKCS_ML_DSA_87] {
+        let [(ca, own), (_, stranger)] = [(); 2].map(|()| TestCa::with_client(algorithm));
+        let settings = files.settings_with_clients();
+        std::fs::write(settings.ca_file.as_ref().expect("it has one"), ca).expect("writes");
+        let mut shard = Shard::new(&settings, ListenerSecurity::Tls);
+
+        let admitted = [own, stranger].map(|made| visit(&mut shard, &files.client(Some(&made))).0.accepted.is_some());
+        assert_eq!(admitted, [true, false], "{algorithm:?}");
+    }
+}
+
+#[test]
 fn allowed_hosts_and_names() {
     let files = Files::new("tls-allowed");
     let config = files.client(Some(&files.ca.issue("me", Form::Client)));

@@ -3,84 +3,67 @@
 //! A CA that was loaded at startup stays until a restart, as in etcd. One that is added later counts from the next
 //! handshake, and is dropped once a complete file has lacked it for [`CA_REMOVAL_SECONDS`].
 
+use std::convert::identity;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::files::{ReloadedFiles, open_error};
 use super::identity::ReloadingIdentity;
 use super::settings::TlsSettings;
+use super::system_cas::system_cas;
 use super::x509::{CertificateFields, CertificatePurpose, MALFORMED, TrustRoots};
 use super::{certificate, verifier};
 use crate::os::clock::Clock;
-use etchd_state::credentials::pem::{ExpectedPem, PemMismatch};
+use etchd_state::credentials::pem::{self, ExpectedPem, PemMismatch};
 use etchd_stdx::limits::tls::{CA_POLL_SECONDS, CA_REMOVAL_SECONDS};
 use etchd_stdx::time::Monotonic;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(CA_POLL_SECONDS);
 
-/// Where systems keep their CA bundle. As in Go, the first existing file counts.
-const SYSTEM_CA_FILES: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
-/// Reads a CA file (PEM), or the system's if none is named.
-///
-/// # Errors
-/// The file can't be read. The text is that of Go.
-pub(super) fn read_ca_file(path: Option<&Path>) -> Result<Vec<u8>, String> {
-    match path {
-        Some(path) => {
-            let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
-            if let Some(cause) = PemMismatch::find(&contents, ExpectedPem::Certificate) {
-                // etcd starts with such a file, too.
-                tracing::warn!(
-                    file = %path.display(),
-                    %cause,
-                    "cannot read any CA certificate from this file, so certificates that depend on it are rejected"
-                );
-            }
-            Ok(contents)
-        }
-        None => Ok(SYSTEM_CA_FILES.iter().find_map(|path| fs::read(path).ok()).unwrap_or_default()),
-    }
-}
-
-/// The certificates in a PEM file.
+/// The certificates in a CA file.
 #[derive(Default)]
 pub(super) struct CaBundle {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     /// True if a block is truncated or corrupt, as while the file is being written.
     pub(super) is_partial: bool,
+    /// True if an intact block that is labelled as a certificate is none.
+    is_malformed: bool,
     /// True if a BEGIN marker is ignored, as in a comment or after a missing newline.
     has_stray_marker: bool,
 }
 
 impl CaBundle {
-    pub(super) fn parse(pem: &[u8]) -> CaBundle {
-        const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-        let (mut bundle, text) = (CaBundle::default(), String::from_utf8_lossy(pem));
-        // As in Go, a truncated block does not hide the next one.
-        for block in format!("\n{text}").split(&format!("\n{BEGIN}")).skip(1) {
-            let der = CertificateDer::from_pem_slice(format!("{BEGIN}{block}").as_bytes());
-            match der.ok().filter(|der| CertificateFields::parse(der).is_some()) {
-                Some(der) => bundle.certificates.push(der),
-                None => bundle.is_partial = true,
+    pub(super) fn of(certificates: Vec<CertificateDer<'static>>) -> CaBundle {
+        CaBundle { certificates, ..CaBundle::default() }
+    }
+
+    /// As in etcd, a certificate counts whatever the label of its block.
+    pub(super) fn parse(contents: &[u8]) -> CaBundle {
+        let mut bundle = CaBundle::default();
+        let blocks = pem::blocks(contents);
+        let begun = contents.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-----BEGIN ")).count();
+        bundle.is_partial = begun > blocks.len();
+        bundle.has_stray_marker = pem::labels(contents).len() > begun;
+
+        for block in blocks {
+            if CertificateFields::parse(&block.der).is_some() {
+                bundle.certificates.push(block.der.into());
+            } else if block.label == "CERTIFICATE" {
+                (bundle.is_partial, bundle.is_malformed) = (true, true);
             }
         }
-        bundle.has_stray_marker = text.matches(BEGIN).count() > bundle.certificates.len();
         bundle
     }
+}
+
+/// The certificates in the contents of a CA file.
+pub fn cas_in(contents: &[u8]) -> Vec<CertificateDer<'static>> {
+    CaBundle::parse(contents).certificates
 }
 
 /// The CAs that this process loaded first. Clones share them, because the checks before a start read them too,
@@ -98,9 +81,23 @@ pub(super) fn startup_cas(settings: &TlsSettings) -> Result<&[CertificateDer<'st
     if let Some(certificates) = loaded.get() {
         return Ok(certificates);
     }
-    let bundle = CaBundle::parse(&read_ca_file(settings.ca_file.as_deref())?);
-    if bundle.is_partial && settings.ca_file.is_some() {
-        return Err(MALFORMED.to_owned());
+    let Some(path) = &settings.ca_file else { return Ok(loaded.get_or_init(|| system_cas(identity))) };
+
+    let contents = fs::read(path).map_err(|error| open_error(path, &error))?;
+    let bundle = CaBundle::parse(&contents);
+    if bundle.is_malformed {
+        return Err(format!("{MALFORMED} in {}", path.display()));
+    }
+
+    // etcd starts with such a file, too.
+    let cause = match PemMismatch::find(&contents, ExpectedPem::Certificate) {
+        cause @ Some(PemMismatch::ByteOrderMark) => cause,
+        _ if bundle.is_partial => Some(PemMismatch::Corrupt),
+        cause => cause.filter(|_| bundle.certificates.is_empty()),
+    };
+    if let Some(cause) = cause {
+        let message = "cannot read a CA certificate from this file, so certificates that depend on it are rejected";
+        tracing::warn!(file = %path.display(), %cause, "{message}");
     }
     Ok(loaded.get_or_init(|| bundle.certificates))
 }

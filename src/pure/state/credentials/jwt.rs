@@ -24,7 +24,7 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Map, Value};
 use webpki::EndEntityCert;
 
-use super::pem::{ExpectedPem, PemMismatch};
+use super::pem::{self, ExpectedPem, PemMismatch};
 use crate::api::status::{Code, Status};
 
 /// Base64 without padding. As in Go, the unused bits of the last character may have any value.
@@ -312,12 +312,12 @@ fn read_keys(
     let (mut public, mut signer) = (Vec::new(), None);
     if !options.private_key.is_empty() {
         let key = parse_pem(options.private_key, ExpectedPem::PrivateKey)?;
-        let (own, read) = read_private(key.contents()).map_err(|_| JwtSetupError::Private(kind))?;
+        let (own, read) = read_private(&key).map_err(|_| JwtSetupError::Private(kind))?;
         public = own;
         signer = Some(read);
     }
     if !options.public_key.is_empty() {
-        public = parse_pem(options.public_key, ExpectedPem::PublicKey)?.into_contents();
+        public = parse_pem(options.public_key, ExpectedPem::PublicKey)?;
         if let Ok(certificate) = EndEntityCert::try_from(&CertificateDer::from_slice(&public)) {
             public = certificate.subject_public_key_info().to_vec();
         }
@@ -331,14 +331,12 @@ fn read_keys(
     Ok((signer, JwtVerifier::Public(keys)))
 }
 
-fn parse_pem(contents: &[u8], wanted: ExpectedPem) -> Result<pem::Pem, JwtSetupError> {
-    // Unlike the parser for TLS, this one accepts indented lines.
-    if let Some(mistake) = PemMismatch::find(contents, wanted)
-        && mistake != PemMismatch::Indented
-    {
-        return Err(JwtSetupError::Unreadable(mistake));
-    }
-    pem::parse(contents).map_err(|_| JwtSetupError::Unreadable(PemMismatch::Corrupt))
+/// The data of a file's first block.
+fn parse_pem(contents: &[u8], wanted: ExpectedPem) -> Result<Vec<u8>, JwtSetupError> {
+    let first = pem::blocks(contents).into_iter().next().map(|block| block.der);
+    PemMismatch::find(contents, wanted)
+        .map_or(first.ok_or(PemMismatch::Corrupt), Err)
+        .map_err(JwtSetupError::Unreadable)
 }
 
 /// Decodes a part of a token that is a JSON object.

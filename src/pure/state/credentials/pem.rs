@@ -1,9 +1,66 @@
-//! Diagnoses why a file does not contain the expected certificate or key in PEM format.
+//! Reads PEM files as Go does, and diagnoses why one does not contain the expected certificate or key.
+//!
+//! Every certificate, key and CRL is read here. The `pem` and `rustls-pki-types` crates differ from Go in both
+//! directions: they reject a file for one truncated block or a tab, and the first also trusts an indented block.
 //!
 //! Libraries only report that a file contains no certificate or key. Operators need to know the cause. Most
 //! of these files were exported in the wrong format, or were confused with another file.
 
 use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
+
+const BEGIN: &[u8] = b"-----BEGIN ";
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// An intact block of a PEM file.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PemBlock {
+    /// The text after `-----BEGIN`, such as `CERTIFICATE`.
+    pub label: String,
+    /// True if lines such as `Proc-Type: 4,ENCRYPTED` precede the data.
+    pub has_headers: bool,
+    /// The decoded data.
+    pub der: Vec<u8>,
+}
+
+/// The intact blocks of a file. Everything else is skipped: comments, and blocks that are truncated, indented or not
+/// in base64.
+pub fn blocks(contents: &[u8]) -> Vec<PemBlock> {
+    let mut blocks = Vec::new();
+    let mut open: Option<(&[u8], Vec<&[u8]>)> = None;
+
+    for line in contents.split_inclusive(|byte| *byte == b'\n').map(without_line_end) {
+        if let Some(end) = line.strip_prefix(b"-----END ") {
+            let closed = open.take().filter(|(label, _)| end.strip_suffix(b"-----") == Some(label));
+            blocks.extend(closed.and_then(|(label, lines)| decode(label, &lines)));
+        } else if contains(line, BEGIN) {
+            let label = line.strip_prefix(BEGIN).and_then(|rest| rest.strip_suffix(b"-----"));
+            open = label.filter(|label| !contains(label, BEGIN)).map(|label| (label, Vec::new()));
+        } else if let Some((_, lines)) = &mut open {
+            lines.push(line);
+        }
+    }
+    blocks
+}
+
+/// A line without its newline, and without the spaces and tabs before that.
+fn without_line_end(line: &[u8]) -> &[u8] {
+    let line = line.strip_suffix(b"\r\n").or_else(|| line.strip_suffix(b"\n")).unwrap_or(line);
+    &line[..line.iter().rposition(|byte| !b" \t".contains(byte)).map_or(0, |last| last + 1)]
+}
+
+/// Decodes the lines between a block's markers.
+fn decode(label: &[u8], lines: &[&[u8]]) -> Option<PemBlock> {
+    let headers = lines.iter().take_while(|line| line.contains(&b':')).count();
+    let mut text = lines[headers..].concat();
+    text.retain(|byte| !b" \t\r".contains(byte));
+
+    let label = String::from_utf8_lossy(label).into_owned();
+    Some(PemBlock { label, has_headers: headers > 0, der: BASE64.decode(text).ok()? })
+}
 
 /// The expected content of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +189,7 @@ pub fn labels(contents: &[u8]) -> Vec<String> {
 /// True if all blocks are indented, as in a YAML file.
 fn is_indented(contents: &[u8]) -> bool {
     let lines = || contents.split(|byte| *byte == b'\n');
-    let begins_block = |line: &[u8]| line.starts_with(b"-----BEGIN ");
+    let begins_block = |line: &[u8]| line.starts_with(BEGIN);
     !lines().any(begins_block) && lines().map(<[u8]>::trim_ascii_start).any(begins_block)
 }
 
@@ -175,6 +232,30 @@ mod tests {
 
     fn block(label: &str) -> Vec<u8> {
         format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n").into_bytes()
+    }
+
+    /// The verdicts are those of Go's `pem.Decode`.
+    #[test]
+    fn a_defect_hides_only_its_own_block() {
+        let good = "-----BEGIN A-----\nAAAA\n-----END A-----\n";
+        for (text, is_read) in [
+            ("-----BEGIN B-----\r\nAQ ID\t\r\n-----END B----- \t\r\n", true),
+            ("text\n-----BEGIN B-----\t\nName: value\n AQ\n\nID\n-----END B-----\n", true),
+            ("-----BEGIN B-----\nAQID\n", false),
+            ("-----BEGIN B-----\nAQI\n-----END B-----\n", false),
+            ("-----BEGIN B-----\nAQID\n-----END C-----\n", false),
+            ("-----BEGIN B-----\nAQID\n-----END B----- text\n", false),
+            ("-----BEGIN B-----\nAQID-----END B-----\n", false),
+            ("-----BEGIN B-----\nAQID\nName: value\n-----END B-----\n", false),
+            (" -----BEGIN B-----\nAQID\n-----END B-----\n", false),
+            ("# -----BEGIN B-----\nAQID\n-----END B-----\n", false),
+            ("\u{feff}-----BEGIN B-----\nAQID\n-----END B-----\n", false),
+        ] {
+            let found = blocks(format!("{text}{good}").as_bytes());
+            let found: Vec<_> = found.iter().map(|block| (&*block.label, &*block.der)).collect();
+            let all: [(&str, &[u8]); 2] = [("B", &[1, 2, 3]), ("A", &[0, 0, 0])];
+            assert_eq!(found, all[usize::from(!is_read)..], "{text:?}");
+        }
     }
 
     #[test]

@@ -62,6 +62,15 @@ impl TestCa {
         TestCa { made, issuer }
     }
 
+    /// A CA and a client certificate whose keys both have this algorithm.
+    pub(crate) fn with_client(algorithm: &'static rcgen::SignatureAlgorithm) -> (Vec<u8>, Made) {
+        let [of_ca, key] = [(); 2].map(|()| KeyPair::generate_for(algorithm).expect("randomness"));
+        let issuer = CertifiedIssuer::self_signed(params("ca", Form::Ca, 1), of_ca).expect("signs");
+        let certificate = params("me", Form::Client, 2).signed_by(&key, &issuer).expect("signs");
+        let client = Made { certificate: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() };
+        (issuer.pem().into_bytes(), client)
+    }
+
     pub(crate) fn issue(&self, name: &str, form: Form) -> Made {
         self.issue_as(name, form, 0x0a01)
     }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::PemObject as _;
+use etchd_state::credentials::pem;
 
 use super::der::{self, DerReader, GENERALIZED_TIME, INTEGER, SEQUENCE, UTC_TIME, constructed};
+
+const LABEL: &str = "X509 CRL";
 
 /// The serial numbers of all CRLs in a DER or PEM file, as absolute values without leading zeros.
 /// Returns `None` if there is no CRL, or if a PEM block is incomplete.
@@ -14,8 +15,12 @@ pub fn revoked_serials(file: &[u8]) -> Option<BTreeSet<Vec<u8>>> {
     let mut input = DerReader(file);
     let mut lists: Vec<_> = std::iter::from_fn(|| serials(&mut input)).collect();
     if lists.is_empty() {
-        let blocks = CertificateRevocationListDer::pem_slice_iter(file);
-        lists = blocks.map(|block| serials(&mut DerReader(&block.ok()?))).collect::<Option<_>>()?;
+        let blocks = pem::blocks(file).into_iter().filter(|block| block.label == LABEL);
+        lists = blocks.map(|block| serials(&mut DerReader(&block.der))).collect::<Option<_>>()?;
+        // Skipping a truncated list would admit the certificates that it revokes.
+        if lists.len() < pem::labels(file).iter().filter(|label| *label == LABEL).count() {
+            return None;
+        }
     }
     (!lists.is_empty()).then(|| lists.into_iter().flatten().collect())
 }

@@ -61,8 +61,8 @@ impl fmt::Display for ChainError {
         formatter.write_str(match self {
             ChainError::Malformed(rule) => rule,
             ChainError::UnsupportedKey => {
-                "x509: unsupported public key: use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or \
-                 Ed25519"
+                "x509: unsupported public key: use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, \
+                 Ed25519 or ML-DSA"
             }
             ChainError::UnknownIssuer => "x509: certificate signed by unknown authority",
             ChainError::UnsupportedSignature => {
@@ -121,7 +121,7 @@ impl TrustRoots {
     pub(crate) fn defect(der: &[u8]) -> Option<&'static str> {
         match load(der) {
             Err(rule) => Some(rule),
-            Ok((_, None)) => Some("its key is not RSA with up to 16384 bits, ECDSA or Ed25519"),
+            Ok((_, None)) => Some("its key is not RSA with up to 16384 bits, ECDSA, Ed25519 or ML-DSA"),
             Ok((_, Some(_))) => None,
         }
     }
@@ -149,6 +149,7 @@ impl TrustRoots {
             KeyType::Rsa { bits: 2048..=RSA_BITS_MAX, .. }
                 | KeyType::Ecdsa { bits: 256.. }
                 | KeyType::Ed25519
+                | KeyType::MlDsa { .. }
         ) {
             return Err(ChainError::UnsupportedKey);
         }
@@ -185,7 +186,7 @@ fn load(der: &[u8]) -> Result<(Certificate<'_>, Option<PublicKey>), &'static str
     let certificate = Certificate::parse(der)?;
     let key = match certificate.key_type {
         KeyType::Other => None,
-        KeyType::Rsa { .. } | KeyType::Ed25519 => PublicKey::new(certificate.fields.public_key),
+        KeyType::Rsa { .. } | KeyType::Ed25519 | KeyType::MlDsa { .. } => PublicKey::new(certificate.fields.public_key),
         KeyType::Ecdsa { .. } => {
             Some(PublicKey::new(certificate.fields.public_key).ok_or("x509: invalid elliptic curve point")?)
         }

@@ -17,6 +17,8 @@ const PKCS1: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1];
 const X9_62: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d];
 /// The prefix 2.16.840.1.101.3.4.2.
 const NIST_HASHES: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2];
+/// The prefix 2.16.840.1.101.3.4.3. The next arc names an ML-DSA parameter set, for both keys and signatures.
+const NIST_SIGNATURES: &[u8] = &[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3];
 /// The prefix 1.3.132.0.
 const SEC_CURVES: &[u8] = &[0x2b, 0x81, 4, 0];
 
@@ -33,6 +35,8 @@ pub(super) enum SignatureAlgorithm {
     RsaPss(HashAlgorithm),
     Ecdsa(HashAlgorithm),
     Ed25519,
+    /// With the bytes of its public keys.
+    MlDsa(usize),
     /// An insecure one, such as those with SHA-1, or one that Go does not know.
     Unsupported,
 }
@@ -53,8 +57,20 @@ impl SignatureAlgorithm {
             (_, Some([4, 3, 3])) => SignatureAlgorithm::Ecdsa(HashAlgorithm::Sha384),
             (_, Some([4, 3, 4])) => SignatureAlgorithm::Ecdsa(HashAlgorithm::Sha512),
             _ if oid == ED25519 && parameters.is_empty() => SignatureAlgorithm::Ed25519,
-            _ => SignatureAlgorithm::Unsupported,
+            _ => ml_dsa_key_bytes(oid)
+                .filter(|_| parameters.is_empty())
+                .map_or(SignatureAlgorithm::Unsupported, SignatureAlgorithm::MlDsa),
         })
+    }
+}
+
+/// The bytes of a public key, if this OID is that of ML-DSA-44, -65 or -87 (RFC 9881).
+fn ml_dsa_key_bytes(oid: &[u8]) -> Option<usize> {
+    match oid.strip_prefix(NIST_SIGNATURES)? {
+        [17] => Some(1_312),
+        [18] => Some(1_952),
+        [19] => Some(2_592),
+        _ => None,
     }
 }
 
@@ -89,6 +105,9 @@ pub(super) enum KeyType {
         bits: usize,
     },
     Ed25519,
+    MlDsa {
+        bytes: usize,
+    },
     /// It may be in a certificate, but verifies nothing.
     Other,
 }
@@ -119,6 +138,8 @@ impl KeyType {
             (KeyType::Ecdsa { bits }, is_uncompressed)
         } else if oid == ED25519 {
             (KeyType::Ed25519, parameters.is_empty() && key.len() == 32)
+        } else if let Some(bytes) = ml_dsa_key_bytes(oid) {
+            (KeyType::MlDsa { bytes }, parameters.is_empty() && key.len() == bytes)
         } else {
             return Some(KeyType::Other);
         };
@@ -134,6 +155,7 @@ impl KeyType {
             ) => bits >= 1024 && (3..1 << 31).contains(&exponent),
             (KeyType::Ecdsa { .. }, SignatureAlgorithm::Ecdsa(_))
             | (KeyType::Ed25519, SignatureAlgorithm::Ed25519) => true,
+            (KeyType::MlDsa { bytes }, SignatureAlgorithm::MlDsa(wanted)) => bytes == wanted,
             _ => false,
         }
     }
@@ -174,7 +196,7 @@ impl PublicKey {
                     }
                 }
             }
-            SignatureAlgorithm::Ed25519 => ptr::null(),
+            SignatureAlgorithm::Ed25519 | SignatureAlgorithm::MlDsa(_) => ptr::null(),
             SignatureAlgorithm::Unsupported => return false,
         };
         // SAFETY: the context is used only if it was allocated, and is freed once; freeing null does nothing. It
