@@ -232,6 +232,8 @@ class Client:
             return line.decode(errors="replace")
         if self.is_etcd and isinstance(value, dict) and "code" in value and "message" in value:
             value["error"] = value["message"]
+        if not self.is_etcd and isinstance(value, dict) and isinstance(error := value.get("error"), dict):
+            assert error.pop("grpc_code") == error["code"] and error.pop("http_code") >= 400 and error.pop("http_status"), line
         return value
 
     def ask(self, path, body, how):

@@ -48,6 +48,8 @@ pub(super) struct SimMachine {
     /// When the operator noticed that the member was removed and left it running. The member then has to
     /// learn of its removal and stop by itself.
     pub(super) left_alone: Option<SimTime>,
+    /// The tokens that its last process has saved at a clean stop.
+    pub(super) saved_tokens: Option<etchd_state::credentials::SavedTokens>,
     /// True if the member was removed. The machine is wiped when its process has ended.
     pub(super) is_given_up: bool,
     /// True if the machine stays faulty after the other faults are over.
@@ -161,6 +163,7 @@ impl SimMachine {
             disk: SimDisk::default(),
             member_config: None,
             left_alone: None,
+            saved_tokens: None,
             is_given_up: false,
             is_faulty: false,
             is_lost: false,

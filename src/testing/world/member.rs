@@ -243,6 +243,10 @@ impl SimMember {
                     // If the write fails, the next start finds the same corruption again.
                     _ = SimDataDirectory { world, member: self.number, directory: OWN }.write_marker(&marker);
                 }
+                if matches!(stopped, LoopExit::Requested) {
+                    let saved = self.cores.as_mut().expect("it runs").node().save_tokens();
+                    world.borrow_mut().machines[self.number].saved_tokens = Some(saved);
+                }
                 if let LoopExit::Fatal(invalid) = stopped {
                     world.borrow_mut().handle_rejected_data(self.number, &format!("{invalid:?}"));
                 }

@@ -462,6 +462,11 @@ pub(super) fn start(
     }
     cores.node().set_policy(boot_plan.policy(policy));
     marker.into_iter().for_each(|marker| cores.node().start_repair(marker));
+    let saved_tokens = world.borrow_mut().machines[number].saved_tokens.take();
+    if let Some(saved) = saved_tokens {
+        let now = world.borrow().machines[number].clock(world.borrow().now);
+        cores.node().load_tokens(saved, now);
+    }
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);

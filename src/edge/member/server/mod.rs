@@ -24,6 +24,7 @@ mod program;
 mod repair;
 mod shadow;
 mod threads;
+mod tokens;
 
 use std::sync::Arc;
 use std::thread;
@@ -445,6 +446,7 @@ fn run_member<I: HostIo>(
         plan.policy(node::ClusterPolicy { has_suspect_wal_end, ..config.sequencer.policy(has_data) }),
     );
     marker.into_iter().for_each(|marker| core.sequencer().node.start_repair(marker));
+    tokens::take(&files).into_iter().for_each(|saved| core.sequencer().node.load_tokens(saved, Clock.now()));
     core.sequencer().keeps_listeners = listeners::held::are_wanted(&config);
     core.sequencer().directories = (&files).into();
     core.sequencer().housekeeping = Some(housekeeping);
@@ -507,6 +509,7 @@ fn run_member<I: HostIo>(
     }
 
     if matches!(stopped, LoopExit::Requested) {
+        tokens::save(&files, &core.sequencer().node.save_tokens());
         // This covers the copies that were made while the member ran.
         advance_generation_stamp(&config);
     }

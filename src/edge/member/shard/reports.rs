@@ -502,6 +502,14 @@ pub(super) fn log_warning(warning: &ClientWarning, now: Monotonic) {
             user = &**user,
             "stopped watches whose user lacks the read permission; they are canceled unless it is granted again in time"
         ),
+        ClientWarning::InvalidToken { address } => {
+            let Some(repeated) = REPEATS.admit("token".to_owned(), now) else { return };
+            tracing::warn!(
+                remote = address.as_deref(),
+                repeated = (repeated > 0).then_some(repeated),
+                "invalid auth token"
+            );
+        }
         ClientWarning::Aborted { address } => {
             let Some(repeated) = REPEATS.admit(String::new(), now) else { return };
             tracing::warn!(

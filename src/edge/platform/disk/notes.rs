@@ -30,6 +30,8 @@ pub enum NoteKind {
     Restored,
     /// The WAL's end mark has been durable, so its absence may hide a lost segment.
     ExpectsEndMark,
+    /// The fingerprints of the simple tokens, from a clean stop until the next start.
+    Tokens,
 }
 
 impl NoteKind {
@@ -50,6 +52,7 @@ impl NoteKind {
             NoteKind::CheckedMembers => home.join(OWN).join("members-checked"),
             NoteKind::Restored => home.join(OWN).join("restored"),
             NoteKind::ExpectsEndMark => home.join(OWN).join("expects-end"),
+            NoteKind::Tokens => home.join(OWN).join("tokens"),
         })
     }
 }

@@ -39,7 +39,8 @@ impl ReloadingIdentity {
         let paths = [certificate, key];
         let named = format!("certificate {}, key {}", paths[0].display(), paths[1].display());
         let files = ReloadedFiles::new(paths.to_vec(), move |contents| {
-            parse_key_pair(&contents[0], &contents[1], &provider).map_err(|error| format!("{error} ({named})"))
+            parse_key_pair(&contents[0], &contents[1], &provider)
+                .map_err(|error| format!("{error} ({named})"))
         });
         let good = Mutex::new(files.get().0?);
         Ok(ReloadingIdentity { files, paths, good })
@@ -116,15 +117,19 @@ pub(super) fn parse_key_pair(
 ) -> Result<CertifiedKey, String> {
     let chain = certificate::chain_in(chain_pem);
     let Some(leaf) = chain.first() else { return Err(missing_certificate_error(chain_pem)) };
-    let is_key = |block: &pem::PemBlock| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
+    let is_key =
+        |block: &pem::PemBlock| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
     let Some(block) = pem::blocks(key_pem).into_iter().find(is_key) else {
         return Err(missing_key_error(key_pem));
     };
 
     // As in Go, the label does not decide the format.
     let der = || block.der.clone();
-    let formats =
-        [PrivateKeyDer::Pkcs8(der().into()), PrivateKeyDer::Pkcs1(der().into()), PrivateKeyDer::Sec1(der().into())];
+    let formats = [
+        PrivateKeyDer::Pkcs8(der().into()),
+        PrivateKeyDer::Pkcs1(der().into()),
+        PrivateKeyDer::Sec1(der().into()),
+    ];
     let key = formats.into_iter().find_map(|der| provider.key_provider.load_private_key(der).ok());
     let key = key.ok_or_else(|| match PemMismatch::find(key_pem, ExpectedPem::PrivateKey) {
         Some(cause) => format!("tls: failed to parse private key: {cause}"),

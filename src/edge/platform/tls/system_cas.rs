@@ -36,8 +36,10 @@ pub fn system_cas(prepare: fn(Vec<u8>) -> Vec<u8>) -> Vec<CertificateDer<'static
     let files = bundle.into_iter().chain(entries.filter_map(|entry| read(entry.path())));
 
     let blocks = files.flat_map(|contents| pem::blocks(&prepare(contents)));
-    let mut all: Vec<_> =
-        blocks.filter(|block| block.label == "CERTIFICATE" && !block.has_headers).map(|block| block.der).collect();
+    let mut all: Vec<_> = blocks
+        .filter(|block| block.label == "CERTIFICATE" && !block.has_headers)
+        .map(|block| block.der)
+        .collect();
     // Debian has each CA three times.
     all.sort_unstable();
     all.dedup();

@@ -538,7 +538,8 @@ fn clients_and_their_cas_may_have_ml_dsa_keys() {
         std::fs::write(settings.ca_file.as_ref().expect("it has one"), ca).expect("writes");
         let mut shard = Shard::new(&settings, ListenerSecurity::Tls);
 
-        let admitted = [own, stranger].map(|made| visit(&mut shard, &files.client(Some(&made))).0.accepted.is_some());
+        let admitted =
+            [own, stranger].map(|made| visit(&mut shard, &files.client(Some(&made))).0.accepted.is_some());
         assert_eq!(admitted, [true, false], "{algorithm:?}");
     }
 }

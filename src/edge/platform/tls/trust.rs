@@ -46,7 +46,8 @@ impl CaBundle {
     pub(super) fn parse(contents: &[u8]) -> CaBundle {
         let mut bundle = CaBundle::default();
         let blocks = pem::blocks(contents);
-        let begun = contents.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-----BEGIN ")).count();
+        let begun =
+            contents.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"-----BEGIN ")).count();
         bundle.is_partial = begun > blocks.len();
         bundle.has_stray_marker = pem::labels(contents).len() > begun;
 
@@ -96,7 +97,8 @@ pub(super) fn startup_cas(settings: &TlsSettings) -> Result<&[CertificateDer<'st
         cause => cause.filter(|_| bundle.certificates.is_empty()),
     };
     if let Some(cause) = cause {
-        let message = "cannot read a CA certificate from this file, so certificates that depend on it are rejected";
+        let message =
+            "cannot read a CA certificate from this file, so certificates that depend on it are rejected";
         tracing::warn!(file = %path.display(), %cause, "{message}");
     }
     Ok(loaded.get_or_init(|| bundle.certificates))

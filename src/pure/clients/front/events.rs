@@ -206,6 +206,7 @@ fn begin(
         begun: scope.context.now,
         request_bytes: message.len() as u32,
         has_user: false,
+        is_counted: false,
     };
     let mut request = IncomingRequest::new(scope.responder(origin), meta, message);
     request.record_arrival();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::peer::RemotePeer;
 use etchd_protocol::session::RequestMetadata;
 use etchd_sequencer::node::View;
+use etchd_state::api::rpcs::Rpc;
 use etchd_state::auth::{AuthState, Caller, PasswordHash};
 use etchd_state::credentials::USE_REPORTED_AFTER;
 use etchd_state::credentials::jwt::Jwt;
@@ -190,20 +191,23 @@ impl Authenticator {
     }
 
     /// Identifies a later message on a stream that has authenticated as `user`, even if its token has expired. The
-    /// token counts as bad once the user is deleted or has a new password. Authentication must be on.
+    /// token counts as bad once the user is deleted or has a new password. A JWT's own expiry also ends its right to new
+    /// watches, because whoever issued it has chosen that time. Authentication must be on.
     pub(super) fn identify_again(
         &mut self,
         user: &StreamUser,
+        rpc: Rpc,
         known_token: &mut Option<KnownToken>,
         meta: &RequestMetadata,
         view: &View,
         now: Monotonic,
     ) -> CallerIdentity {
-        if let Some(text) = meta.token().filter(|_| self.jwt.is_none()) {
-            // Each use extends a simple token, which the client may need for other requests.
-            self.identify_by_token(known_token, text, view, now);
-        }
-        if user.is_current(&view.auth) {
+        // Each use extends a simple token, which the client may need for other requests.
+        let checked = meta.token().filter(|_| self.jwt.is_none() || rpc == Rpc::Watch);
+        let is_bad =
+            checked.is_some_and(|text| self.identify_by_token(known_token, text, view, now).has_bad_token());
+
+        if user.is_current(&view.auth) && !(is_bad && self.jwt.is_some()) {
             CallerIdentity {
                 name: Some(Arc::clone(&user.name)),
                 revision: view.auth.revision(),

@@ -138,7 +138,14 @@ impl<'a> IncomingRequest<'a> {
     ) -> IncomingRequest<'a> {
         let ShardContext { authenticator, now, .. } = &mut *responder.context;
         let known_token = &mut responder.connection.known_token;
-        let identity = authenticator.identify_again(user, known_token, &meta, responder.view, *now);
+        let identity = authenticator.identify_again(
+            user,
+            responder.origin.rpc,
+            known_token,
+            &meta,
+            responder.view,
+            *now,
+        );
         IncomingRequest::with_identity(responder, meta, message, identity)
     }
 
@@ -243,8 +250,9 @@ impl<'a> IncomingRequest<'a> {
     #[inline]
     pub(super) fn admit(&mut self, wanted: RequiredAccess<'_>) -> Result<AdmittedRequest<'_, 'a>, Status> {
         let identity = std::mem::take(&mut self.identity);
-        let Responder { context, view, origin, .. } = &self.responder;
-        let admission = admit(origin.rpc, identity, wanted, view, &context.config)?;
+        let Responder { context, connection, view, origin } = &mut self.responder;
+        let admission = admit(origin.rpc, identity, wanted, view, &context.config)
+            .inspect_err(|status| context.recorder.denied(connection, status))?;
         Ok(AdmittedRequest { responder: &mut self.responder, admission })
     }
 

@@ -176,25 +176,31 @@ fn resume_with_message(
     }
 }
 
-/// Builds the request for one message of a stream. The sender is identified again for each message, because
-/// permissions may have changed. A keepalive stream keeps the user that it first authenticated as.
+/// Builds the request for one message of a stream. The stream keeps the user that it first authenticated as, whose
+/// current permissions are checked for each message.
 fn request_for_stream_message<'a>(
     scope: &'a mut ConnectionScope<'_>,
     stream: SlabKey,
     message: &'a Bytes,
 ) -> IncomingRequest<'a> {
     let call = scope.context.calls.get(stream).expect("the stream is there");
-    let (CallState::Watch { meta, .. } | CallState::KeepAlive { meta, .. }) = &call.state else {
+    let (CallState::Watch { meta, user, .. } | CallState::KeepAlive { meta, user, .. }) = &call.state else {
         unreachable!("only streams of requests have messages")
     };
     let (meta, origin) = (meta.clone(), CallOrigin { begun: scope.context.now, ..call.origin });
-    match &call.state {
-        CallState::KeepAlive { user: Some(user), .. } if scope.view.auth.is_enabled() => {
-            let user = Arc::clone(user);
-            IncomingRequest::for_stream_user(scope.responder(origin), meta, message, &user)
-        }
-        _ => IncomingRequest::new(scope.responder(origin), meta, message),
+    if let Some(user) = user.clone().filter(|_| scope.view.auth.is_enabled()) {
+        return IncomingRequest::for_stream_user(scope.responder(origin), meta, message, &user);
     }
+
+    // The member may not have known the token when the stream began.
+    let mut request = IncomingRequest::new(scope.responder(origin), meta, message);
+    if let Some(logged_in) = request.logged_in_user()
+        && let Some(Call { state: CallState::Watch { user, .. } | CallState::KeepAlive { user, .. }, .. }) =
+            request.scope().context.calls.get_mut(stream)
+    {
+        *user = Some(Arc::new(logged_in));
+    }
+    request
 }
 
 /// Passes a message to its stream's handler, and ends the stream if that fails.

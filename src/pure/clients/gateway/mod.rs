@@ -148,9 +148,12 @@ pub fn status_json(code: Code, text: &str) -> Vec<u8> {
     out
 }
 
-/// The line that ends a stream with an error.
+/// The line that ends a stream with an error. APISIX and other clients written for etcd 3.5 need the first three fields.
 pub fn stream_error_line(code: Code, text: &str) -> Vec<u8> {
-    let mut out = b"{\"error\":{".to_vec();
+    let (number, http) = (code as u32, http_status(code));
+    let mut out =
+        format!(r#"{{"error":{{"grpc_code":{number},"http_code":{http},"http_status":"{}","#, reason(http))
+            .into_bytes();
     write_code_and_message(code, text, &mut out);
     out.extend_from_slice(b"}\n");
     out

@@ -297,7 +297,9 @@ fn responses_are_written_as_protojson_writes_them() {
         status_json(Code::NotFound, "a \"b\"\n"),
         br#"{"error":"a \"b\"\n","code":5,"message":"a \"b\"\n"}"#
     );
-    assert_eq!(stream_error_line(Code::NotFound, "a"), b"{\"error\":{\"code\":5,\"message\":\"a\"}}\n");
+    let line =
+        r#"{"error":{"grpc_code":5,"http_code":404,"http_status":"Not Found","code":5,"message":"a"}}"#;
+    assert_eq!(stream_error_line(Code::NotFound, "a"), format!("{line}\n").into_bytes());
 }
 
 /// Everything that is written can be parsed again.

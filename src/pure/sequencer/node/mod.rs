@@ -126,6 +126,7 @@ use etchd_state::api::status;
 use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Applier, ApplyOutcome};
 use etchd_state::checkpoint::RestoredState;
+use etchd_state::credentials::SavedTokens;
 use etchd_state::credentials::SimpleTokens;
 use etchd_state::shadow::ShadowVerdict;
 use etchd_stdx::fetch::FetchWait;
@@ -262,6 +263,16 @@ impl SequencerNode {
     pub fn start_shadow(&mut self, config: ShadowConfig, verdict: ShadowVerdict) {
         self.core.started_as_shadow = true;
         self.shadow = Some(Box::new(ShadowVerifier::new(config, verdict)));
+    }
+
+    /// The simple tokens to keep across a clean restart.
+    pub fn save_tokens(&self) -> SavedTokens {
+        self.tokens.save(&self.core)
+    }
+
+    /// Takes the tokens from before a clean restart. This has to be called before the first turn.
+    pub fn load_tokens(&mut self, saved: SavedTokens, now: Monotonic) {
+        self.tokens.load(&self.core, saved, now);
     }
 
     /// Resumes the repair from the peers that the marker file describes. Raft must have been created with
@@ -1285,6 +1296,9 @@ impl SequencerNode {
                 // During replay this queue held all entries of the WAL at once.
                 core.committed.shrink_to_fit();
                 versions::check_own_version(core);
+                if core.is_ready() {
+                    self.tokens.restore(core);
+                }
             }
         }
     }

@@ -11,8 +11,10 @@ pub mod jwt;
 pub mod password;
 pub mod pem;
 mod queue;
+mod saved;
 mod simple;
 
 pub use jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
 pub use queue::JobQueue;
+pub use saved::{SavedToken, SavedTokens, fingerprint};
 pub use simple::{SimpleTokens, TokenTable, USE_REPORTED_AFTER};

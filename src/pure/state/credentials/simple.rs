@@ -2,7 +2,7 @@
 //!
 //! Every member learns of each token through the log, so a client can use any member. A token becomes invalid some
 //! time after its last use (`--auth-token-ttl`), when its user is deleted or gets a new password, and when the
-//! process exits.
+//! process is killed. After a clean restart, the member knows it only by its fingerprint.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,11 +10,15 @@ use std::time::Duration;
 
 use hashbrown::HashMap;
 
+use super::saved::fingerprint;
 use etchd_stdx::cow::CowMap;
 use etchd_stdx::time::Monotonic;
 
 /// Uses of a token are reported with at most this delay. Tokens last longer by the same time.
 pub const USE_REPORTED_AFTER: Duration = Duration::from_secs(1);
+
+/// Begins the key of a token that is known only by its fingerprint. No token has this character.
+const RESTORED: char = '#';
 
 /// A snapshot of the tokens, for a view. Cloning takes O(1).
 #[derive(Clone, Default)]
@@ -27,7 +31,15 @@ impl TokenTable {
     /// Looks up a token of the form `secret.index`, and returns (stored token, user name). Also accepts an index that
     /// is one higher than the stored index, because etcd before 3.5.3 issues tokens that way.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
-        let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
+        // A fingerprint from the file of saved tokens must not work as a token.
+        if token.starts_with(RESTORED) {
+            return None;
+        }
+
+        let of_key = |wanted: &str| self.users.find(|key| (**key).cmp(wanted));
+        let stored = |token: &str| {
+            of_key(token).or_else(|| of_key(&format!("{RESTORED}{}", fingerprint(token.as_bytes()))))
+        };
         stored(token).or_else(|| {
             let (secret, index) = token.rsplit_once('.')?;
             stored(&format!("{secret}.{}", index.parse::<u64>().ok()?.checked_sub(1)?))
@@ -83,6 +95,25 @@ impl SimpleTokens {
         let earlier = self.table.users.insert(Arc::clone(&token), user);
         assert!(earlier.is_none(), "a token was given twice");
         self.set_expiry(token, now + self.ttl);
+    }
+
+    /// Adds a token from before a restart by its fingerprint. It lasts for `left`, but never longer than a new one,
+    /// however the clock was set meanwhile.
+    pub fn restore(&mut self, fingerprint: &str, user: Arc<str>, left: Duration, now: Monotonic) {
+        let key: Arc<str> = format!("{RESTORED}{fingerprint}").into();
+        if self.table.users.get(&key).is_none() {
+            self.by_user.insert((Arc::clone(&user), Arc::clone(&key)));
+            self.table.users.insert(Arc::clone(&key), user);
+            self.set_expiry(key, now + left.min(self.ttl));
+        }
+    }
+
+    /// The fingerprint, the user and the remaining time of each token.
+    pub fn fingerprints(&self, now: Monotonic) -> impl Iterator<Item = (String, &Arc<str>, Duration)> {
+        self.table.users.iter().map(move |(key, user)| {
+            let known = key.strip_prefix(RESTORED).map(str::to_owned);
+            (known.unwrap_or_else(|| fingerprint(key.as_bytes())), user, self.ends[key].since(now))
+        })
     }
 
     /// Extends the life of a token that was used.
@@ -169,6 +200,25 @@ mod tests {
         assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
         tokens.record_use(&"b.8".into(), at(12));
         assert_eq!(names(&tokens, "b.8"), None, "what has ended does not come back");
+    }
+
+    #[test]
+    fn a_restored_token_works_but_its_fingerprint_does_not() {
+        let mut tokens = SimpleTokens::new(TTL);
+        tokens.assign("a.7".into(), "ann".into(), at(0));
+        for _restart in 0..2 {
+            let (fingerprint, user, _) = tokens.fingerprints(at(0)).next().expect("there is one");
+            let user = Arc::clone(user);
+            tokens = SimpleTokens::new(TTL);
+            tokens.restore(&fingerprint, user, Duration::MAX, at(0));
+
+            assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
+            assert_eq!(
+                [names(&tokens, &fingerprint), names(&tokens, &format!("#{fingerprint}"))],
+                [None, None]
+            );
+            assert_eq!(tokens.next_timeout(), Some(at(11)));
+        }
     }
 
     #[test]

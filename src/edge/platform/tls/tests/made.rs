@@ -67,7 +67,8 @@ impl TestCa {
         let [of_ca, key] = [(); 2].map(|()| KeyPair::generate_for(algorithm).expect("randomness"));
         let issuer = CertifiedIssuer::self_signed(params("ca", Form::Ca, 1), of_ca).expect("signs");
         let certificate = params("me", Form::Client, 2).signed_by(&key, &issuer).expect("signs");
-        let client = Made { certificate: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() };
+        let client =
+            Made { certificate: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() };
         (issuer.pem().into_bytes(), client)
     }
 

@@ -186,7 +186,9 @@ fn load(der: &[u8]) -> Result<(Certificate<'_>, Option<PublicKey>), &'static str
     let certificate = Certificate::parse(der)?;
     let key = match certificate.key_type {
         KeyType::Other => None,
-        KeyType::Rsa { .. } | KeyType::Ed25519 | KeyType::MlDsa { .. } => PublicKey::new(certificate.fields.public_key),
+        KeyType::Rsa { .. } | KeyType::Ed25519 | KeyType::MlDsa { .. } => {
+            PublicKey::new(certificate.fields.public_key)
+        }
         KeyType::Ecdsa { .. } => {
             Some(PublicKey::new(certificate.fields.public_key).ok_or("x509: invalid elliptic curve point")?)
         }

@@ -194,6 +194,8 @@ pub(crate) struct CallOrigin {
     pub request_bytes: u32,
     /// True if the request names a user.
     pub has_user: bool,
+    /// True if the metrics already have the request's end, because its long response has begun.
+    pub is_counted: bool,
 }
 
 /// A pending request, with the destination of its response and its current state.
@@ -276,7 +278,12 @@ pub(crate) enum CallState {
     /// Sends the database in chunks. It pins its revision itself.
     Snapshot(Box<SnapshotRead>),
     /// A watch stream, with what it counts towards its client's limits.
-    Watch { hub_stream: StreamKey, meta: RequestMetadata, watches: Box<WatchHolding> },
+    Watch {
+        hub_stream: StreamKey,
+        meta: RequestMetadata,
+        watches: Box<WatchHolding>,
+        user: Option<Arc<StreamUser>>,
+    },
     /// A keepalive stream, with its number of outstanding renewals. `half_closed` is true if the client has
     /// finished sending. `user` is set once the stream's token has been accepted.
     KeepAlive { outstanding: usize, half_closed: bool, meta: RequestMetadata, user: Option<Arc<StreamUser>> },

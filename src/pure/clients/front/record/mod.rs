@@ -54,12 +54,17 @@ pub struct RequestRecords {
     pub slow: Option<SlowRequests>,
 }
 
-/// An action against a client that etcd would not have taken.
+/// Something about a client that operators should know.
 pub enum ClientWarning {
     /// Watches were denied because their user lost permission.
     DeniedWatches {
         /// The user of the watches.
         user: Arc<str>,
+    },
+    /// A request was rejected because its token is unknown or has expired.
+    InvalidToken {
+        /// The client's address, unless it uses a Unix socket.
+        address: Option<Arc<str>>,
     },
     /// A response was aborted because it held too much memory or disk space.
     Aborted {
@@ -155,6 +160,14 @@ impl RequestRecorder {
     pub(crate) fn aborted(&mut self, to: &ClientConnection) {
         self.counters.bounds_reached[ClientLimit::Pinned as usize] += 1;
         self.warnings.push(ClientWarning::Aborted { address: to.peer.address.clone() });
+    }
+
+    /// Queues a warning if a request was denied for its token.
+    #[cold]
+    pub(crate) fn denied(&mut self, from: &ClientConnection, status: &Status) {
+        if *status == status::INVALID_AUTH_TOKEN {
+            self.warnings.push(ClientWarning::InvalidToken { address: from.peer.address.clone() });
+        }
     }
 
     /// Counts a message of `bytes` bytes on a request stream.
@@ -391,13 +404,40 @@ impl RequestRecorder {
         response_bytes: usize,
         now: Monotonic,
     ) {
+        if !origin.is_counted {
+            self.count_end(origin, from, status, response_bytes, now);
+        }
+        self.end_line_and_span(origin, status, now);
+    }
+
+    /// Records a request in the metrics and the slow-request log when its long response begins. As in etcd, they leave
+    /// out the time that its client takes to download that.
+    pub(crate) fn response_begins(
+        &mut self,
+        origin: &mut CallOrigin,
+        from: &ClientConnection,
+        bytes: usize,
+        now: Monotonic,
+    ) {
+        origin.is_counted = true;
+        self.count_end(origin, from, &Status::OK, bytes, now);
+    }
+
+    #[inline]
+    fn count_end(
+        &mut self,
+        origin: &CallOrigin,
+        from: &ClientConnection,
+        status: &Status,
+        response_bytes: usize,
+        now: Monotonic,
+    ) {
         let took = now.since(origin.begun);
         self.counters.ended(origin.rpc, status.code, took);
         if took > self.slow_log.threshold && self.slow_log.record(origin, from, took, response_bytes) {
             self.key_target = Some((*origin, KeyTarget::SlowLog));
         }
         self.meter.ended(origin.rpc, status.code, now.0.saturating_sub(origin.begun.0));
-        self.end_line_and_span(origin, status, now);
     }
 
     /// Ends the access log line and the span of a request whose client no longer waits. The metrics count it only

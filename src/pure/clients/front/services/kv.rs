@@ -197,6 +197,7 @@ fn send_response(to: &mut Responder<'_>, response: &mut LongResponse, work: &mut
             return SliceOutcome::Done;
         }
         response.announced = true;
+        to.context.recorder.response_begins(&mut to.origin, to.connection, length, to.context.now);
     }
     loop {
         let space = to.connection.session.stream_space(stream);

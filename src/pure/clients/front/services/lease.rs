@@ -117,18 +117,11 @@ pub(crate) fn open_keepalives(request: &mut IncomingRequest<'_>) -> SlabKey {
 /// Requests a renewal. `stream` is the call of the keepalive stream.
 pub(crate) fn keep_alive(request: &mut IncomingRequest<'_>, stream: SlabKey) -> Result<(), Status> {
     let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
-    // The member may not have known the token when the stream began.
-    let call = request.scope().context.calls.get(stream);
-    let lacks_user = matches!(call, Some(Call { state: CallState::KeepAlive { user: None, .. }, .. }));
-    let logged_in = if lacks_user { request.logged_in_user() } else { None };
     let mut admitted = request.admit(RequiredAccess::Renewal(lease))?;
-    if let Some(Call { state: CallState::KeepAlive { outstanding, user, .. }, .. }) =
+    if let Some(Call { state: CallState::KeepAlive { outstanding, .. }, .. }) =
         admitted.context.calls.get_mut(stream)
     {
         *outstanding += 1;
-        if lacks_user {
-            *user = logged_in.map(Arc::new);
-        }
     }
     // As in etcd, the response has the revision from before the renewal. Otherwise it could claim that the lease
     // was alive at a revision at which it was already revoked.

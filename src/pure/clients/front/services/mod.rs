@@ -249,6 +249,7 @@ pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut WorkBudge
         | CallState::Withdrawal(_)
         | CallState::Health => unreachable!("only reads have slices"),
     };
+    call.origin.is_counted = to.origin.is_counted;
     slice.or_fetch(work)
 }
 

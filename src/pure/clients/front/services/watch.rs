@@ -21,13 +21,15 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 /// stream then holds few copies, and an active one still has messages queued while others are being sent.
 pub(crate) const REFILL_PARTS: usize = 8;
 
-/// Creates the call and the hub stream for a new Watch RPC, and returns the call's key.
+/// Creates the call and the hub stream for a new Watch RPC, and returns the call's key. The stream authenticates only
+/// once, because the Go client puts all its watches on one stream, and cannot give that a new token.
 pub(crate) fn open(request: &mut IncomingRequest<'_>) -> SlabKey {
+    let user = request.logged_in_user().map(std::sync::Arc::new);
     let meta = std::mem::take(&mut request.meta);
     let to = request.without_admission();
     let hub_stream = to.context.watches.open(to.context.now);
     let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
-    let call = to.open_call(CallState::Watch { hub_stream, meta, watches });
+    let call = to.open_call(CallState::Watch { hub_stream, meta, watches, user });
     to.context.watches.assign_call(hub_stream, call);
     call
 }

@@ -72,6 +72,7 @@ impl World {
                 begun: context.now,
                 request_bytes: 0,
                 has_user: false,
+                is_counted: false,
             };
             let mut scope = ConnectionScope { context, connection, view };
             let message = Bytes::new();

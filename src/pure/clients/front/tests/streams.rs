@@ -289,6 +289,26 @@ fn a_keepalive_stream_outlasts_its_token_but_not_its_password() {
     }
 }
 
+#[test]
+fn a_watch_stream_takes_permitted_watches_until_its_jwt_expires_or_the_password_changes() {
+    for (seconds, password, key, is_created) in [
+        (0, "first", "b", true),
+        (0, "first", "c", false),
+        (11, "first", "b", false),
+        (0, "second", "b", false),
+    ] {
+        let mut fixture = Fixture::logged_in();
+        fixture.open(WATCH);
+        fixture.set_user(Some(password), &["a", "b"]);
+        let World { front, now, .. } = &mut fixture.world;
+        front.sample_machine_state(|| seconds, Duration::default, Default::default, || u64::MAX, *now);
+
+        fixture.watch(key, 0);
+        fixture.put(key, "event");
+        assert_eq!(fixture.has_got("event"), is_created, "{seconds} {password} {key}");
+    }
+}
+
 /// Such a token may have been issued for a previous password.
 #[test]
 fn an_outdated_signed_token_gains_nothing_from_a_keepalive_stream() {
