@@ -1,13 +1,22 @@
 #!/usr/bin/env python3
-"""Tests signed tokens with all of etcd's methods. A real etcd has to accept the server's tokens, and the reverse.
+"""Tests signed tokens with all of etcd's methods, and how long simple tokens last.
+
+A real etcd has to accept the server's signed tokens, and the reverse.
 """
 
 import os
+import pathlib
+import queue
+import re
 import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import cases, servers
 from harness.client import run
+from harness.clusters import Cluster, field, import_grpc
+from harness.in_place import QUICK, stop
+from harness.waiting import PATIENCE, until
 
 CALLERS = os.path.join(servers.ORACLES, "bin", "callers")
 # In seconds. No stall outlasts the first, and the second only has to expire.
@@ -63,11 +72,69 @@ def expiry(chosen):
     return exchange_all(chosen, SHORT_TTL, f"-expiry={SHORT_TTL}s")
 
 
+def log_in(member, name):
+    with member.channel() as channel:
+        response = channel.unary_unary("/etcdserverpb.Auth/Authenticate")(field(1, name.encode()) + field(2, b"pw"), PATIENCE)
+    return [("token", re.search(rb"[A-Za-z]{16}\.\d+$", response)[0].decode())]
+
+
+def is_valid(member, token):
+    with member.channel() as channel:
+        try:
+            channel.unary_unary("/etcdserverpb.Maintenance/Status")(b"", PATIENCE, token, wait_for_ready=True)
+        except import_grpc().RpcError as error:
+            assert "invalid auth token" in error.details(), error
+            return False
+    return True
+
+
+def enable_auth(cluster):
+    for words in ("user add root:pw", "user add app:pw", "user add old:pw", "user grant-role root root", "auth enable"):
+        cluster.ctl(*words.split())
+
+
+def restarts(chosen):
+    """A clean restart keeps the tokens, unless their user has changed meanwhile. A kill ends them."""
+    with Cluster(*[chosen.server] * 3, flags=["--bcrypt-cost=4"]) as cluster:
+        enable_auth(cluster)
+        member, *others = cluster.members
+        kept, ended = log_in(member, "app"), log_in(member, "old")
+        stop(member)
+        saved = pathlib.Path(member.data, "member/etchd/tokens")
+        assert kept[0][1][:16] not in saved.read_text()
+
+        change = "user", "passwd", "old", "--interactive=false", "--user", "root:pw"
+        until("the new password", lambda: cluster.ctl(*change, text="pw\n", endpoints=others, check=False))
+        member.again()
+        assert (is_valid(member, kept), is_valid(member, ended), saved.exists()) == (True, False, False)
+        until("the warning", lambda: "invalid auth token" in member.log())
+
+        member.kill()
+        member.again()
+        assert not is_valid(member, kept)
+
+
+def open_stream(chosen):
+    """A watch stream outlasts its token."""
+    with Cluster(chosen.server, flags=[*QUICK, "--bcrypt-cost=4", f"--auth-token-ttl={SHORT_TTL}"]) as cluster:
+        enable_auth(cluster)
+        [member], requests = cluster.members, queue.SimpleQueue()
+        with member.channel() as channel:
+            token = log_in(member, "root")
+            responses = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests.get, None), PATIENCE, token)
+            time.sleep(SHORT_TTL + 2)
+            assert not is_valid(member, token)
+
+            requests.put(field(1, field(1, b"key")))
+            assert b"invalid auth token" not in next(responses)
+            requests.put(None)
+
+
 def main():
     parser = cases.parser(__doc__)
     parser.add_argument("--method", choices=KEYS, help="only this one")
     chosen = parser.parse_args()
-    cases.run(chosen, [acceptance, expiry], chosen)
+    cases.run(chosen, [acceptance, expiry, restarts, open_stream], chosen)
 
 
 if __name__ == "__main__":

@@ -222,6 +222,7 @@ def compatibility() -> Iterator[Job]:
         yield from script(f"api/sizes-{config}", "api/sizes", "", 20, load=Load.CPU, configs=(config,))
     yield from script("applications/watch-clients", "applications/watch_clients", "", 20)
     yield from script("auth/tokens", "tokens", "", 20)
+    yield from script("tls/random-listeners", "api/listeners", "", 35)
     yield from script("tls/listeners", "tls", "", 90, shards=3)
     yield from script("commands/settings", "commands/settings", "", 30, load=Load.CPU, inputs=("tests/compat/commands/settings-cases",))
     yield from script("commands/small-client", "commands/small_client", "", 20, "backup", on=BACKUP, retry=True)
@@ -356,6 +357,8 @@ def more_faults() -> Iterator[Job]:
     yield from script("recovery/rescue", "recovery/rescue", "", 120, shards=2)
 
     yield from script("resources/memory", "resources/memory", "--runs 21", 900, load=Load.CPU, weight=2, shards=3)
+    yield from script("resources/churn", "resources/churn", "", 3600)
+    yield from script("availability/bystanders", "availability/bystanders", "--only '*'", 200, "etchd-previous kubernetes", shards=2)
     yield from script("resources/slow-clients", "resources/slow_clients", "", 300, load=Load.CPU, weight=2)
     yield from script("resources/limits", "resources/limits", "", 400, "guest", load=Load.CPU, weight=2, needs=("build/system",))
 
@@ -410,6 +413,7 @@ def operator_tools() -> Iterator[Job]:
     yield from script("commands/completion", "commands/completion", "", 40, "shells", needs=("build/system",))
     yield from script("monitoring/stored-metrics", "metrics", "--only etcd", 30, load=Load.ALONE)
     yield from script("monitoring/etcd-alerts", "monitoring/etcd_alerts", "", 200, "monitoring", load=Load.ALONE)
+    yield from script("monitoring/incidents", "monitoring/incidents", "", 400, "monitoring", load=Load.ALONE)
     yield from script("monitoring/usage", "monitoring/usage", "", 90, load=Load.ALONE)
     yield from script("monitoring/profiles", "monitoring/profiles", "", 10, "pprof", load=Load.ALONE)
     yield from script("monitoring/traces", "monitoring/traces", "", 20)

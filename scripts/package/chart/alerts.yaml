@@ -1,10 +1,99 @@
-# Prometheus alert rules for etchd. Load them in addition to etcd's rules: see docs/monitoring.md.
+# Prometheus alert rules for etchd. See docs/monitoring.md. They expect one job per cluster, with any name.
 #
-# Rules on metrics that etcd also exports end in `and on (job, instance) etchd_log_load`, which excludes etcd members.
+# Rules on metrics that etcd also exports are joined with one that only etchd has, which excludes etcd members.
 # The Helm chart ships this file too, and restricts each etcd_, etchd_ and process_ metric to its own release.
 groups:
   - name: etchd
     rules:
+      # If all members are gone, this fires for a day, or for a week while they remain targets.
+      - alert: EtchdQuorumLost
+        expr: >-
+          group by (namespace, job) (up and on (job, instance) last_over_time(etchd_build_info[7d])
+          or last_over_time(etchd_build_info[1d]))
+          unless on (job) etcd_server_has_leader == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No member of {{ $labels.job }} has a leader, so all writes fail.
+          description: >-
+            Start the members that are down, or repair the network between them. If a majority is permanently lost,
+            see docs/clusters.md#quorum-loss-and-disaster-recovery.
+
+      - alert: EtchdNoLeader
+        expr: >-
+          etcd_server_has_leader == 0
+          and on (job, instance) etchd_build_info
+          and on (job) etcd_server_has_leader == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The member {{ $labels.instance }} has no leader, although other members have one.
+          description: >-
+            Check its network and its peer certificate. If it is starting, its log says what it waits for.
+            See docs/troubleshooting.md.
+
+      - alert: EtchdMemberDown
+        expr: >-
+          up == 0 and on (job, instance) last_over_time(etchd_build_info[7d])
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The member {{ $labels.instance }} does not respond, so the cluster tolerates one failure fewer.
+          description: >-
+            Restart it. If its machine or disk is lost, see docs/clusters.md#replace-a-member.
+
+      # This finds the members that are no target: a pod that is gone, or a member that was added and never started.
+      - alert: EtchdPeerUnreachable
+        expr: >-
+          group by (namespace, job, Remote) (etcd_network_active_peers == 0
+          and on (job, instance) etchd_build_info and on (job, instance) etcd_server_has_leader == 1)
+          unless on (job) (up == 0 and on (job, instance) last_over_time(etchd_build_info[7d]))
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The member with the ID {{ $labels.Remote }} is unreachable from its peers in {{ $labels.job }}.
+          description: >-
+            Run `etcdctl member list` to find its name, and start it or repair its network. Remove it if it is gone for good.
+            See docs/clusters.md#replace-a-member.
+
+      # A rolling restart of five members stays below this.
+      - alert: EtchdFrequentElections
+        expr: >-
+          max by (namespace, job) (increase(etcd_server_leader_changes_seen_total[15m])
+          and on (job, instance) etchd_build_info) > 6
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The leader of {{ $labels.job }} has changed more than six times in 15 minutes.
+          description: >-
+            Check for CPU starvation, slow disks and a slow peer network. For distant members, raise `--heartbeat-interval`
+            and `--election-timeout`. See docs/configuration.md#essential-settings.
+
+      # Other codes are the clients' own mistakes, or have their own alerts.
+      - alert: EtchdFailedRequests
+        expr: >-
+          sum without (grpc_code, grpc_method, grpc_service)
+          (rate(grpc_server_handled_total{grpc_type="unary",grpc_code=~"Unavailable|DeadlineExceeded|Internal"}[5m]))
+          / sum without (grpc_code, grpc_method, grpc_service) (rate(grpc_server_handled_total{grpc_type="unary"}[5m])) > 0.05
+          and on (job, instance) etchd_build_info and on (job, instance) etcd_server_has_leader == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Over 5 % of the requests to {{ $labels.instance }} fail or time out.
+          description: >-
+            Run `etcdctl endpoint status -w table` against it, and read its ERRORS. See docs/troubleshooting.md.
+
+      - alert: EtchdSlowPeer
+        expr: >-
+          histogram_quantile(0.9, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.15
+          and on (job, instance) etchd_build_info
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Round trips from {{ $labels.instance }} to the member with the ID {{ $labels.To }} take over 150 ms.
+          description: >-
+            Check the network between them, and the CPU of both. See docs/configuration.md#essential-settings.
+
       - alert: EtchdSlowRequests
         expr: >-
           histogram_quantile(0.99, sum without (success)
@@ -101,13 +190,14 @@ groups:
             This is a split brain. Decide which side has the right data and stop the other, before you run `member remove`.
             See docs/clusters.md#split-brain-a-member-returns-with-an-empty-or-old-disk.
 
+      # Every member reports the alarm. Its label names the one whose data differs.
       - alert: EtchdCorruptAlarm
         expr: >-
-          max without (server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) == 1
-          and on (job, instance) etchd_log_load
+          group by (namespace, job, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"} == 1
+          and on (job, instance) etchd_log_load)
         labels: {severity: critical}
         annotations:
-          summary: The member {{ $labels.instance }} reports a CORRUPT alarm, so the cluster rejects writes.
+          summary: The member with the ID {{ $labels.server_id }} has a CORRUPT alarm, so {{ $labels.job }} rejects writes.
           description: >-
             Run `etcdctl endpoint hashkv --cluster` to find the member whose data differs. See docs/corruption.md.
 
@@ -171,9 +261,10 @@ groups:
             Check that `etchd-backup run` is running, and read its log for the cause.
             See docs/continuous-backup.md#alerting-and-metrics.
 
+      # The counter covers a run that may not list its storage.
       - alert: EtchdBackupGap
         expr: >-
-          increase(etchd_backup_holes_total[1h]) > 0
+          time() - (etchd_backup_last_gap_timestamp_seconds > 0) < 3600 or increase(etchd_backup_holes_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: The backup {{ $labels.instance }} could not continue its chain, so some revisions may not be restorable.

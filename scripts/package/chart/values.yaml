@@ -95,6 +95,8 @@ backup:
   keep: 7d
   # A Secret with environment variables, such as AWS_ACCESS_KEY_ID and ETCDCTL_USER.
   secret: ""
+  # An existing ServiceAccount for the backup pod, such as one that is bound to a cloud role with access to the bucket.
+  serviceAccountName: ""
   # Extra flags for `etchd-backup run`, such as [--recipient=age1...].
   flags: []
   resources:

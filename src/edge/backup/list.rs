@@ -33,7 +33,7 @@ fn spans_with_gaps(catalogue: &BackupCatalogue) -> Vec<(Option<CoverageGap>, Res
 }
 
 /// True if revisions of the gap are missing, or the cluster rolled back during it.
-fn is_hole(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
+pub(crate) fn is_hole(catalogue: &BackupCatalogue, gap: &CoverageGap) -> bool {
     !gap.is_filled() || is_rollback(catalogue, gap)
 }
 

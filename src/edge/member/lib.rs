@@ -69,6 +69,7 @@ pub mod listeners;
 pub(crate) mod mixing;
 pub(crate) mod peer_client;
 pub mod recovery;
+pub(crate) mod release;
 pub mod server;
 pub mod shard;
 pub mod shortage;

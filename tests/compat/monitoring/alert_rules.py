@@ -24,7 +24,7 @@ HELM = os.path.join(servers.ORACLES, "helm", "bin", "helm")
 CHART = Path(servers.ROOT, "scripts", "package", "chart")
 RULES = (CHART / "alerts.yaml").read_text()
 PANELS = json.loads(Path(servers.ROOT, "docs", "dashboard.json").read_text())["panels"]
-SELECTOR = re.compile(r"\b((?:etcd|etchd|process)_\w+)(?:\{(.*?)\})?")
+SELECTOR = re.compile(r"\b((?:etcd|etchd|process|grpc_server)_\w+)(?:\{(.*?)\})?")
 # The labels that Prometheus adds to each series of the Helm release `one`.
 TARGET = 'job="etcd",instance="a",namespace="default",app_kubernetes_io_instance="one"'
 
@@ -84,11 +84,57 @@ def event_cases(counter):
     ]
 
 
+def outcomes(code, percent):
+    name = 'grpc_server_handled_total{{grpc_type="unary",grpc_method="Put",grpc_code="{}"}}'
+    return {name.format("OK"): f"0+{100 - percent}x30", name.format(code): f"0+{percent}x30"}
+
+
+BUILD, LEADER, ELECTIONS = "etchd_build_info", "etcd_server_has_leader", "etcd_server_leader_changes_seen_total"
+PEER, TRIPS = 'etcd_network_active_peers{Remote="2"}', "etcd_network_peer_round_trip_time_seconds"
+GAP = "etchd_backup_last_gap_timestamp_seconds"
 DISK = 'etchd_disk_full{disk="log"}'
 EXPIRY = 'etchd_certificate_expiration_timestamp_seconds{flag="cert-file"}'
 SAFE = "etchd_backup_safe_until_timestamp_seconds"
 # For each alert, the cases in which it fires at the end, and those in which it does not.
 CASES = {
+    "EtchdQuorumLost": (
+        [
+            Case("no leader", {LEADER: "1+0x9 0+0x20"}),
+            Case("all pods are gone", {LEADER: "1+0x9 stale", BUILD: "1+0x9 stale"}),
+        ],
+        [
+            Case("an election", {LEADER: "1+0x29 0"}),
+            Case("etcd", {LEADER: "0+0x30", "up": "1+0x30"}, is_etchd=False),
+            Case("deleted two days ago", {LEADER: "1 stale", BUILD: "1 stale"}, 8, "6h"),
+        ],
+    ),
+    "EtchdNoLeader": (
+        [Case("partitioned", {LEADER: "1+0x9 0+0x20"})],
+        [Case("an election", {LEADER: "1+0x29 0"})],
+    ),
+    "EtchdMemberDown": (
+        [Case("for 20 minutes", {"up": "1+0x9 0+0x20", BUILD: "1+0x9 stale"})],
+        [
+            Case("a restart", {"up": "1+0x28 0 0", BUILD: "1+0x28 stale"}),
+            Case("another program", {"up": "0+0x30"}, is_etchd=False),
+        ],
+    ),
+    "EtchdPeerUnreachable": (
+        [Case("for 20 minutes", {PEER: "1+0x9 0+0x20"})],
+        [Case("a restart", {PEER: "1+0x28 0 0"})],
+    ),
+    "EtchdFrequentElections": (
+        [Case("one a minute", {ELECTIONS: "1+1x30"})],
+        [Case("a rolling restart", {ELECTIONS: "1+0x20 2+1x4 6+0x4"})],
+    ),
+    "EtchdFailedRequests": (
+        [Case("10 % are unavailable", outcomes("Unavailable", 10))],
+        [Case("1 % are", outcomes("Unavailable", 1)), Case("denied", outcomes("PermissionDenied", 10))],
+    ),
+    "EtchdSlowPeer": (
+        [Case("20 % are slow", latency(TRIPS, 'To="2",', "0+80x30", "0+100x30"))],
+        [Case("5 % are slow", latency(TRIPS, 'To="2",', "0+95x30", "0+100x30"))],
+    ),
     "EtchdSlowRequests": (
         [Case("5 % are slow", requests("Put", "0+95x30", "0+100x30"))],
         [
@@ -159,8 +205,8 @@ CASES = {
         [Case("current", {SAFE: "0+60x30"}), Case("a restart", {SAFE: "0+60x29 stale"}), Case("no backup", {})],
     ),
     "EtchdBackupGap": (
-        [Case("a gap", {"etchd_backup_holes_total": "0+0x9 1+0x20"})],
-        [Case("over an hour ago", {"etchd_backup_holes_total": "0 1+0x90"}, 90)],
+        [Case("a gap", {"etchd_backup_holes_total": "0+0x9 1+0x20"}), Case("before a restart", {GAP: "60+0x30"})],
+        [Case("over an hour ago", {"etchd_backup_holes_total": "0 1+0x90", GAP: "60+0x90"}, 90), Case("none", {GAP: "0+0x30"})],
     ),
 }
 
@@ -198,14 +244,18 @@ def promtool(rules, tests=()):
 
 def unit_test(case, expected, targets=(TARGET,)):
     """Returns the promtool test that exactly the expected alerts fire, once each, at the end of a case."""
-    series = {**case.series, **({"etchd_log_load": f"0+0x{case.steps}"} if case.is_etchd else {})}
+    steady = f"1+0x{case.steps}"
+    series = {**(dict.fromkeys(("etchd_log_load", BUILD, LEADER), steady) if case.is_etchd else {}), **case.series}
+    # These alerts are about one member of a cluster that has a leader.
+    has_peer = case.name.startswith(("EtchdNoLeader", "EtchdMemberDown")) or {"EtchdNoLeader", "EtchdMemberDown"} & {*expected}
+    peers = [{"series": f"{LEADER}{{{target}}}".replace('instance="', 'instance="peer-', 1), "values": steady} for target in targets]
     return {
         "interval": case.interval,
         "input_series": [
             {"series": f"{name}{{{target}}}".replace("}{", ","), "values": values}
             for name, values in series.items()
             for target in targets
-        ],
+        ] + (peers if has_peer else []),
         "promql_expr_test": [{
             # promtool prints the expression of a failed test, so a comment in it names the case.
             "expr": f'count by (alertname) (ALERTS{{alertstate="firing"}}) # {case.name}',
@@ -282,7 +332,7 @@ def unexported(samples):
     exported = {}
     for series in samples:
         labels = dict(re.findall(r'(\w+)="(.*?)"', series))
-        exported.setdefault(series.partition("{")[0], []).append({**labels, "job": "etcd", "instance": "a"})
+        exported.setdefault(series.partition("{")[0], []).append({**labels, "job": "etcd", "instance": "a", "namespace": "n"})
     missing = []
     for name, expression, text in alerts() + queries():
         selectors = SELECTOR.findall(expression)
@@ -296,6 +346,7 @@ def unexported(samples):
                 missing += [f"{name}: {metric} has no {label}={value}" for value in sorted(unknown)]
         grouped = " ".join(re.findall(r"\b(?:by|without|on|ignoring) \((.*?)\)", expression))
         named = {*re.findall(r"\w+", grouped), *re.findall(r"\{\{(?: \$labels\.)?(\w+) ?\}\}", text)}
+        named -= set(re.findall(r'label_join\(.*?, "(\w+)"', expression))
         known = {label for metric, _ in selectors for labels in exported[metric] for label in labels}
         missing += [f"{name}: no label {label}" for label in sorted(named - known)]
     return missing
@@ -323,9 +374,14 @@ def live_samples(options, folder):
             until("the metrics by prefix", has_usage)
             run.await_safe()
             of_backup = scrape(run.url)
+        # A member needs a peer for some series. This one never starts.
+        with post("cluster/member/add", peerURLs=[f"http://127.0.0.1:{servers.free_port()}"], isLearner=True) as added:
+            learner = json.load(added)["member"]["ID"]
+        of_peers = until("a peer's series", lambda: {name: "1" for name in scrape(url) if "active_peers" in name or "round_trip" in name})
+        post("cluster/member/remove", ID=learner).close()
         for kind in ("NOSPACE", "CORRUPT"):
             post("maintenance/alarm", action="ACTIVATE", memberID=1, alarm=kind).close()
-        return fresh, scrape(url), of_backup
+        return fresh, {**of_peers, **scrape(url)}, of_backup
 
 
 def check_live(options):

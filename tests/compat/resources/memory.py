@@ -245,9 +245,9 @@ class Run:
 
 
 @contextlib.contextmanager
-def limited(binary, members, limit):
+def limited(binary, members, limit, *more):
     """A cluster whose members each have the limit."""
-    flags = ["--max-txn-ops=1000", "--quota-backend-bytes=8000000000"]
+    flags = ["--max-txn-ops=1000", "--quota-backend-bytes=8000000000", *more]
     if servers.is_etcd(binary):
         # etcd would keep thousands of these large requests in memory.
         flags += ["--snapshot-count=20", "--snapshot-catchup-entries=10"]
@@ -277,7 +277,8 @@ def served_by_etcd(seed, members, limit):
 def try_seed(options, seed):
     members, mebibytes = (1, 3, 3)[seed % 3], LIMITS[seed % len(LIMITS)]
     began = time.monotonic()
-    with limited(options.server, members, mebibytes * MIB) as cluster:
+    # A budget that is counted per shard shows only with many of them.
+    with limited(options.server, members, mebibytes * MIB, *["--shards=8"] * (seed % 2)) as cluster:
         run = Run(cluster, seed, mebibytes * MIB)
         steps = list(run.steps())
         run.empty()

@@ -46,7 +46,7 @@ class Setup:
     memory_limit: int | None = None
 
 
-SETUPS = {"cgroup": Setup(shards=4, quota=192 * MIB, memory_limit=256 * MIB), "quota": Setup(shards=1, quota=64 * MIB)}
+SETUPS = {"cgroup": Setup(shards=8, quota=192 * MIB, memory_limit=256 * MIB), "quota": Setup(shards=1, quota=64 * MIB)}
 
 
 def written_at(revision, prefix=EVERYTHING):
@@ -145,7 +145,7 @@ class Usage:
             "etchd_pinned_memory_bytes": pinned,
             "etchd_pinned_file_bytes": setup.quota,
             "etchd_watch_queued_bytes": queued,
-            "etchd_client_held_bytes": setup.shards * min(768 * MIB, 3 * quarter),
+            "etchd_client_held_bytes": min(768 * MIB, 3 * quarter),
             "etcd_mvcc_db_total_size_in_use_in_bytes": setup.quota,
         }
 

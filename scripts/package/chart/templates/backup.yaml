@@ -15,6 +15,9 @@ spec:
   template:
     metadata: {labels: {{ include "etchd.podLabels" (list $ "backup") }}}
     spec:
+      {{- with .serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       {{- include "etchd.pod" $ | nindent 6 }}
         {{- with .claim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}

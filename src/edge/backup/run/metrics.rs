@@ -30,7 +30,7 @@ pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
 }
 
 /// Serves clients one at a time, forever.
-pub(super) fn serve(listener: &TcpListener, status: &Mutex<RunStatus>) {
+pub(super) fn serve(listener: &TcpListener, status: &Mutex<RunMetrics>) {
     for stream in listener.incoming() {
         let responded = stream
             .and_then(|stream| respond(DeadlineStream { stream, end: Deadline::after(WAIT_MAX) }, status));
@@ -42,7 +42,7 @@ pub(super) fn serve(listener: &TcpListener, status: &Mutex<RunStatus>) {
 }
 
 /// Serves one request: the metrics for `/metrics`, and otherwise 404. A malformed request gets no response.
-fn respond(mut stream: DeadlineStream, status: &Mutex<RunStatus>) -> io::Result<()> {
+fn respond(mut stream: DeadlineStream, status: &Mutex<RunMetrics>) -> io::Result<()> {
     let (mut input, mut part) = (Vec::new(), [0; 4_096]);
     let path = loop {
         match take_request(&mut input) {
@@ -66,9 +66,17 @@ fn respond(mut stream: DeadlineStream, status: &Mutex<RunStatus>) -> io::Result<
     stream.write_all(format!("HTTP/1.1 {code}\r\n{fields}\r\n\r\n{body}").as_bytes())
 }
 
+/// What a run exports.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RunMetrics {
+    pub status: RunStatus,
+    /// When the newest gap ended, in Unix milliseconds.
+    pub last_gap: u64,
+}
+
 /// The name, type, value and description of each metric.
-fn metrics(status: RunStatus) -> [(&'static str, &'static str, f64, &'static str); 4] {
-    let RunStatus { safe_until, revision, holes, errors } = status;
+fn metrics(status: RunMetrics) -> [(&'static str, &'static str, f64, &'static str); 5] {
+    let RunMetrics { status: RunStatus { safe_until, revision, holes, errors }, last_gap } = status;
     [
         (
             "safe_until_timestamp_seconds",
@@ -84,6 +92,12 @@ fn metrics(status: RunStatus) -> [(&'static str, &'static str, f64, &'static str
             "Total number of backup chains that could not be continued.",
         ),
         (
+            "last_gap_timestamp_seconds",
+            "gauge",
+            last_gap as f64 / 1e3,
+            "Unix time at which the newest gap in the backup ended, or 0 if there is none.",
+        ),
+        (
             "errors_total",
             "counter",
             errors as f64,
@@ -93,7 +107,7 @@ fn metrics(status: RunStatus) -> [(&'static str, &'static str, f64, &'static str
 }
 
 /// Formats all metrics in Prometheus's text format.
-fn text(status: RunStatus) -> String {
+fn text(status: RunMetrics) -> String {
     let lines = |(name, kind, value, help)| {
         format!(
             "# HELP etchd_backup_{name} {help}\n# TYPE etchd_backup_{name} {kind}\netchd_backup_{name} {value}\n"
@@ -109,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_metric_reference_is_current() {
-        let rows = metrics(RunStatus::default())
+        let rows = metrics(RunMetrics::default())
             .map(|(name, kind, _, help)| format!("| `etchd_backup_{name}` | {kind} | {} |\n", cell(help)));
         let table = format!("| metric | type | description |\n|---|---|---|\n{}", rows.concat());
         assert_current("metrics.md", "backup", &table);

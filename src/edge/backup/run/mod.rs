@@ -29,8 +29,7 @@ use etchd_backup_core::clock::ClockReading;
 use etchd_backup_core::names::{BackupObject, ChainId};
 use etchd_backup_core::retention::Retention;
 use etchd_backup_core::run::{
-    BackupRun, ChainBreak, EffectOutcome, RunConfig, RunEffect, RunReport, RunStatus, StopSummary, TICK,
-    WatchSpec,
+    BackupRun, ChainBreak, EffectOutcome, RunConfig, RunEffect, RunReport, StopSummary, TICK, WatchSpec,
 };
 use etchd_platform::log::repeats::RepeatedWarnings;
 use etchd_platform::log::{self, LogConfig, SUMMARY};
@@ -59,7 +58,7 @@ struct SharedRunState {
     reader: ObjectReader,
     keep: Option<Duration>,
     recipients: AgeRecipients,
-    status: Mutex<RunStatus>,
+    status: Mutex<metrics::RunMetrics>,
     /// The number of the current watch, and its socket once it is connected.
     watch: Mutex<(u64, Option<TcpStream>)>,
 }
@@ -136,7 +135,7 @@ fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a
     let (outcomes, received) = sync_channel(OUTCOMES_MAX);
     let [probes, leases, bases, changes, checks, pruning] =
         [(); 6].map(|()| spawn_worker(shared, outcomes.clone(), scope));
-    let (repeats, mut stopped_at) = (RepeatedWarnings::new(), None);
+    let (repeats, mut stopped_at, mut surveyed) = (RepeatedWarnings::new(), None, None);
     loop {
         let outcome = received.recv_timeout(TICK);
         let now = read_clocks();
@@ -144,7 +143,7 @@ fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a
         let stopped = signals::received().map(|_| run.stop(now.monotonic));
         run.turn(now);
         let status = run.status();
-        *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
+        shared.status.lock().unwrap_or_else(PoisonError::into_inner).status = status;
         match stopped {
             Some(Some(StopSummary::Complete)) => {
                 tracing::info!(revision = status.revision, "stopped; all received changes are stored");
@@ -195,6 +194,12 @@ fn drive<'a>(mut run: BackupRun, shared: &'a SharedRunState, scope: &'a Scope<'a
                     continue;
                 }
                 RunEffect::Report(report) => {
+                    // A gap ends with the first base of a chain.
+                    if let RunReport::BaseStored(base) = report
+                        && surveyed.replace(base.chain) != Some(base.chain)
+                    {
+                        scope.spawn(move || shared.find_newest_gap(base.chain));
+                    }
                     log_report(&report, &shared.servers, &repeats);
                     continue;
                 }
@@ -305,6 +310,24 @@ impl SharedRunState {
             );
         }
         removed
+    }
+
+    /// Finds the end of the newest gap in the backup of `own`'s cluster, for the metrics. The usual gap arises while no
+    /// run is there to count it.
+    fn find_newest_gap(&self, own: ChainId) {
+        let mut objects = Vec::new();
+        // A run may only have write permission, which the check of its objects reports.
+        let listed = self.reader.storage.for_each_object(Some(own.cluster), |object, bytes| {
+            objects.extend((bytes > 0).then_some(object));
+        });
+        if listed.is_err() {
+            return;
+        }
+
+        let catalogue = BackupCatalogue::new(objects);
+        let gaps = catalogue.gaps().into_iter().filter(|gap| crate::list::is_hole(&catalogue, gap));
+        let newest = gaps.map(|gap| gap.after.first.time).max().unwrap_or(0);
+        self.status.lock().unwrap_or_else(PoisonError::into_inner).last_gap = newest;
     }
 
     /// Makes `number` the current watch; 0 for none. Shuts down the previous one's socket, on which its thread may

@@ -173,6 +173,9 @@ mod tests {
             ("x", &format!("{flag} --allow-stale-auth"), "cannot be used together"),
             ("x", &format!("{flag}.missing"), "No such file"),
             ("\n", &flag, "expected one line"),
+            ("\u{feff}a\r\n", &flag, "byte order mark"),
+            ("a \n", &flag, "whitespace"),
+            ("a\0b\0", &flag, "UTF-16"),
             ("a\nb\n", &flag, "expected one line"),
             (&"x".repeat(73), &flag, "exceeds 72 bytes"),
         ] {

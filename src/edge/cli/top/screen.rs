@@ -17,9 +17,9 @@ pub(super) const KEYS: &str =
 const MEASURE_HEADINGS: [&str; 5] = ["REQ/S", "BYTES/S", "CPU", "WATCH/S", "EVENT/S"];
 /// The width of the numbers in a client's row, and in a member's row on a narrow and a wide terminal.
 const ROW_COLUMNS: usize = 47;
-const MEMBER_COLUMNS: [usize; 2] = [48, 68];
+const MEMBER_COLUMNS: [usize; 2] = [48, 79];
 /// The minimum width of a wide terminal.
-const WIDE: usize = 110;
+const WIDE: usize = 120;
 /// The width of the size and quota column, between a member's name and its other numbers.
 const SIZE_COLUMNS: usize = 11;
 /// The prefix of a line that explains a condition.
@@ -116,13 +116,15 @@ fn push_member_lines(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<Str
     let names = labels.iter().map(|(name, words)| display_width(name) + words.len() + 2);
     let names = names.filter(|wanted| *wanted <= free * 3 / 4).fold(8, usize::max);
     let cores = (free - names).min(5 * most_cores);
-    let numbers = |loads: &str, [log, requests, errors, reads, writes, syncs, logged]: [String; 7]| {
-        let further = if is_wide { format!("{syncs:>9}{logged:>11}") } else { String::new() };
-        format!("{loads:cores$}{log:>4}{requests:>7}{errors:>6}{reads:>10}{writes:>10}{further}")
-    };
+    let numbers =
+        |loads: &str, [log, requests, errors, reads, writes, syncs, logged, release]: [String; 8]| {
+            let further =
+                if is_wide { format!("{syncs:>9}{logged:>11}{release:>11}") } else { String::new() };
+            format!("{loads:cores$}{log:>4}{requests:>7}{errors:>6}{reads:>10}{writes:>10}{further}")
+        };
     let line =
         |label: &str, size: &str, rest: &str| format!("{}{size:SIZE_COLUMNS$}{rest}", pad(label, names));
-    let headings = ["LOG", "REQ/S", "ERR/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S"];
+    let headings = ["LOG", "REQ/S", "ERR/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S", "RELEASE"];
     lines.push(line("MEMBER", "SIZE/QUOTA", &numbers("CORES", headings.map(str::to_owned))));
     for (response, (name, words)) in summary.members.iter().zip(labels) {
         let mut label = format!(" {}{words}", elide_middle(&name, width.saturating_sub(words.len() + 1)));
@@ -163,8 +165,8 @@ fn push_notes(summary: &TopSummary<'_>, width: usize, lines: &mut Vec<String>) {
     }
 }
 
-/// The cells of a member's row, from `LOG` to `LOGGED/S`.
-fn member_numbers(report: &TopResponse) -> [String; 7] {
+/// The cells of a member's row, from `LOG` to `RELEASE`.
+fn member_numbers(report: &TopResponse) -> [String; 8] {
     let latency = |latency: Option<LatencySummary>| match latency {
         Some(LatencySummary { p50_nanoseconds: p50, p99_nanoseconds: p99 }) => {
             format!("{}/{}", units::milliseconds(p50), units::milliseconds(p99))
@@ -179,6 +181,11 @@ fn member_numbers(report: &TopResponse) -> [String; 7] {
         latency(report.writes),
         units::count(summary::per_second(report, report.log_writes)),
         units::bytes(summary::per_second(report, report.log_bytes)),
+        if report.release.is_empty() {
+            "?".to_owned()
+        } else {
+            elide_middle(&escape_for_terminal(report.release.as_bytes()), 10)
+        },
     ]
 }
 

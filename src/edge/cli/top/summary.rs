@@ -185,6 +185,7 @@ fn figures_json(report: &TopResponse) -> Value {
     let latency = |latency: LatencySummary| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });
     json!({
         "server": "etchd",
+        "release": Some(&report.release).filter(|release| !release.is_empty()),
         "window_seconds": seconds(report.nanoseconds),
         "core_loads": report.core_nanoseconds.iter().map(|time| utilization(report, *time)).collect::<Value>(),
         "log": {

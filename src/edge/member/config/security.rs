@@ -251,6 +251,6 @@ fn read_tls_version(options: &FlagOptions, flag: &str) -> Result<Option<TlsVersi
 }
 
 /// The non-empty items of a flag.
-fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
+pub(super) fn list(options: &FlagOptions, flag: &str) -> Vec<String> {
     options.items(flag).into_iter().filter(|item| !item.is_empty()).collect()
 }

@@ -31,9 +31,6 @@ pub enum ProcessExit {
     Signal(signals::StopSignal),
 }
 
-/// The commit that the program is built from. Tests run without one.
-static COMMIT: OnceLock<&str> = OnceLock::new();
-
 /// The name that the program was invoked by, such as `bin/etchd`.
 static NAME: OnceLock<String> = OnceLock::new();
 
@@ -44,7 +41,7 @@ pub(super) fn name() -> &'static str {
 
 /// The version of etchd and its commit, such as `etchd-0.5.0-1a2b3c4d5`.
 pub(super) fn build_id() -> String {
-    format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), COMMIT.get().unwrap_or(&"unknown"))
+    format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), crate::release::commit())
 }
 
 /// Runs the program with `arguments`, the first of which is its name, and with `serve` as the server. Returns the
@@ -54,7 +51,7 @@ pub fn run(
     commit: &'static str,
     serve: impl FnOnce(ServerConfig) -> Result<StopReason, StartError>,
 ) -> i32 {
-    COMMIT.get_or_init(|| commit);
+    crate::release::COMMIT.get_or_init(|| commit);
     system::set_mmap_threshold(MAPPED_BLOCK_BYTES_MIN);
     let environment = std::env::vars_os().collect();
     let exit = run_with(arguments, environment, serve);

@@ -67,6 +67,8 @@ pub struct SequencerDriver {
     /// True if this turn deferred a commit's announcement to another [`SequencerDriver::turn_links`], so that the
     /// replies are sent first.
     pub(super) owes_commits: bool,
+    /// The time that the current compaction's slices have taken.
+    cleaning_milliseconds: f64,
     leaderless: LeaderlessSince,
     publisher: Publisher<View, Box<dyn Send>>,
     requests: Vec<MailboxReceiver<ToSequencer>>,
@@ -112,6 +114,7 @@ impl SequencerDriver {
             keeps_listeners: false,
             is_removed: false,
             owes_commits: false,
+            cleaning_milliseconds: 0.0,
             leaderless: LeaderlessSince::default(),
             publisher,
             requests,
@@ -176,7 +179,7 @@ impl SequencerDriver {
                 // Without a pause between slices the loop would never sleep, and the scheduler would make it wait
                 // for a CPU. The timer is also set after the last slice, so that another turn follows for whatever
                 // waited for cleaning to end, such as a checkpoint or requests that lacked space.
-                let pause = if self.node.clean(pins) {
+                let pause = if self.clean_timed(pins) {
                     Duration::ZERO
                 } else {
                     Duration::from_nanos(limits::slice::CLEAN_INTERVAL_NANOSECONDS)
@@ -189,6 +192,21 @@ impl SequencerDriver {
         self.wake_shards(slots, to_wake);
         self.leaderless.warn_if_overdue(now);
         busy
+    }
+
+    /// Runs a slice of cleaning, and records its duration, for which writes have waited. Returns true if the next one
+    /// needs no pause.
+    fn clean_timed(&mut self, pins: ReaderPins) -> bool {
+        let (began, removed) = (Clock.now(), self.node.status().counters().compacted_records);
+        let is_urgent = self.node.clean(pins);
+
+        // Slices of hashing, and of copying segments, remove nothing.
+        if self.node.status().counters().compacted_records > removed {
+            let milliseconds = Clock.now().since(began).as_secs_f64() * 1_000.0;
+            self.disk.compaction_slice_milliseconds.observe(milliseconds);
+            self.cleaning_milliseconds += milliseconds;
+        }
+        is_urgent
     }
 
     /// Runs the node's turn, and returns true if more work is ready. Only a sample of turns is timed for the
@@ -279,6 +297,9 @@ impl SequencerDriver {
                             background::run(system::return_freed_memory);
                         }
                         self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
+                        self.disk
+                            .compaction_index_milliseconds
+                            .observe(std::mem::take(&mut self.cleaning_milliseconds));
                         self.disk.last_compaction_time = io.unix_time().as_secs();
                     }
                     match &report {

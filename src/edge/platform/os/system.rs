@@ -562,6 +562,20 @@ pub fn field(text: &str, name: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
+/// The soft limits on open files and on mapped bytes. `None` means unlimited.
+///
+/// # Errors
+/// A seccomp filter denies the call.
+pub fn descriptor_and_address_limits() -> io::Result<[Option<u64>; 2]> {
+    let soft = |resource| {
+        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+        // SAFETY: the kernel writes one rlimit into `limit`.
+        errno_if_negative(unsafe { libc::getrlimit(resource, &raw mut limit) })?;
+        io::Result::Ok((limit.rlim_cur != libc::RLIM_INFINITY).then_some(limit.rlim_cur))
+    };
+    Ok([soft(libc::RLIMIT_NOFILE)?, soft(libc::RLIMIT_AS)?])
+}
+
 /// Returns the limit of open file descriptors, after raising it as far as allowed.
 pub fn raised_descriptor_limit() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };

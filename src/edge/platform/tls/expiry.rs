@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use rustls::pki_types::CertificateDer;
-
 use super::certificate::{self, ValidityPeriod};
 use super::files::ReloadedFiles;
 use super::settings::TlsSettings;

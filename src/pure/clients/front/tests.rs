@@ -78,6 +78,7 @@ fn config() -> FrontConfig {
         seed: 1,
         ids: RequestIds::new(2, 0),
         connections_max: usize::MAX,
+        held_bytes: Default::default(),
         memory_limit: u64::MAX,
     }
 }

@@ -23,6 +23,8 @@ pub struct NodeCounters {
     pub foreign_leader_messages: u64,
     /// Corrupt or missing files that were found.
     pub corrupt_files: u64,
+    /// Records that compactions have removed.
+    pub compacted_records: u64,
     /// Those that were replaced from memory.
     pub repairs_from_memory: u64,
     /// Completed repairs from peers.
@@ -68,6 +70,7 @@ impl Default for NodeCounters {
             leader_changes: 0,
             foreign_leader_messages: 0,
             corrupt_files: 0,
+            compacted_records: 0,
             repairs_from_memory: 0,
             repairs_from_peers: 0,
             leases_granted: 0,

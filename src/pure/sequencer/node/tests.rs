@@ -20,6 +20,7 @@ use etchd_state::apply::alarms::action;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::fetch::cold::Cache;
+use etchd_stdx::types::Revision;
 use etchd_store::files::{FileJob, FileName, StoredFile};
 
 mod files;

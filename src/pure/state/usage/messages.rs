@@ -45,6 +45,8 @@ pub struct TopResponse {
     pub state: Option<MemberState>,
     #[prost(message, repeated, tag = "16")]
     pub members: Vec<ListedMember>,
+    #[prost(string, tag = "17")]
+    pub release: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]

@@ -160,6 +160,8 @@ pub(super) struct SegmentLog {
     retiring: VecDeque<u32>,
     bytes_total: u64,
     bytes_dead: u64,
+    /// The records that were marked as dead since this store was created.
+    pub(crate) records_died: u64,
     /// The smallest size of a segment in bytes. Tests use smaller ones.
     pub segment_bytes: usize,
     /// The number of the next segment's file.
@@ -183,6 +185,7 @@ impl SegmentLog {
             retiring: VecDeque::new(),
             bytes_total: 0,
             bytes_dead: 0,
+            records_died: 0,
         }
     }
 
@@ -264,6 +267,7 @@ impl SegmentLog {
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
         dead.origin.mark_dead(addr.offset());
         self.bytes_dead += length as u64;
+        self.records_died += 1;
         assert!(self.bytes_dead <= self.bytes_total, "records die once");
     }
 

@@ -396,6 +396,11 @@ impl Store {
         self.log.bytes()
     }
 
+    /// The number of records that cleaning has removed from this store.
+    pub fn removed_records(&self) -> u64 {
+        self.log.records_died
+    }
+
     /// The segments that cleaning has replaced, and that readers still refer to.
     #[inline]
     pub fn orphans(&self) -> &OrphanRegistry {

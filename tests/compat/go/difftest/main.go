@@ -1,5 +1,6 @@
 // Program difftest sends the same random steps, made from a seed, to two servers of the etcd API. It compares
-// every field, status code and message of their answers.
+// every field, status code and message of their answers. Some steps go through the JSON gateway, and servers that
+// it has started itself are restarted once in each round.
 package main
 
 import (
@@ -7,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"math/rand"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -133,6 +135,7 @@ func (b *bench) round(seed int64, n int, aims []cell, total *coverage, others *s
 		newOp(kindHashKV, &pb.HashKVRequest{}),
 		newOp(kindLeases, &pb.LeaseLeasesRequest{}),
 		{Kind: kindWatchClose, Stream: 0}, {Kind: kindWatchClose, Stream: 1}, {Kind: kindWatchClose, Stream: 2}}
+	restartAt := n/4 + rand.New(rand.NewSource(seed)).Intn(n/2+1)
 	var done []Op
 	defer func() {
 		total.merge(table)
@@ -144,10 +147,13 @@ func (b *bench) round(seed int64, n int, aims []cell, total *coverage, others *s
 		var op Op
 		if left := n - len(done); left <= len(closing) {
 			op = closing[len(closing)-left]
+		} else if len(done) == restartAt && *flagACommand != "" {
+			op = Op{Kind: kindRestart, Kill: seed%4 >= 2}
 		} else if op = g.next(); p.rules.skips(skipName(&op), skipOptions(&op, p)) {
 			done = append(done, Op{Kind: kindSettle})
 			continue
 		}
+		op.Gateway = len(done)%gatewayEvery == 0 && fitsGateway(&op) && !oldVersion(p.a.version)
 		done = append(done, op)
 		if *flagVerbose {
 			fmt.Printf("%6d %s\n", len(done), op.String())

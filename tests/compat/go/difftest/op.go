@@ -21,6 +21,8 @@ type Op struct {
 	Mutated bool   `json:"mutated,omitempty"` // Kind raw: a damaged request, which may be legal still
 	Stream  int    `json:"stream,omitempty"`  // watch kinds: which stream
 	Watch   int    `json:"watch,omitempty"`   // watch.cancel: which of the stream's open watchers
+	Gateway bool   `json:"gateway,omitempty"` // unary kinds: in JSON over HTTP
+	Kill    bool   `json:"kill,omitempty"`    // restart: the server under test is killed
 }
 
 // These values of Watch name a watcher that is not open.
@@ -52,6 +54,7 @@ const (
 	kindWatchAsk    = "Watch.progress"
 	kindWatchClose  = "Watch.close"
 	kindSettle      = "settle"
+	kindRestart     = "restart"
 )
 
 func newRequest(kind string) proto.Message {
@@ -276,6 +279,11 @@ func (o *Op) String() string {
 		return fmt.Sprintf("Watch on stream %d cancel open watcher number %d", o.Stream, o.Watch)
 	case kindWatchAsk, kindWatchClose, kindSettle:
 		return fmt.Sprintf("%s stream %d", o.Kind, o.Stream)
+	case kindRestart:
+		return fmt.Sprintf("restart, killed: %t", o.Kill)
+	}
+	if o.Gateway {
+		return o.Kind + " in JSON" + dump(o.request().ProtoReflect())
 	}
 	return o.Kind + dump(o.request().ProtoReflect())
 }

@@ -112,6 +112,8 @@ func (p *pair) run(op *Op) []diff {
 		diffs = p.runWatchAsk(op)
 	case kindWatchClose:
 		diffs = p.runWatchClose(op)
+	case kindRestart:
+		diffs = p.runRestart(op)
 	case kindSettle:
 		diffs = p.settle()
 	default:
@@ -145,14 +147,16 @@ func (p *pair) run(op *Op) []diff {
 }
 
 // call sends a unary request, or a stream that behaves like one, to both sides.
-func (p *pair) call(kind string, request proto.Message) (answer, answer) {
+func (p *pair) call(op *Op, request proto.Message) (answer, answer) {
 	return both(p, func(s *side) answer {
 		request := proto.Clone(request)
 		var got answer
-		switch kind {
-		case kindRangeStream:
+		switch kind := op.Kind; {
+		case op.Gateway:
+			got = s.viaGateway(kind, request)
+		case kind == kindRangeStream:
 			got = s.rangeStream(request.(*pb.RangeRequest))
-		case kindKeepAlive:
+		case kind == kindKeepAlive:
 			got = s.keepAlive(request.(*pb.LeaseKeepAliveRequest))
 		default:
 			got = s.unary(kind, request)
@@ -179,7 +183,7 @@ func (p *pair) runCall(op *Op) []diff {
 			return diffs
 		}
 	}
-	a, b := p.call(op.Kind, request)
+	a, b := p.call(op, request)
 	if r, ok := request.(*pb.LeaseGrantRequest); ok && a.err == nil && b.err == nil && ephemeral(r) {
 		if diffs := p.dropLeases(r, a, b); len(diffs) > 0 {
 			return diffs

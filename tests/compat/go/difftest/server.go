@@ -25,6 +25,7 @@ type server struct {
 	name     string
 	endpoint string
 	dir      string
+	words    []string
 	process  *exec.Cmd
 	exited   chan struct{}
 	usedMTLS atomic.Bool
@@ -55,7 +56,7 @@ func startServer(name, template string) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{name: name, dir: dir, exited: make(chan struct{})}
+	s := &server{name: name, dir: dir}
 	client, peer := freePort(), freePort()
 	scheme := "http"
 	if slices.Contains(strings.Fields(template), "--client-cert-auth") {
@@ -68,24 +69,32 @@ func startServer(name, template string) (*server, error) {
 		"{peer}", fmt.Sprintf("%s://127.0.0.1:%d", scheme, peer),
 		"{advertise}", advertised,
 	).Replace(template)
-	words := strings.Fields(command)
-	log, err := os.Create(filepath.Join(dir, "log"))
+	s.words = strings.Fields(command)
+	return s, s.launch()
+}
+
+// launch starts the server's process, for the first time or again.
+func (s *server) launch() error {
+	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer log.Close()
-	s.process = exec.Command(words[0], words[1:]...)
-	s.process.Stdout, s.process.Stderr = log, log
+
+	process, exited := exec.Command(s.words[0], s.words[1:]...), make(chan struct{})
+	process.Stdout, process.Stderr = log, log
 	// The servers have to end with this program, even if it is killed.
-	s.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := s.process.Start(); err != nil {
-		return nil, fmt.Errorf("%s: %w", words[0], err)
+	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := process.Start(); err != nil {
+		return fmt.Errorf("%s: %w", s.words[0], err)
 	}
+
+	s.process, s.exited = process, exited
 	go func() {
-		s.process.Wait()
-		close(s.exited)
+		process.Wait()
+		close(exited)
 	}()
-	return s, nil
+	return nil
 }
 
 func (s *server) alive() bool {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,6 +24,7 @@ const callTimeout = 30 * time.Second
 type side struct {
 	*server
 	conn    *grpc.ClientConn
+	http    *http.Client
 	version string
 	notify  chan struct{} // something arrived on a stream of this side
 	streams map[int]*watchStream
@@ -32,27 +35,54 @@ type side struct {
 }
 
 func openSide(s *server) (*side, error) {
-	conn, err := s.connect()
-	if err != nil {
-		return nil, err
+	w := &side{server: s, notify: make(chan struct{}, 1), streams: map[int]*watchStream{}}
+	return w, w.open(nil)
+}
+
+// open connects to a server whose history so far is past.
+func (w *side) open(past []*mvccpb.Event) (err error) {
+	if w.conn, err = w.connect(); err != nil {
+		return err
 	}
-	status, err := pb.NewMaintenanceClient(conn).Status(context.Background(), &pb.StatusRequest{})
-	if err != nil {
-		return nil, err
+	if w.http, err = newHTTPClient(w.endpoint); err != nil {
+		return err
 	}
-	w := &side{server: s, conn: conn, version: status.Version, notify: make(chan struct{}, 1), streams: map[int]*watchStream{}}
+	status, err := pb.NewMaintenanceClient(w.conn).Status(context.Background(), &pb.StatusRequest{})
+	if err != nil {
+		return err
+	}
+	w.version, w.keep = status.Version, nil
 	w.context, w.cancel = context.WithCancel(context.Background())
-	if w.history, err = w.openWatch(); err != nil {
-		return nil, err
-	}
+
 	// This watch receives everything that ever happens, so that the test knows what each watcher has to get.
-	return w, w.history.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
-		CreateRequest: &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: 1}}})
+	if w.history, err = w.openWatch(); err != nil {
+		return err
+	}
+	start := int64(1)
+	if len(past) > 0 {
+		start = past[len(past)-1].Kv.ModRevision + 1
+	}
+	err = w.history.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
+		CreateRequest: &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: start}}})
+	isCreated := func() bool {
+		w.history.mu.Lock()
+		defer w.history.mu.Unlock()
+		if slot := w.history.firstSlot(); slot != nil {
+			slot.events = slices.Concat(past, slot.events)
+			return true
+		}
+		return false
+	}
+	if err == nil && !waitUntil(w, settleTimeout, isCreated) {
+		err = errors.New("the watch of the history was not created")
+	}
+	return err
 }
 
 func (w *side) close() {
 	w.cancel()
 	w.conn.Close()
+	w.http.CloseIdleConnections()
 }
 
 var unaryMethods = map[string]string{

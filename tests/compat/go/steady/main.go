@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -33,8 +34,17 @@ type felt struct {
 	revision     int64
 }
 
+var files transport.TLSInfo
+
 func connect(endpoints string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(endpoints, ","), Logger: zap.NewNop()})
+	config := clientv3.Config{Endpoints: strings.Split(endpoints, ","), Logger: zap.NewNop()}
+	if !files.Empty() {
+		var err error
+		if config.TLS, err = files.ClientConfig(); err != nil {
+			log.Fatal(err)
+		}
+	}
+	client, err := clientv3.New(config)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -64,6 +74,9 @@ func main() {
 	key := flag.String("key", "steady", "the key that is put, watched and read")
 	idle := flag.Int("watchers", 0, "further watchers of a key that never changes")
 	callers := flag.Int("callers", 0, "puts that may be under way; by default any number")
+	flag.StringVar(&files.TrustedCAFile, "cacert", "", "the CA of servers with TLS")
+	flag.StringVar(&files.CertFile, "cert", "", "the client certificate for them")
+	flag.StringVar(&files.KeyFile, "key", "", "its key")
 	flag.Parse()
 	// With the default, a backlog of calls makes the collector so busy that the backlog grows.
 	debug.SetGCPercent(800)

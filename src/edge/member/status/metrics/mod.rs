@@ -120,6 +120,10 @@ pub struct DiskCounts {
     pub log_bytes_written: u64,
     /// The time from each compaction until its space was reclaimed.
     pub compaction_milliseconds: Histogram,
+    /// The duration of each slice that removed compacted records.
+    pub compaction_slice_milliseconds: Histogram,
+    /// The sum of those slices for each compaction.
+    pub compaction_index_milliseconds: Histogram,
     /// Unix time in seconds at which the last compaction finished, or 0 if there was none since startup.
     pub last_compaction_time: u64,
     /// The Unix time in seconds at which the scrubber last completed a pass, or 0.
@@ -133,6 +137,8 @@ impl Default for DiskCounts {
             commit_seconds: disk_histogram(),
             log_bytes_written: 0,
             compaction_milliseconds: Histogram::doubling(100.0, 14),
+            compaction_slice_milliseconds: Histogram::doubling(1.0, 13),
+            compaction_index_milliseconds: Histogram::doubling(0.5, 14),
             last_compaction_time: 0,
             last_scrub_time: 0,
         }
@@ -165,6 +171,11 @@ fn collect(now: &MetricSources, process: Option<&ProcessStats>) -> MetricFamilie
         process::add(&mut families, process);
     }
     families
+}
+
+fn add_build_info(families: &mut MetricFamilies) {
+    let labels = [("commit", crate::release::commit()), ("version", env!("CARGO_PKG_VERSION"))];
+    families.labelled_gauge("etchd_build_info", "The etchd release and its commit, as labels.", &labels, 1.0);
 }
 
 fn add_has_leader(families: &mut MetricFamilies, is_known: bool) {
@@ -224,6 +235,7 @@ fn add_server_metrics(families: &mut MetricFamilies, now: &MetricSources) {
         let label = [("cluster_version", version.strip_suffix(".0").unwrap_or(version))];
         families.labelled_gauge("etcd_cluster_version", "The cluster's version, as a label.", &label, 1.0);
     }
+    add_build_info(families);
     add_has_leader(families, now.view.leader != 0);
     families.gauge(
         "etcd_server_is_leader",
@@ -476,6 +488,21 @@ fn add_debugging_metrics(families: &mut MetricFamilies, now: &MetricSources) {
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         "Time from a compaction until its space is reclaimed.",
         &now.disk.compaction_milliseconds,
+    );
+    families.histogram(
+        "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+        "Duration of each batch of a compaction, for which writes wait.",
+        &now.disk.compaction_slice_milliseconds,
+    );
+    families.histogram(
+        "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
+        "Total time that each compaction took to remove its revisions from the index.",
+        &now.disk.compaction_index_milliseconds,
+    );
+    families.counter(
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        "Revisions of keys that compactions have removed.",
+        counters.compacted_records,
     );
     families.gauge(
         "etcd_debugging_mvcc_db_compaction_last",

@@ -6,6 +6,7 @@ use std::io;
 use prometheus::proto::MetricType;
 
 use super::{MetricFamilies, counter_value, number};
+use etchd_platform::os::system;
 
 /// The kernel's statistics for this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -49,7 +50,8 @@ impl ProcessStats {
         ProcessStats::parse(
             &fs::read_to_string("/proc/self/stat")?,
             &fs::read_to_string("/proc/self/status")?,
-            &fs::read_to_string("/proc/self/limits")?,
+            // gVisor has no /proc/self/limits.
+            system::descriptor_and_address_limits()?,
             // Some sandboxes do not have this file.
             &fs::read_to_string("/proc/self/net/netstat").unwrap_or_default(),
             &fs::read_to_string("/proc/stat")?,
@@ -59,10 +61,11 @@ impl ProcessStats {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc format"))
     }
 
-    /// The `/metrics` text during startup. It has only the process metrics, a gauge saying that there is no leader, and
+    /// The `/metrics` text during startup. It has only the process metrics, the release, a gauge saying that there is no leader, and
     /// a gauge for `is_repairing`.
     pub fn text_at_start(is_repairing: bool) -> String {
         let mut families = MetricFamilies::default();
+        super::add_build_info(&mut families);
         super::add_has_leader(&mut families, false);
         super::add_repair_in_progress(&mut families, is_repairing);
         if let Ok(process) = ProcessStats::read() {
@@ -76,7 +79,7 @@ impl ProcessStats {
     fn parse(
         stat: &str,
         status: &str,
-        limits: &str,
+        [descriptors_max, virtual_bytes_max]: [Option<u64>; 2],
         network: &str,
         machine: &str,
         open_descriptors: u64,
@@ -97,10 +100,6 @@ impl ProcessStats {
             pairs.find(|(of, _)| *of == name).and_then(|(_, value)| value.parse().ok()).unwrap_or_default()
         };
         let boot: f64 = line(machine, "btime ")?.parse().ok()?;
-        let descriptors_max = match line(limits, "Max open files")?.as_str() {
-            "unlimited" => u64::MAX,
-            number => number.parse().ok()?,
-        };
         Some(ProcessStats {
             cpu_seconds: (field(14)? + field(15)?) as f64 / PROC_TICKS_PER_SECOND,
             start_time_seconds: boot + field(22)? as f64 / PROC_TICKS_PER_SECOND,
@@ -112,10 +111,10 @@ impl ProcessStats {
                 * 1024,
             virtual_bytes: field(23)?,
             open_descriptors,
-            virtual_bytes_max: line(limits, "Max address space").and_then(|number| number.parse().ok()),
+            virtual_bytes_max,
             received_bytes: octets("InOctets"),
             sent_bytes: octets("OutOctets"),
-            descriptors_max,
+            descriptors_max: descriptors_max.unwrap_or(u64::MAX),
             threads: field(20)?,
         })
     }
@@ -175,7 +174,7 @@ mod tests {
     fn process_is_parsed() {
         let stat = "12 (a) b) S 1 12 12 0 -1 4194560 1000 0 0 0 150 50 0 0 20 0 7 0 200 4096000 300 0";
         let status = "Name:\tx\nVmRSS:\t    1000 kB\nRssAnon:\t    600 kB\n";
-        let limits = "Limit   Soft Limit Hard Limit Units\nMax open files            20000   20000   files\n";
+        let limits = [Some(20_000), None];
         let network = "TcpExt: A B\nTcpExt: 8 9\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 1 77 88\n";
         let process = ProcessStats::parse(stat, status, limits, network, "cpu 1\nbtime 1000\n", 9).unwrap();
         assert_eq!(

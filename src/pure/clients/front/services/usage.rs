@@ -34,6 +34,7 @@ pub(crate) fn top(request: &mut IncomingRequest<'_>) -> HandlerResult {
         is_leader: view.leader == config.member_id,
         state: Some(member_health(view)),
         members: if view.is_learner { members(view) } else { Vec::new() },
+        release: env!("CARGO_PKG_VERSION").to_owned(),
         ..config.usage_stats.report(window, NAMES_KEPT, admitted.context.now)
     };
     respond(&mut admitted, &response);

@@ -767,8 +767,9 @@ impl StorageManager {
         hashes: &[HistoryHash],
         work: &mut WorkBudget,
     ) {
-        let cleaned_to = self.cleaner.cleaned_to();
+        let (cleaned_to, removed) = (self.cleaner.cleaned_to(), core.applier.store().removed_records());
         let done = self.cleaner.clean(core.applier.store_mut(), pins, work);
+        core.counters.compacted_records += core.applier.store().removed_records() - removed;
         if self.cleaner.cleaned_to() > cleaned_to && core.is_ready() {
             self.report_cleaned(core, hashes);
         }
