@@ -63,7 +63,7 @@ const SHORTENED_MAX: usize = 2;
 /// Every injected bug has to be found within this number of seeds.
 const INJECTED_BUG_SEEDS: u64 = 40;
 /// The seeds that last caught the bugs that are hard to find. Trying these first only saves time.
-const LAST_CAUGHT_AT: [(InjectedBug, u64); 13] = [
+const LAST_CAUGHT_AT: [(InjectedBug, u64); 12] = [
     (InjectedBug::M5, 6),
     (InjectedBug::M15, 8),
     (InjectedBug::M21, 4),
@@ -71,7 +71,6 @@ const LAST_CAUGHT_AT: [(InjectedBug, u64); 13] = [
     (InjectedBug::M61, 13),
     (InjectedBug::M65, 4),
     (InjectedBug::M72, 8),
-    (InjectedBug::M80, 27),
     (InjectedBug::M81, 14),
     (InjectedBug::M82, 37),
     (InjectedBug::M83, 4),

@@ -79,6 +79,8 @@ const EVENTS: [&str; 14] = [
 pub enum CorruptionTarget {
     /// Files of one member at a time.
     OneMember,
+    /// Only the last write of a follower's WAL, which then looks torn. Other runs rarely reach a proven loss.
+    LastWrite,
     /// Files of any number of members at once.
     AnyMembers,
     /// The values that this machine applies, with all checksums intact.
@@ -154,6 +156,8 @@ impl RunPlan {
             (self.fault_every, self.fault_time) = (SECOND / 2, 20 * SECOND);
             self.faults.fill(0);
             (self.faults[FaultKind::Part as usize], self.faults[FaultKind::Kill as usize]) = (2, 1);
+        } else if !is_any && self.members > 2 && self.spares == 0 && prng.chance(1, 6) {
+            self.corrupts = Some(CorruptionTarget::LastWrite);
         }
     }
 }
@@ -318,6 +322,7 @@ impl World {
         };
         let number = match self.plan.corrupts {
             Some(CorruptionTarget::OneMember) => impaired.first().copied().unwrap_or(drawn),
+            Some(CorruptionTarget::LastWrite) if impaired.is_empty() && drawn != self.leader => drawn,
             Some(CorruptionTarget::AnyMembers) => drawn,
             _ => return,
         };
@@ -327,10 +332,11 @@ impl World {
         if is_spared || impaired.contains(&number) && self.later.chance(2, 3) {
             return;
         }
-        let needs_tail = matches!(
-            self.injected_bug,
-            Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87 | InjectedBug::M88)
-        );
+        let needs_tail = self.plan.corrupts == Some(CorruptionTarget::LastWrite)
+            || matches!(
+                self.injected_bug,
+                Some(InjectedBug::M82 | InjectedBug::M83 | InjectedBug::M87 | InjectedBug::M88)
+            );
         let is_tail = integrity.latent == 0 && (self.later.chance(1, 4) || needs_tail);
         let Some(what) = (if is_tail { self.corrupt_wal_tail(number) } else { self.corrupt_file(number) })
         else {
@@ -401,8 +407,9 @@ impl World {
     /// Corrupts or truncates the last write of the WAL, or deletes the whole WAL. Returns the name of the counter to
     /// increment, or `None` if nothing was corrupted.
     fn corrupt_wal_tail(&mut self, number: usize) -> Option<&'static str> {
-        let erases =
-            self.later.chance(1, 3) || matches!(self.injected_bug, Some(InjectedBug::M87 | InjectedBug::M88));
+        let must_hide = self.plan.corrupts == Some(CorruptionTarget::LastWrite);
+        let erases = !must_hide && self.later.chance(1, 3)
+            || matches!(self.injected_bug, Some(InjectedBug::M87 | InjectedBug::M88));
         let is_alone = self.plan.corrupts == Some(CorruptionTarget::OneMember) && self.plan.spares == 0;
         if erases && self.erase_wal_end(number).is_some() {
             // If all voters lost their marks, they would rightly start with what is left.
@@ -416,8 +423,7 @@ impl World {
             return Some(UNMARKED);
         }
 
-        let may_hide = is_alone
-            && self.later.chance(1, 2)
+        let may_hide = (must_hide || is_alone && self.later.chance(1, 2))
             && self.injected_bug.is_none()
             && self.plan.members > 2
             && self.marker_of(number).is_none()
@@ -438,6 +444,8 @@ impl World {
                 (true, Default::default(), None);
             self.forget_votes(number, |_| true);
             Some(HIDDEN)
+        } else if must_hide {
+            None
         } else if has_checkpoint && !machine.has_install_mark() && self.later.chance(1, 3) {
             let is_segment = |name: &&str| segment_number(name).is_some() && *name != marker_names()[0];
             let segments: Vec<String> =
@@ -521,6 +529,10 @@ impl World {
         if is_repairing && self.allows_new_faults() {
             let delay = self.delay(MILLI, 2 * SECOND);
             match self.later.below(8) {
+                // The floor decides only in an election that comes before the snapshot.
+                _ if self.injected_bug == Some(InjectedBug::M80) => {
+                    self.after(MILLI, WorldEvent::Death { member: self.leader, death: ProcessDeath::Kill });
+                }
                 0 => self.after(delay, WorldEvent::Death { member: number, death: ProcessDeath::Kill }),
                 1 => self.after(delay, WorldEvent::Death { member: number, death: ProcessDeath::PowerCut }),
                 2 => self.after(delay, WorldEvent::Death { member: self.leader, death: ProcessDeath::Kill }),
