@@ -48,6 +48,7 @@ fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, Str
         "put" => keys::put,
         "del" => keys::del,
         "watch" => keys::watch,
+        "enable-auth" => keys::enable_auth,
         "endpoint" => keys::health,
         "member" => replace::run,
         "migrate" => migrate::run,

@@ -72,8 +72,6 @@ auth:
   # networkPolicy.enabled or allowOpenPeerPort.
   secret: ""
   key: etcd-root-password
-  # An image, with its tag, that has etcd's own etcdctl. Required with `secret`.
-  image: ""
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. An upgrade can't turn TLS on or off.

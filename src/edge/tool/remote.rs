@@ -187,6 +187,11 @@ impl RemoteServers {
         Ok(RemoteServers { endpoints, tls: Arc::new(tls), access })
     }
 
+    /// The user and password that connections log in with, if any.
+    pub fn login(&self) -> Option<&LoginCredentials> {
+        self.access.login.as_ref()
+    }
+
     /// The request timeout.
     pub fn timeout(&self) -> Duration {
         self.access.request_timeout

@@ -6,7 +6,6 @@ import os
 from harness import images, servers
 from harness.backups import read, write
 from harness.helm import AUTH, UPGRADE, blocks, fetch, run_scenarios
-from harness.nodes import ETCD_IMAGE
 from harness.rollout import ready_member, upgrade_while_writing
 from harness.waiting import until
 
@@ -101,7 +100,7 @@ def cluster_state(user):
 def adopt(user, release, count):
     name = f"{release}-etcd"
     user.nodes.images["localhost/etcd:3.6"] = [images.bind(f"{servers.ORACLES}/etcd-3.6.18", "/usr/local/bin", True)]
-    user.environment.update(RELEASE=release, NAME=name, MEMBERS=str(count), AUTH_IMAGE=ETCD_IMAGE)
+    user.environment.update(RELEASE=release, NAME=name, MEMBERS=str(count))
     user.environment["CLIENTS"] = '[{"namespaceSelector": {}}]'
     user.environment.update(ETCDCTL_ENDPOINTS=f"http://{name}.default.svc:2379", ETCDCTL_USER="root:hunter2")
     # The default of two seconds includes the login, whose bcrypt check is slow on a busy machine.

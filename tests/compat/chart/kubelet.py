@@ -11,7 +11,6 @@ from datetime import datetime
 
 from harness import guest, servers
 from harness.helm import UPGRADE, blocks, fetch, install_command, run_scenarios
-from harness.nodes import ETCD_IMAGE
 from harness.rollout import await_dns, upgrade_while_writing
 from harness.waiting import until
 
@@ -82,7 +81,7 @@ def lost_volume(user):
 def auth_and_backup(user):
     user.run(f"PASSWORD=hunter2\n{blocks('Authentication')[0]}")
     user.create_backup_claim()
-    values = f"auth.secret=etchd-root,auth.image={ETCD_IMAGE},backup.to=/backups,backup.claim=backups"
+    values = "auth.secret=etchd-root,backup.to=/backups,backup.claim=backups"
     user.run(f"{UPGRADE} --set {values} --timeout=9m")
     user.is_refused("etcdctl get key", "permission denied")
     user.environment["ETCDCTL_USER"] = "root:hunter2"

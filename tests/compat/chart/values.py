@@ -24,8 +24,6 @@ def invalid_values(user):
         user.is_refused(f"helm template {CHART},{wrong}", "schema")
     user.is_refused(f"helm template {CHART},nameOverride={'a' * 47}", "at most 52")
     user.is_refused(f"helm template {CHART},service.headlessName=etchd", "must differ")
-    user.is_refused(f"helm template {CHART},tls.secret=a,auth.secret=a", "set auth.image")
-    user.is_refused(f"helm template {CHART},tls.secret=a,{AUTH} --kube-version=1.30.0", "Kubernetes 1.31")
 
 
 def variable(name, value):

@@ -179,6 +179,23 @@ def credentials(options, folder):
     return "they leave TLS only for an address that was named"
 
 
+def enable_auth(options, folder):
+    with servers.Server(options.server, *QUICK, "--bcrypt-cost=4") as server:
+        line, login = f"enable-auth --endpoints {server.endpoint}", ("--user", "root:a: b")
+        for wrong in ("", "--user app:word", "--user root:word more"):
+            ask(options.server, f"{line} {wrong}", 2)
+
+        ask(options.server, f"{line} --user root", ETCDCTL_PASSWORD="a: b")
+        status = etcdctl(server.endpoint, *login, "auth", "status")
+        assert "Status: true" in status
+        ask(options.server, f"{line} --user root", ETCDCTL_PASSWORD="a: b")
+        assert etcdctl(server.endpoint, *login, "auth", "status") == status
+
+        etcdctl(server.endpoint, *login, "auth", "disable")
+        check_says(ask(options.server, f"{line} --user root:other", 1), "invalid user ID or password")
+    return "it can be repeated, and root keeps its password"
+
+
 def files(options, folder):
     """Saves files as editors do, and replaces the authority under a running backup."""
     old = Authority(folder, "old")
@@ -222,4 +239,4 @@ def files(options, folder):
 
 
 if __name__ == "__main__":
-    run_cases(__doc__, (health, variables, endpoints, secrets, credentials, files))
+    run_cases(__doc__, (health, variables, endpoints, secrets, credentials, enable_auth, files))

@@ -12,7 +12,7 @@ from harness import cases, images, servers
 from harness.backups import own_environment, read, write
 from harness.certificates import Authority
 from harness.control_plane import ControlPlane
-from harness.nodes import CORE, ETCD_IMAGE, Nodes, page
+from harness.nodes import CORE, Nodes, page
 from harness.waiting import until
 
 MANUAL = read(f"{servers.ROOT}/docs/kubernetes.md").decode()
@@ -21,7 +21,7 @@ CONTROLLERS = (
     "persistentvolume-binder,pvc-protection"
 )
 CHART = "etchd share/etchd/chart --set image.repository=localhost/etchd"
-AUTH = f"auth.secret=etchd-root,auth.image={ETCD_IMAGE}"
+AUTH = "auth.secret=etchd-root"
 UPGRADE = "helm upgrade etchd share/etchd/chart --reset-then-reuse-values"
 ROLLOUT = "kubectl rollout status statefulset/etchd"
 

@@ -15,14 +15,13 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import images, servers
+from harness import images
 from harness.backups import write
 from harness.client import run
 from harness.waiting import until
 
 CORE = "/api/v1/namespaces/default"
 # Stands in for etcd's own image.
-ETCD_IMAGE = "localhost/etcd:upstream"
 
 
 def page(address, container, port, path):
@@ -43,7 +42,7 @@ class Nodes(contextlib.ExitStack):
         self.image = image
         self.hosts = f"{image.folder}/hosts"
         # Every image is the release's, with these mounts on top.
-        self.images = {images.NAME: [], ETCD_IMAGE: [images.bind(f"{servers.ORACLES}/bin", "/usr/local/bin", True)]}
+        self.images = {images.NAME: []}
         self.wanted = set()
         # If set, names resolve as they did this many seconds ago, and pods honour their readiness and preStop delays.
         self.dns_lag = 0

@@ -1,10 +1,11 @@
-//! `etchd get`, `put`, `del`, `watch` and `endpoint health`: enough of etcdctl for first steps and probes.
+//! `etchd get`, `put`, `del`, `watch`, `endpoint health` and `enable-auth`: enough for first steps, probes and the chart.
 //!
 //! Owns: the arguments of these programs, and what they print.
 //! Always true: a pipe gets the same bytes that etcdctl prints, and a terminal gets no control character from a
 //! key or value. A write is sent only once. The exit code is 0 only if a server carried out the request.
 //! Not here: everything else that etcdctl can do, and how a server is reached (`tool::remote`).
 
+mod enable_auth;
 pub mod etcdctl;
 mod health;
 mod server;
@@ -13,6 +14,7 @@ mod watch;
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 
+pub use self::enable_auth::enable_auth;
 pub use self::health::health;
 use self::server::send_request;
 pub use self::watch::watch;

@@ -134,7 +134,7 @@ mod tests {
         for (line, expected) in [
             (
                 "",
-                "get put del watch endpoint member migrate import rollback inspect recover set top size completion man version help 4",
+                "get put del watch endpoint enable-auth member migrate import rollback inspect recover set top size completion man version help 4",
             ),
             ("ins", "inspect 4"),
             ("--heartbeat", "--heartbeat-interval 4"),

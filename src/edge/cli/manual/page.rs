@@ -149,7 +149,8 @@ mod tests {
         assert!(page.contains(r"\fBlog\-level\fR=\fIdebug|info|warn|error|fatal\fR"), "{page}");
         assert!(page.contains(r"Data directory. Defaults to \*(Aq${name}.etcd\*(Aq."), "{page}");
         for command in COMMANDS {
-            assert!(page.contains(&format!("\n.nf\n  etchd {}", command.name)), "{}", command.name);
+            let name = command.name.replace('-', r"\-");
+            assert!(page.contains(&format!("\n.nf\n  etchd {name}")), "{}", command.name);
         }
     }
 }

@@ -199,6 +199,26 @@ pub const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "enable-auth",
+        arguments: "",
+        summary: "Create the root user if it is missing, and enable authentication.",
+        examples: &["--user root --endpoints node1:2379"],
+        rows: &[
+            Text("An existing root user keeps its password, and the command fails if that is another one."),
+            REMOTE,
+            ANY_ENDPOINT,
+            Word("--user", "NAME[:PASSWORD]", "The name must be root."),
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
+            TIMEOUT,
+        ],
+    },
+    Command {
         name: "member",
         arguments: "replace NAME",
         summary: "Replace a cluster member with 'member replace NAME'.",
@@ -653,8 +673,7 @@ pub fn overview() -> String {
     for Command { name, summary, .. } in COMMANDS {
         writeln!(page, "  {name:<11} {summary}").expect("a String takes everything");
     }
-    page.push_str("\nRun etchd help COMMAND for flags and examples.\n");
-    page.push_str("For continuous backup and point-in-time recovery, see etchd-backup help.\n");
+    page.push_str("\nRun etchd help COMMAND for flags and examples, or etchd-backup help for backups.\n");
     wrapped(&page, 14)
 }
 
