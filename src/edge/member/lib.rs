@@ -21,6 +21,7 @@
 //! | `mixing.rs` | rejects a takeover or a join next to etcd members from which etchd would diverge | the list of etcd's bugs |
 //! | `housekeeping/` | records the quota, and deletes `imported` when it expires | finding and removing files |
 //! | `tls_preflight.rs` | finds TLS settings that would cut a member off, for `--check`, startup and a takeover | verifying certificates |
+//! | `release.rs` | the release and commit of this build | etcd's version |
 //! | `examine.rs` | predicts what startup would do with a data directory | presentation |
 //!
 //! # Where to find things

@@ -297,7 +297,7 @@ mod tests {
             ("https://127.0.0.1:1,https://localhost:1", ListenerSecurity::Tls),
             ("https://0.0.0.0:1,https://[::]:1", ListenerSecurity::Tls),
             ("http://127.0.0.1:1,http://localhost:1", ListenerSecurity::Plain),
-            ("http://127.0.0.1:1,https://127.0.0.1:1,https://localhost:1", ListenerSecurity::Both),
+            ("http://127.0.0.1:1,https://127.0.0.1:1", ListenerSecurity::Both),
         ] {
             let flags = format!(
                 "--listen-client-urls={urls} --advertise-client-urls=https://a:1 --cert-file=c --key-file=k"
@@ -306,6 +306,17 @@ mod tests {
             let accepted: Vec<_> =
                 config.addresses.listen_client.iter().map(|listen| listen.spoken).collect();
             assert_eq!(accepted, [expected], "{urls}");
+        }
+    }
+
+    #[test]
+    fn tls_and_plaintext_do_not_share_an_address_by_two_spellings() {
+        for urls in ["https://0.0.0.0:1,http://[::]:1", "http://127.0.0.1:1,https://localhost:1"] {
+            let flags = format!(
+                "--listen-client-urls={urls} --advertise-client-urls=https://a:1 --cert-file=c --key-file=k"
+            );
+            let error = from_arguments(&flags.split(' ').map(String::from).collect::<Vec<_>>()).err();
+            assert!(format!("{error:?}").contains("are the same address"), "{urls}");
         }
     }
 

@@ -179,7 +179,8 @@ impl TlsFlagNames {
     }
 
     /// Fails if a flag restricts client certificates, but the listeners would not request any: with auto TLS, or
-    /// without a CA file. etcd ignores such a flag and admits everyone. A list of empty names fails, too. `lacks_certificate` is true if the server
+    /// without a CA file. etcd ignores such a flag and admits everyone. A list of empty names fails, too.
+    /// `lacks_certificate` is true if the server
     /// has neither a certificate file nor a key file.
     fn check_restrictions(&self, options: &FlagOptions, lacks_certificate: bool) -> Result<(), ConfigError> {
         for flag in [self.allowed_names, self.allowed_hosts] {

@@ -475,12 +475,13 @@ fn the_buffers_of_other_shards_count_but_spare_probes() {
     ] {
         let mut world = World::new(0);
         let config = &mut world.front.context.config;
-        (config.shards, config.listeners) = (1_024, vec![serves]);
+        (config.shards, config.listeners) = (1 << 20, vec![serves]);
         config.held_bytes.store(elsewhere, std::sync::atomic::Ordering::Relaxed);
         world.front.context.memory = memory::MemoryLedger::new(config, 1 << 20);
 
         let client = world.connect();
-        world.get(client, 1, b"small");
+        world.send(client, &shares::open_stream(1, "/etcdserverpb.KV/Range", &[]));
+        world.get(client, 3, b"small");
         assert_eq!(world.reached(ClientLimit::Memory) > 0, is_rejected, "{elsewhere} {serves:?}");
     }
 }

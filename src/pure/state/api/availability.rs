@@ -115,7 +115,7 @@ conditions! {
     Moving:       [Why Why Why  Why  Why  Why Why  Why  Why Why Why], Never, [Read], "the data is being moved";
     /// Its repair from the peers is not complete. Until it has their data, it is also `Starting`.
     Repairing:    [Yes Yes Yes  Yes  Yes  Yes Yes  Yes  Yes Yes Yes], Never, [Intact Read], "the member is repairing corrupt data from its peers";
-    /// It has dropped its keys to make room for a snapshot from the leader.
+    /// It has dropped its keys to make space for a snapshot from the leader.
     NoData:       [Yes Yes Late Late Late Yes Late Late Yes Yes Yes], Never, [LocalRead Read], "the member is installing a snapshot from a peer";
     /// It has not applied an entry of its own since it started. As in etcd, `/health` reports the missing leader.
     Starting:     [Why Why Why  Why  Why  Why Why  Why  Why Why Why], Never, [], "the member is starting";

@@ -142,9 +142,11 @@ impl PinTracker {
         {
             self.scans += 1;
         }
-        let pause = PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
-        (self.paused_until, self.safe_until) = (context.now + pause, context.now + pause * SAFE_PAUSE_FACTOR);
         self.fetch = scan.cold.take_fetch();
+        let pause = PAUSE_MIN + PAUSE_PER_SLICE * scan.slices;
+        // The next scan copies what the fetch brings.
+        let safe_pause = if self.fetch.is_some() { pause } else { pause * SAFE_PAUSE_FACTOR };
+        (self.paused_until, self.safe_until) = (context.now + pause, context.now + safe_pause);
         self.ledger = scan.ledger.carry_over_from(&self.ledger, context.now);
         if self.ledger.has_new_sparse() {
             self.settled_at = None;

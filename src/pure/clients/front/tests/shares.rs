@@ -252,7 +252,7 @@ fn long_reads_take_turns_by_client_and_are_not_starved_by_requests() {
         world.front.turn(&world.view, world.now);
         world.front.handle_bytes(*connection, &request(1, RANGE, [b"k", b"l"], 0), &world.view, world.now);
     }
-    while world.handled(Rpc::Range, Code::Ok) == 0 {
+    while world.front.context.calls.iter().count() == connections.len() {
         world.front.read(&world.view);
     }
     let is_reading = |connection: &&SlabKey| {
@@ -303,10 +303,10 @@ fn a_client_that_reads_nothing_is_rejected_once_its_responses_are_over_its_limit
     world.view = View { settings, ..view(&mut store) };
     world.send(greedy, &request(1, RANGE, [b"k", b"l"], 0));
     [second, other].into_iter().for_each(|connection| world.get(connection, 1, b"x"));
-    assert_eq!([Code::Ok, Code::ResourceExhausted].map(|code| world.handled(Rpc::Range, code)), [1, 1]);
+    assert_eq!([Code::Ok, Code::ResourceExhausted].map(|code| world.handled(Rpc::Range, code)), [2, 1]);
     world.front.handle_closed(greedy, true, &world.view, world.now);
     world.get(second, 3, b"x");
-    assert_eq!(world.handled(Rpc::Range, Code::Ok), 2);
+    assert_eq!(world.handled(Rpc::Range, Code::Ok), 3);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //!
 //! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
 
-use super::cleaner::CleanerDriver;
+use super::cleaner::{CleanerDriver, ReaderPins};
 use crate::node::core::SharedNodeState;
 use crate::node::messages::{Proposal, RequestRejection, Ticket};
 use crate::node::reports::NodeReport;
@@ -43,7 +43,7 @@ impl QuotaGate {
     pub(super) fn has_dead_bytes(core: &SharedNodeState, cleaner: &CleanerDriver) -> bool {
         let bytes = core.applier.store().bytes();
         bytes.retained < bytes.total
-            || cleaner.has_cleaning_work(core.applier.store().compact_revision(), super::ReaderPins::NONE)
+            || cleaner.has_cleaning_work(core.applier.store().compact_revision(), ReaderPins::NONE)
     }
 
     /// Raises the alarm, and rejects the request once that is done.
