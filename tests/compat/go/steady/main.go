@@ -71,7 +71,7 @@ func main() {
 	endpoints := flag.String("endpoints", "", "the servers for the puts")
 	watched := flag.String("watched", "", "the servers for the watch and the gets; by default the same")
 	rate := flag.Int("rate", 500, "puts a second")
-	key := flag.String("key", "steady", "the key that is put, watched and read")
+	key := flag.String("name", "steady", "the key that is put, watched and read")
 	idle := flag.Int("watchers", 0, "further watchers of a key that never changes")
 	callers := flag.Int("callers", 0, "puts that may be under way; by default any number")
 	flag.StringVar(&files.TrustedCAFile, "cacert", "", "the CA of servers with TLS")
