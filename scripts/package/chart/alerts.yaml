@@ -46,7 +46,8 @@ groups:
       - alert: EtchdPeerUnreachable
         expr: >-
           group by (namespace, job, Remote) (etcd_network_active_peers == 0
-          and on (job, instance) etchd_build_info and on (job, instance) etcd_server_has_leader == 1)
+          and on (job, instance) etchd_build_info and on (job, instance) etcd_server_has_leader == 1
+          unless on (job, instance, Remote) etcd_network_known_peers == 0)
           unless on (job) (up == 0 and on (job, instance) last_over_time(etchd_build_info[7d]))
         for: 3m
         labels: {severity: warning}

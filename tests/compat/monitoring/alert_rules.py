@@ -121,7 +121,10 @@ CASES = {
     ),
     "EtchdPeerUnreachable": (
         [Case("for 20 minutes", {PEER: "1+0x9 0+0x20"})],
-        [Case("a restart", {PEER: "1+0x28 0 0"})],
+        [
+            Case("a restart", {PEER: "1+0x28 0 0"}),
+            Case("a removed member", {PEER: "1+0x9 0+0x20", 'etcd_network_known_peers{Remote="2"}': "1+0x9 0+0x20"}),
+        ],
     ),
     "EtchdFrequentElections": (
         [Case("one a minute", {ELECTIONS: "1+1x30"})],
