@@ -163,7 +163,7 @@ def root_password(user):
 
 
 def wrong_root_password(user):
-    user.run("etcdctl auth disable; kubectl create secret generic other --from-literal=word=wrong")
+    user.run("kubectl create secret generic other --from-literal=word=wrong")
     user.is_refused(f"{UPGRADE} --set auth.secret=other,auth.key=word --timeout=20s", "etchd-auth")
     assert any(b"invalid user ID or password" in read(log) for log in glob.glob(f"{user.folder}/etchd-auth-*.out"))
     user.run(f"{UPGRADE} --set {AUTH},auth.key=etcd-root-password --timeout=1m")

@@ -191,9 +191,12 @@ def enable_auth(options, folder):
         ask(options.server, f"{line} --user root", ETCDCTL_PASSWORD="a: b")
         assert etcdctl(server.endpoint, *login, "auth", "status") == status
 
-        etcdctl(server.endpoint, *login, "auth", "disable")
         check_says(ask(options.server, f"{line} --user root:other", 1), "invalid user ID or password")
-    return "it can be repeated, and root keeps its password"
+
+        etcdctl(server.endpoint, *login, "auth", "disable")
+        ask(options.server, f"{line} --user root:other")
+        assert "Status: true" in etcdctl(server.endpoint, "--user", "root:other", "auth", "status")
+    return "it can be repeated, and locks nobody out"
 
 
 def files(options, folder):

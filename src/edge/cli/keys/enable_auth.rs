@@ -4,9 +4,11 @@
 use super::server::{CommandClient, RequestFailure};
 use etchd_platform::grpc_client::AuthenticatedConnection;
 use etchd_state::api::codec::encode;
-use etchd_state::api::requests::{AuthUserAddRequest, AuthUserGrantRoleRequest, Secret};
+use etchd_state::api::requests::{
+    AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest, Secret,
+};
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::USER_ALREADY_EXIST;
+use etchd_state::api::status::USER_NOT_FOUND;
 use etchd_tool::command_line::CommandLine;
 use etchd_tool::output::print;
 use etchd_tool::remote::{CallError, call};
@@ -23,35 +25,32 @@ pub fn enable_auth(line: &CommandLine) -> Result<i32, String> {
     }
     let client = CommandClient::of(line)?;
     let login = client.servers.login().filter(|login| login.user == ROOT && !login.password.is_empty());
-    let password = &login.ok_or("expected --user root, and a password that is not empty")?.password;
+    let password =
+        &login.ok_or("expected --user root, with a password either after a colon or on its own")?.password;
 
-    // Every step can be repeated, so the next server may be tried after any failure.
-    let code = client.try_each_server(|connection| {
+    // With a token, authentication is enabled and the password is right. Every step can be repeated, so the next server may be tried after any failure.
+    Ok(client.try_each_server(|connection| {
         if connection.token().is_none() {
             enable(connection, password).map_err(|error| RequestFailure::OfServer(error.to_string()))?;
         }
-        Ok(0)
-    });
-    if code != 0 {
-        return Ok(code);
-    }
-
-    // An existing root may have another password, which shows only now.
-    Ok(client.send_request(Rpc::AuthStatus, &[], |(): ()| print("Authentication Enabled\n")))
+        Ok(print("Authentication Enabled\n"))
+    }))
 }
 
-/// Creates `root` unless it exists, grants it its role, and enables authentication.
+/// Creates `root` with its role, and enables authentication. An existing root is replaced: its password can't be checked
+/// yet, and with another one, or none, everybody would be locked out.
 fn enable(connection: &mut AuthenticatedConnection, password: &str) -> Result<(), CallError> {
+    match call(connection, Rpc::AuthUserDelete, &encode(&AuthUserDeleteRequest { name: ROOT.to_owned() })) {
+        Err(CallError::Rejected(rejection)) if rejection.text == USER_NOT_FOUND.message => {}
+        deleted => deleted?,
+    }
+
     let user = AuthUserAddRequest {
         name: ROOT.to_owned(),
         password: Secret(password.to_owned()),
         ..Default::default()
     };
-    match call(connection, Rpc::AuthUserAdd, &encode(&user)) {
-        Err(CallError::Rejected(rejection)) if rejection.text == USER_ALREADY_EXIST.message => {}
-        added => added?,
-    }
-
+    call::<()>(connection, Rpc::AuthUserAdd, &encode(&user))?;
     let grant = AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
     call::<()>(connection, Rpc::AuthUserGrantRole, &encode(&grant))?;
     call(connection, Rpc::AuthEnable, &[])

@@ -201,10 +201,12 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "enable-auth",
         arguments: "",
-        summary: "Create the root user if it is missing, and enable authentication.",
+        summary: "Create the root user, and enable authentication.",
         examples: &["--user root --endpoints node1:2379"],
         rows: &[
-            Text("An existing root user keeps its password, and the command fails if that is another one."),
+            Text(
+                "While authentication is disabled, an existing root user is replaced. Once it is enabled, this only checks the password.",
+            ),
             REMOTE,
             ANY_ENDPOINT,
             Word("--user", "NAME[:PASSWORD]", "The name must be root."),
