@@ -11,6 +11,7 @@ import os
 import pathlib
 import random
 import subprocess
+import tempfile
 import time
 import types
 
@@ -126,9 +127,7 @@ def snapshot_install(server, client):
 def full_disk(server, client, leads):
     cluster = Cluster(*[server] * 3, flags=FLAGS)
     member = cluster.members[0]
-    member.folder = f"{cluster.folder}/small"
-    os.mkdir(member.folder)
-    with mounts.small_disk(member.folder, "size=256m") as is_mounted, cluster:
+    with tempfile.TemporaryDirectory() as member.folder, mounts.small_disk(member.folder, "size=256m") as is_mounted, cluster:
         if not is_mounted:
             return
         cluster.let_lead(member if leads else cluster.members[1])
@@ -142,6 +141,9 @@ def full_disk(server, client, leads):
 
             await_condition(member, "fallen behind")
             assert not cluster.ctl("snapshot", "save", f"{cluster.folder}/old.db", endpoints=[member], check=False, timeout="1s")
+            member.kill()
+            member.again()
+            await_condition(member, "fallen behind")
             filler.unlink()
             until("its return", lambda: not (member.status() or {"errors": 1}).get("errors"))
 

@@ -40,7 +40,7 @@ pub(crate) struct ClientListeners {
     pub jwt: Option<Arc<Jwt>>,
     pub connections_max: u64,
     /// Responds on the metrics-only listeners until it is dropped. `None` if there are none.
-    pub monitoring: Option<StandIn>,
+    monitoring: Option<StandIn>,
     /// Rejects all other clients' requests until it is dropped. With `None`, clients wait until the server is
     /// ready.
     pub rejecting: Option<StandIn>,
@@ -94,6 +94,18 @@ impl ClientListeners {
             self.rejecting = StandIn::start(self, config, why, |serves| !is_metrics_only(serves))?;
         }
         Ok(())
+    }
+
+    /// Takes the metrics-only listeners, which come first, from their stand-in.
+    pub(crate) fn take_monitoring(&mut self, config: &ServerConfig) -> Vec<Listener> {
+        self.monitoring = None;
+        let count = config.addresses.listen_client.iter().filter(|it| is_metrics_only(it.serves)).count();
+        self.listeners.drain(..count).collect()
+    }
+
+    /// Takes the other listeners from their stand-in, if they have one.
+    pub(crate) fn into_listeners(self) -> Vec<Listener> {
+        self.listeners
     }
 
     /// Starts the TLS handshake threads, if clients use TLS.

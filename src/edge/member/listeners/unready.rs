@@ -84,9 +84,9 @@ impl StandIn {
         should_serve: impl Fn(ListenerRole) -> bool,
     ) -> Result<Option<StandIn>, StartError> {
         let mut listeners: Vec<StandInListener> = Vec::new();
-        for (place, (listener, listen)) in
-            listener_set.listeners.iter().zip(&config.addresses.listen_client).enumerate()
-        {
+        let all = &config.addresses.listen_client;
+        let remaining = all.iter().enumerate().skip(all.len() - listener_set.listeners.len());
+        for (listener, (place, listen)) in listener_set.listeners.iter().zip(remaining) {
             if !should_serve(listen.serves) {
                 continue;
             }

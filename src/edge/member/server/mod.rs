@@ -34,8 +34,8 @@ use self::early_listener::{EarlyListener, bind_peers};
 use self::join::discover_members;
 pub use self::program::{EXIT_LOG_FAILED, ProcessExit, run, run_with};
 use self::threads::CoreThreads;
+use crate::config::ServerConfig;
 use crate::config::flags::{FeatureGate, GATES};
-use crate::config::{ListenerConfig, ServerConfig};
 use crate::housekeeping::Housekeeping;
 use crate::housekeeping::quota::QuotaNote;
 use crate::import;
@@ -46,7 +46,7 @@ use crate::shard::{EventLoop, LoopExit, PeerLinks};
 use crate::start::{CORRUPTION_ADVICE, StartError, StopReason, WRONG_LIST_ADVICE, data_error};
 use crate::status::metrics::FeatureMetric;
 use crate::traces;
-use etchd_clients::front::{self, ListenerRole};
+use etchd_clients::front;
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::peers;
 use etchd_consensus::raft::{self, MemberId, Raft};
@@ -392,14 +392,13 @@ fn run_member<I: HostIo>(
     (StoredData { files, plan, mut log, marker }, early): (StoredData, Option<EarlyListener>),
     io: I,
     threads: CoreThreads,
-    listener_set: ClientListeners,
+    mut listener_set: ClientListeners,
     outputs: SharedOutputs,
     process: &ProcessSettings,
 ) -> Result<StopReason, StartError> {
     let cpu = process.cpus.first().copied();
     let secure = listener_set.handshakes(&config)?;
-    let ClientListeners { mut listeners, members, jwt, connections_max, monitoring, rejecting, .. } =
-        listener_set;
+    let (members, jwt) = (listener_set.members.take(), listener_set.jwt.take());
     let (peer_listeners, listened) = match early.and_then(EarlyListener::finish) {
         Some(silent) => silent,
         None => (bind_peers(&config)?, Duration::ZERO),
@@ -428,7 +427,7 @@ fn run_member<I: HostIo>(
     };
     let wiring = CoreWiring {
         cores: config.threads.shards,
-        connections_max,
+        connections_max: listener_set.connections_max,
         secure,
         links: Some(links),
         peer_listeners: peer_listeners.len(),
@@ -454,14 +453,11 @@ fn run_member<I: HostIo>(
     core.io().listen(peer_listeners);
     // As in etcd, monitoring is served from now on. Clients are served once the member has replayed its WAL and
     // published itself.
-    let is_monitoring = |listen: &&ListenerConfig| listen.serves == ListenerRole::Metrics;
-    let client_listeners =
-        listeners.split_off(config.addresses.listen_client.iter().filter(is_monitoring).count());
-    drop(monitoring);
+    let listeners = listener_set.take_monitoring(&config);
     let monitored = bound_addresses(&listeners);
     core.io().listen(listeners);
     announce::listening(&config, identity.member_id, &monitored);
-    if let Some(stopped) = become_ready(&config, identity, &mut core)? {
+    if let Some(stopped) = become_ready(&config, identity, &mut core, &mut listener_set)? {
         return Ok(files
             .replaced_file()
             .map_or_else(|| finish_serving(&files, stopped, core), displaced::leave));
@@ -479,8 +475,8 @@ fn run_member<I: HostIo>(
     announce::published(&config, &identity);
     // Reading and replaying the data needed more memory than serving does.
     system::return_freed_memory();
+    let client_listeners = listener_set.into_listeners();
     let client_addresses = bound_addresses(&client_listeners);
-    drop(rejecting);
     core.io().listen(client_listeners);
     let failed = |error: std::io::Error| StartError::Other {
         what: error.to_string(),
@@ -529,12 +525,19 @@ fn become_ready<I: HostIo>(
     config: &ServerConfig,
     identity: WalIdentity,
     core: &mut EventLoop<I>,
+    listener_set: &mut ClientListeners,
 ) -> Result<Option<LoopExit>, StartError> {
     let mut busy = true;
     let mut progress = ProgressDisplay::of(ProgressUnit::Entries);
     let (first, _) = core.sequencer().node.status().applied_and_committed();
     let mut is_compared = false;
     while !core.sequencer().node.status().is_ready() {
+        // This can last for hours, and a liveness probe that got no response would restart the member in vain.
+        let is_left_behind = core.sequencer().node.availability().has(Condition::LeftBehind);
+        if is_left_behind && listener_set.rejecting.is_none() {
+            listener_set.reject_all(config, Condition::LeftBehind)?;
+        }
+
         let status = core.sequencer().node.status();
         if status.is_publishing() && !is_compared {
             is_compared = true;
@@ -550,7 +553,9 @@ fn become_ready<I: HostIo>(
             });
         }
         let (applied, committed) = status.applied_and_committed();
-        if first < applied && applied < committed {
+        if is_left_behind {
+            progress.show_waiting("waiting for disk space or memory for the leader's entries");
+        } else if first < applied && applied < committed {
             progress.update("replaying the WAL", applied, committed);
         } else if applied < committed {
             progress.show_waiting("waiting for a peer to send the data that this member is missing");

@@ -792,7 +792,7 @@ impl SequencerNode {
     }
 
     /// The conditions that keep this member from serving as usual.
-    fn availability(&self) -> Availability {
+    pub fn availability(&self) -> Availability {
         let core = &self.core;
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
         let is_behind = self.storage.is_left_behind(core) || self.data_age.is_too_old;

@@ -55,6 +55,10 @@ impl MemberTokens {
         if !auth.is_enabled() {
             return self.valid.invalidate_all();
         }
+        // Authentication may have been off in between. etcd keeps its tokens then, but none from before a restart.
+        if auth.revision() != before.revision() {
+            self.saved = None;
+        }
         // Password hashes are salted, so a user who was deleted and added again has another one.
         let is_void = |user: &&User| auth.user(&user.name).is_none_or(|now| now.password != user.password);
         if !core.bugs().keeps_void_tokens {

@@ -117,8 +117,6 @@ conditions! {
     Repairing:    [Yes Yes Yes  Yes  Yes  Yes Yes  Yes  Yes Yes Yes], Never, [Intact Read], "the member is repairing corrupt data from its peers";
     /// It has dropped its keys to make space for a snapshot from the leader.
     NoData:       [Yes Yes Late Late Late Yes Late Late Yes Yes Yes], Never, [LocalRead Read], "the member is installing a snapshot from a peer";
-    /// It has not applied an entry of its own since it started. As in etcd, `/health` reports the missing leader.
-    Starting:     [Why Why Why  Why  Why  Why Why  Why  Why Why Why], Never, [], "the member is starting";
     /// It is a learner that checks itself against etcd, perhaps for days.
     Shadow:       [Yes Yes Yes  Shd  Yes  Shd Yes  Shd  Shd Shd Shd], Never, [Voter], "not supported for learner";
     /// It is any other learner without `--learner-serves`.
@@ -132,6 +130,8 @@ conditions! {
     /// It is a learner that is left behind, or whose data is older than `--learner-max-age`. Its serializable reads are
     /// stale by the client's choice.
     StaleLearner: [Yes Yes Yes  Yes  No   Yes Yes  Yes  No  Yes Yes], AfterGrace, [Voter], "this learner's data is too old";
+    /// It has not applied an entry of its own since it started. As in etcd, `/health` reports the missing leader.
+    Starting:     [Why Why Why  Why  Why  Why Why  Why  Why Why Why], Never, [], "the member is starting";
 }
 
 impl Condition {
