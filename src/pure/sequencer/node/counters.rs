@@ -21,10 +21,10 @@ pub struct NodeCounters {
     pub leader_changes: u64,
     /// Messages from other leaders and candidates that this member has ignored as the sole voter.
     pub foreign_leader_messages: u64,
-    /// Corrupt or missing files that were found.
-    pub corrupt_files: u64,
     /// Records that compactions have removed.
     pub compacted_records: u64,
+    /// Corrupt or missing files that were found.
+    pub corrupt_files: u64,
     /// Those that were replaced from memory.
     pub repairs_from_memory: u64,
     /// Completed repairs from peers.
