@@ -114,7 +114,7 @@ def displaced(options, what):
         before = node.fingerprint()
         if what != "member":
             until("an idle member to notice", lambda: status_of(node, "/readyz") == 503, 20)
-        until("a rejection", lambda: "there is no connection available" in rejection_of_a_write(node))
+        until("a rejection", lambda: "was deleted or replaced" in rejection_of_a_write(node))
         require([status_of(node, path) for path in ("/livez", "/readyz")] == [200, 503], "the probes do not say so")
         require("was deleted or replaced" in errors(node.output()), f"the cause is not logged: {errors(node.output())}")
         node.stop()
