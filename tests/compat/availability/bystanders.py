@@ -16,7 +16,6 @@ import time
 import types
 
 import kubeadm
-
 from harness import cases, mounts, servers
 from harness.clusters import Cluster, field, repeated
 from harness.in_place import run, stop
