@@ -147,7 +147,7 @@ func (b *bench) round(seed int64, n int, aims []cell, total *coverage, others *s
 		var op Op
 		if left := n - len(done); left <= len(closing) {
 			op = closing[len(closing)-left]
-		} else if len(done) == restartAt && *flagACommand != "" {
+		} else if len(done) == restartAt && *flagACommand != "" && !p.rules.skips(kindRestart, nil) {
 			op = Op{Kind: kindRestart, Kill: seed%4 >= 2}
 		} else if op = g.next(); p.rules.skips(skipName(&op), skipOptions(&op, p)) {
 			done = append(done, Op{Kind: kindSettle})
