@@ -97,7 +97,8 @@ def migration(server, client):
 
 def repair(server, client):
     with Cluster(*[server] * 3, flags=FLAGS, secure=True) as cluster, client(cluster, 1):
-        write(cluster.await_leader(), 300, 50_000)
+        # This is more than the leader keeps of its log.
+        write(cluster.await_leader(), 800, 50_000)
         cluster.ctl("defrag", endpoints=[member := follower_of(cluster)])
         stop(member)
         max(pathlib.Path(member.data).rglob("*.records"), key=os.path.getsize).write_bytes(b"corrupt")
@@ -106,6 +107,7 @@ def repair(server, client):
         member.command.append(f"--listen-peer-urls=https://127.0.0.1:{servers.free_port()}")
         member.again()
         await_condition(member, "repairing")
+        assert "repaired this member" not in member.log()
         member.kill()
         member.command.pop()
         member.again()
