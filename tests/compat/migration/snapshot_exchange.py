@@ -113,7 +113,7 @@ def interrupted_install(server, older=None):
             without_marker = shutil.ignore_patterns(received.name)
             copy = shutil.copytree(follower.data, f"{cluster.folder}/copy", ignore=without_marker)
             error = refusal([older, *follower.command[1:], f"--data-dir={copy}"])
-            assert "WAL" in error or "generation-18446744073709551615" in error, error
+            assert "left unchanged" in error or "generation-18446744073709551615" in error, error
 
         checked = subprocess.run([*follower.command, "--check"], capture_output=True, text=True, check=True)
         assert "startup finishes that" in " ".join(checked.stdout.split()), checked.stdout

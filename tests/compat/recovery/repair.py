@@ -346,7 +346,7 @@ def floor(server, older=None):
         for words in (["recover", member.data], ["rollback", "--to=3.7.0", "--data-dir", member.data], [*member.command[1:], "--force-new-cluster"]):
             assert "is being repaired" in refusal(server, *words), words
         if older:
-            assert "WAL" in refusal(older, *member.command[1:])
+            assert "left unchanged" in refusal(older, *member.command[1:])
         exported = f"{cluster.folder}/exported.db"
         subprocess.run([server, "inspect", home(member) / "corrupt.1", "--export", exported], capture_output=True, check=False)
         assert b"by two" in pathlib.Path(exported).read_bytes()
