@@ -40,6 +40,8 @@ pub(super) struct ListCheck {
     is_reading: bool,
     /// This member has applied everything that was committed at this time.
     caught_up_to: Option<Monotonic>,
+    /// When the difference becomes fatal. The others can only catch up once there is a leader, which the read proves.
+    fatal_at: Option<Monotonic>,
 }
 
 impl ListCheck {
@@ -132,14 +134,16 @@ impl ListCheck {
         member: MemberId,
     ) {
         let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
-            self.disputed = Some((member, core.now));
+            (self.disputed, self.fatal_at) = (Some((member, core.now)), None);
             return core.report(NodeReport::OtherList { reporter, member });
         };
         if self.caught_up_to.is_none_or(|at| at < since) {
             if !std::mem::replace(&mut self.is_reading, true) {
                 reads.add(core, ReadIndexRequester::ListCheck(core.now));
             }
-        } else if core.now.since(since) >= TIMEOUT_ELECTIONS * core.config.election_timeout {
+        } else if *self.fatal_at.get_or_insert(core.now + TIMEOUT_ELECTIONS * core.config.election_timeout)
+            <= core.now
+        {
             core.fatal_error = Some(FatalError::OtherList { reporter, member });
         }
     }
