@@ -167,6 +167,9 @@ impl SimMember {
             world.borrow_mut().check_pins(self.number, cores.views().enter().load(), pinned, aborted);
         }
         world.borrow_mut().machines[self.number].last_index = cores.node().testing().raft().last_index().0;
+        if cores.views().enter().load().is_cleaning_awaited {
+            world.borrow_mut().record_awaited_cleaning();
+        }
         let is_superseded = cores.views().enter().load().availability.has(Condition::Superseded);
         if world.borrow_mut().check_returning_member(self.number, cores.node().status(), is_superseded) {
             return;

@@ -21,6 +21,7 @@ pub(super) struct EndedStreams {
     ends: Vec<StreamEnd>,
     /// Watches that a compaction cancelled although their client was reading.
     overtaken: Vec<usize>,
+    cleaning_awaited_at: SimTime,
     /// The lives of members that were asked to stop.
     pub(super) stopped_lives: BTreeSet<usize>,
 }
@@ -74,9 +75,16 @@ impl World {
         });
         let reached = last_event.unwrap_or(watch.request.start_revision);
         let compaction = self.truth.seen.iter().find(|seen| seen.compact_revision > reached);
-        if compaction.is_some_and(|compaction| self.clients[id].paused_until < compaction.at) {
+        let excused_until = self.clients[id].paused_until.max(self.streams.cleaning_awaited_at);
+        if compaction.is_some_and(|compaction| excused_until < compaction.at) {
             self.streams.overtaken.push(number);
         }
+    }
+
+    /// Notes that a physical compaction or a defragmentation is waiting. It cancels a watcher after one second without
+    /// progress, which the network alone can cause.
+    pub(super) fn record_awaited_cleaning(&mut self) {
+        self.streams.cleaning_awaited_at = self.now;
     }
 
     /// Runs checker C35 at the end of a run.
