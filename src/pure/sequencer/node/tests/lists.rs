@@ -110,6 +110,11 @@ fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
     );
     fixture.node.list_check.catch_up_read_ended(Some(fixture.now));
     fixture.settle();
+    assert_eq!(fixture.node.status().fatal_error(), None, "the others get time to catch up, too");
+    // The fixture's real read times out meanwhile.
+    fixture.waits(3 * ELECTION);
+    fixture.node.list_check.catch_up_read_ended(Some(fixture.now));
+    fixture.settle();
     assert_eq!(fixture.node.status().fatal_error(), Some(&ABOUT_8));
 }
 
