@@ -28,7 +28,8 @@ pub fn enable_auth(line: &CommandLine) -> Result<i32, String> {
     let password =
         &login.ok_or("expected --user root, with a password either after a colon or on its own")?.password;
 
-    // With a token, authentication is enabled and the password is right. Every step can be repeated, so the next server may be tried after any failure.
+    // With a token, authentication is enabled and the password is right. Every step can be repeated, so the
+    // next server may be tried after any failure.
     Ok(client.try_each_server(|connection| {
         if connection.token().is_none() {
             enable(connection, password).map_err(|error| RequestFailure::OfServer(error.to_string()))?;

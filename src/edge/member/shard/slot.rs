@@ -13,7 +13,7 @@ pub struct ShardSlot(Arc<ShardGauges>);
 struct ShardGauges {
     /// The lowest revision that running reads and watches need, or `Revision::MAX`.
     oldest_pinned: AtomicI64,
-    /// The same for the watches alone.
+    /// The lowest revision that watches need, or `Revision::MAX`.
     oldest_watched: AtomicI64,
     /// True if a new view has to wake the shard.
     interest: AtomicBool,

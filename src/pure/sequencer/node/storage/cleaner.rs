@@ -9,9 +9,9 @@ use etchd_store::mvcc::Store;
 /// The lowest revisions that readers still need, which the cleaner must keep.
 #[derive(Clone, Copy, Debug)]
 pub struct ReaderPins {
-    /// Of all running reads, watches and snapshot transfers.
+    /// The lowest one that any running read, watch or snapshot transfer needs.
     pub oldest: Option<Revision>,
-    /// Of the watches alone.
+    /// The lowest one that a watch needs.
     pub of_watches: Option<Revision>,
 }
 
