@@ -5,7 +5,7 @@ use super::core::PeerState;
 use super::effects::PeerEffect;
 use super::http::{MIN_CLUSTER_VERSION, PeerHttpResponse, parse_cluster_id, parse_member_id};
 use super::members::MemberContact;
-use super::queries::{PeerQuery, QueryKind};
+use super::queries::{Confirmation, PeerQuery, QueryKind};
 use crate::cluster::major_minor;
 use crate::peer_wire::StreamKind;
 use crate::raft::MemberId;
@@ -24,7 +24,7 @@ pub(super) enum PeerRoute {
     /// A query without a body.
     Query(PeerQuery),
     /// A query whose arguments are in the body.
-    QueryBody(QueryKind),
+    QueryBody(QueryKind, Option<Confirmation>),
 }
 
 impl PeerRoute {
@@ -32,7 +32,7 @@ impl PeerRoute {
     pub(super) fn body_bytes_max(&self) -> usize {
         match self {
             PeerRoute::Message => FRAME_BYTES_MAX,
-            PeerRoute::Stream(_) | PeerRoute::Snapshot | PeerRoute::Query(_) | PeerRoute::QueryBody(_) => {
+            PeerRoute::Stream(_) | PeerRoute::Snapshot | PeerRoute::Query(_) | PeerRoute::QueryBody(..) => {
                 QUERY_BYTES_MAX
             }
         }
@@ -143,7 +143,7 @@ fn admit_hash_kv(core: &PeerState, request: &Request) -> Result<PeerRoute, PeerH
     if !cluster.is_empty() && cluster != format!("{:x}", core.config.cluster) {
         return Err(PeerHttpResponse::error(412, "cluster ID mismatch"));
     }
-    Ok(PeerRoute::QueryBody(QueryKind::HashKv))
+    Ok(PeerRoute::QueryBody(QueryKind::HashKv, None))
 }
 
 fn require_method(method: &'static str, request: &Request) -> Result<(), PeerHttpResponse> {
@@ -157,7 +157,7 @@ fn require_method(method: &'static str, request: &Request) -> Result<(), PeerHtt
 /// has no `Allow` header.
 fn admit_lease_query(request: &Request, requests: QueryKind) -> Result<PeerRoute, PeerHttpResponse> {
     if request.method == "POST" {
-        Ok(PeerRoute::QueryBody(requests))
+        Ok(PeerRoute::QueryBody(requests, Confirmation::parse(header_text(request, Confirmation::HEADER))))
     } else {
         Err(PeerHttpResponse::error(405, "Method Not Allowed"))
     }

@@ -89,7 +89,7 @@ pub use counts::{PeerCounts, TransferCounts};
 pub use effects::{CallFailed, ConnectionId, DialFailed, PeerEffect, PeerRequest, QueryId, SnapshotEvent};
 pub use events::{PeerEvent, ProbeResponse};
 pub use members::{LockRules, MemberContact, PeerCapabilities};
-pub use queries::PeerQuery;
+pub use queries::{Confirmation, PeerQuery};
 pub use responses::{LeaseLeft, PeerReply, PeerResponse};
 
 /// All links of a member to the others.

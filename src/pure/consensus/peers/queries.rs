@@ -8,7 +8,7 @@ use etchd_protocol::wire::protobuf::{
     DecodeError, FieldReader, FieldValue, int_field_len, put_int_field, put_message_head, put_uint_field,
     uint_field_len,
 };
-use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::types::{LeaseId, Revision, Term};
 
 /// A query from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +43,28 @@ pub enum PeerQuery {
         /// Whether to return the keys that are attached to the lease.
         with_keys: bool,
     },
+    /// A lease query with which a follower confirms its leader, so that the leader needs no round of heartbeats.
+    Confirming(Confirmation, Box<PeerQuery>),
+}
+
+/// A follower was in this term after a request began. It travels in a header, which etcd ignores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmation {
+    /// The follower.
+    pub member: MemberId,
+    /// Its term.
+    pub term: Term,
+}
+
+impl Confirmation {
+    pub(super) const HEADER: &str = "x-etchd-follower";
+
+    /// Parses the header: the member ID and the term in hexadecimal, with a slash between them.
+    pub(super) fn parse(text: &str) -> Option<Confirmation> {
+        let (member, term) = text.split_once('/')?;
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        Some(Confirmation { member: MemberId(number(member)?), term: Term(number(term)?) })
+    }
 }
 
 /// A class of queries that may share a connection.
@@ -134,8 +156,20 @@ fn decode_lease_time_to_live(message: &[u8]) -> Result<PeerQuery, DecodeError> {
 }
 
 impl PeerQuery {
+    /// This query, with the confirmation if there is one.
+    #[must_use]
+    pub fn confirming(self, confirmation: Option<Confirmation>) -> PeerQuery {
+        match (confirmation, &self) {
+            (Some(confirmation), PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. }) => {
+                PeerQuery::Confirming(confirmation, Box::new(self))
+            }
+            _ => self,
+        }
+    }
+
     pub(super) fn class(&self) -> QueryClass {
         match self {
+            PeerQuery::Confirming(_, query) => query.class(),
             PeerQuery::RenewLease(_) => QueryClass::Renewal,
             PeerQuery::LeaseTimeToLive { with_keys: false, .. } => QueryClass::TimeToLive,
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } => QueryClass::LeaseKeys,
@@ -150,7 +184,7 @@ impl PeerQuery {
     pub(super) fn response_has_cluster_id(&self) -> bool {
         match self {
             PeerQuery::Clock | PeerQuery::Versions => false,
-            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => false,
+            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } | PeerQuery::Confirming(..) => false,
             PeerQuery::Members | PeerQuery::IsDowngradeEnabled => true,
             PeerQuery::Promote { .. } | PeerQuery::HashKv { .. } => true,
         }
@@ -161,6 +195,11 @@ impl PeerQuery {
         let get = |path| HttpRequest::new("GET", path, vec![]);
         let post = |path: &str, body| HttpRequest::new("POST", path, body);
         match self {
+            PeerQuery::Confirming(Confirmation { member, term }, query) => {
+                let mut http_request = query.http_request();
+                http_request.fields.push((Confirmation::HEADER, format!("{:x}/{:x}", member.0, term.0)));
+                http_request
+            }
             PeerQuery::Clock => get("/raft/probing"),
             PeerQuery::Members => get("/members"),
             PeerQuery::Versions => get("/version"),

@@ -196,8 +196,8 @@ impl ServedConnection {
         let keeps_connection = begun.keeps_connection;
         match begun.route.clone() {
             PeerRoute::Query(query) => self.query_node(core, query, keeps_connection),
-            PeerRoute::QueryBody(requests) => match requests.read(&body) {
-                Ok(query) => self.query_node(core, query, keeps_connection),
+            PeerRoute::QueryBody(requests, confirmation) => match requests.read(&body) {
+                Ok(query) => self.query_node(core, query.confirming(confirmation), keeps_connection),
                 Err(response) => self.send_response(core, now, response, keeps_connection),
             },
             PeerRoute::Message => {

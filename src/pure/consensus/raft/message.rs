@@ -75,7 +75,7 @@ pub struct Message {
     pub from: MemberId,
     /// The sender's term, or 0 in forwarded proposals and reads.
     pub term: Term,
-    /// Term of the entry at `index`.
+    /// Term of the entry at `index`. In a read request: the term of a follower that confirms its leader, or 0.
     pub log_term: Term,
     /// By kind: the index of the entry before `entries`, the last index that the sender has, or the read
     /// index.

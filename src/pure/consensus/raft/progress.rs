@@ -224,6 +224,7 @@ impl Raft {
             // Disk effects come first, because the others refer to their tickets.
             self.emit_persist();
             self.emit_messages();
+            self.emit_read_responses();
             self.effects.append(&mut self.events);
             self.emit_apply();
         }
@@ -334,7 +335,7 @@ impl Raft {
     /// The write that must be durable before a message is sent, or `None` if it may go at once. Every message waits
     /// for the term and vote. Acknowledgements of entries and vote requests also wait for the log. Heartbeat
     /// responses do not, because that would delay reads.
-    fn barrier_for(&self, message: &Message) -> Option<PersistTicket> {
+    pub(super) fn barrier_for(&self, message: &Message) -> Option<PersistTicket> {
         let speaks_for_log = match message.kind {
             MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),
             MessageKind::Vote | MessageKind::PreVote => true,

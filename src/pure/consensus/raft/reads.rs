@@ -8,6 +8,9 @@
 //! for the first attempt could then confirm the second attempt, and with it every earlier read, although another
 //! member leads by now. The leader therefore prefixes the context with a number ([`PendingReads::prefix_context`]), and
 //! strips it from the response.
+//!
+//! With two or three voters, a voter's request needs no round: it has the voter's term in `log_term`, and counts as that
+//! voter's heartbeat response, for this read only. Decision 0037 has the reasoning.
 
 use std::collections::VecDeque;
 
@@ -18,7 +21,7 @@ use super::convert;
 use super::core::Raft;
 use super::effects::RaftEffect;
 use super::message::{Message, MessageKind};
-use super::types::Entry;
+use super::types::{Entry, MemberId};
 use etchd_stdx::limits::raft::READS_WAITING_MAX;
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -31,6 +34,10 @@ pub(super) struct PendingReads {
     early: Vec<Message>,
     /// Number of reads that were passed to the engine since this process began.
     numbered: u64,
+    /// On the leader: responses that get their barrier once the next write is known.
+    responses: Vec<Message>,
+    /// The voters that accept a request as a confirmation.
+    peers: Vec<MemberId>,
 }
 
 /// Bytes that [`PendingReads::prefix_context`] puts in front of a context: the term and a number, 8 bytes each.
@@ -81,8 +88,9 @@ impl Raft {
         self.reads.own.push_back(context);
         let payload = Bytes::copy_from_slice(&context.to_be_bytes());
         let entries = vec![Entry { payload, ..Entry::default() }];
-        let from = self.config.id;
-        let message = Message { kind: MessageKind::ReadIndex, to, from, entries, ..Message::default() };
+        let (from, log_term) = (self.config.id, self.confirming_term().unwrap_or_default());
+        let message =
+            Message { kind: MessageKind::ReadIndex, to, from, log_term, entries, ..Message::default() };
         if self.leads() {
             // If the queue is full, this is like a lost message.
             _ = self.handle_read(message);
@@ -90,6 +98,32 @@ impl Raft {
             self.events.push_back(RaftEffect::Send { message, after: None });
         }
         Ok(())
+    }
+
+    /// Names the other voters with which this member saves round trips. A wrong list costs time, but is safe.
+    pub fn set_confirming_peers(&mut self, peers: Vec<MemberId>) {
+        self.reads.peers = peers;
+    }
+
+    /// The term with which this follower confirms its leader for a request that has already begun. A member under
+    /// repair may have forgotten a later term.
+    pub fn confirming_term(&self) -> Option<Term> {
+        let knows_term = self.repair().is_none();
+        let is_understood = self.leader().is_some_and(|leader| self.reads.peers.contains(&leader));
+        (knows_term && is_understood).then(|| self.term())
+    }
+
+    /// True if this member leads, and needs no round for a request that `member` sent with this
+    /// [`Raft::confirming_term`]. Both were in the term after the request began, and they are a quorum.
+    pub fn is_confirmed_by(&self, member: MemberId, term: Term) -> bool {
+        let conf = self.conf_state();
+        let votes = conf.voters.contains(&member);
+        let is_current = term == self.term();
+        self.has_committed_in_own_term()
+            && conf.quorum() == 2
+            && member != self.config.id
+            && votes
+            && is_current
     }
 
     /// Queues a read on the leader, unless `READS_WAITING_MAX` are waiting. Any other member forwards it.
@@ -110,6 +144,20 @@ impl Raft {
     pub(super) fn serve_reads(&mut self) {
         if !self.reads.early.is_empty() && self.has_committed_in_own_term() {
             for mut message in std::mem::take(&mut self.reads.early) {
+                if self.is_confirmed_by(message.from, message.log_term) {
+                    let (kind, from, to) = (MessageKind::ReadIndexResponse, self.config.id, message.from);
+                    let (term, index, entries) = (self.term(), self.committed(), message.entries);
+                    self.reads.responses.push(Message {
+                        kind,
+                        from,
+                        to,
+                        term,
+                        index,
+                        entries,
+                        ..Message::default()
+                    });
+                    continue;
+                }
                 self.reads.prefix_context(self.term(), &mut message);
                 self.step(convert::message_to_engine(message));
             }
@@ -124,6 +172,14 @@ impl Raft {
                 let index = LogIndex(response.index);
                 self.events.extend(context.map(|context| RaftEffect::ReadReady { context, index }));
             }
+        }
+    }
+
+    /// Sends the responses to other members' reads. They reveal the commit index, so they wait like any other message.
+    pub(super) fn emit_read_responses(&mut self) {
+        for message in std::mem::take(&mut self.reads.responses) {
+            let after = self.barrier_for(&message);
+            self.effects.push_back(RaftEffect::Send { message, after });
         }
     }
 

@@ -2,7 +2,7 @@
 //! promoted.
 //!
 //! A non-leader forwards its clients' queries to the leader. The leader must first confirm that it still leads,
-//! and apply everything that was committed when the query arrived. A keepalive for a known lease only waits for
+//! unless the query does that, and apply everything that was committed when the query arrived. A keepalive for a known lease only waits for
 //! pending revokes of that lease. A turn lists a limited number of lease keys, so that such queries do not block
 //! other work.
 
@@ -17,7 +17,7 @@ use super::messages::{QueryOrigin, ReplyRecipient, RequestRejection, SequencerRe
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, ReadIndexRequester};
 use super::requests::RequestWaiter;
-use etchd_consensus::peers::{self, CallFailed, LeaseLeft, PeerQuery, PeerResponse};
+use etchd_consensus::peers::{self, CallFailed, Confirmation, LeaseLeft, PeerQuery, PeerResponse};
 use etchd_state::api::requests::{LeaseCheckpoint, LogOperation};
 use etchd_state::api::status;
 use etchd_state::lease::RenewalResult;
@@ -53,6 +53,8 @@ struct PendingLeaderQuery {
     /// The commit index when the query arrived. Once it is applied, this member knows all leases that were granted
     /// or revoked before.
     committed: LogIndex,
+    /// True if the follower that sent it has confirmed this member as the leader.
+    is_confirmed: bool,
     /// When the query times out.
     until: Monotonic,
     /// When the query is next sent to the leader.
@@ -99,7 +101,8 @@ impl LeaderQueries {
         }
     }
 
-    /// Serves the query if this member can do so now. Otherwise queues it for [`LeaderQueries::turn`].
+    /// Serves the query if this member can do so now. Otherwise queues it for [`LeaderQueries::turn`]. On a
+    /// leader, a keepalive extends its lease at once.
     pub(super) fn serve_or_queue(
         &mut self,
         core: &mut SharedNodeState,
@@ -109,9 +112,17 @@ impl LeaderQueries {
         recipient: ReplyRecipient,
         query: PeerQuery,
     ) {
-        if matches!(query, PeerQuery::RenewLease(_)) && core.leads() {
-            reads.record_keepalive(core.now);
+        let (query, is_confirmed) = match query {
+            PeerQuery::Confirming(by, query) => (*query, core.raft.is_confirmed_by(by.member, by.term)),
+            query => (query, false),
+        };
+        if let PeerQuery::RenewLease(id) = query {
+            leases.renew_on_arrival(core, id);
+            if core.leads() && !is_confirmed {
+                reads.record_keepalive(core.now);
+            }
         }
+
         // Keys are listed only in turns, where earlier queries go first.
         let mut leader = LeaderServices {
             leases,
@@ -129,6 +140,7 @@ impl LeaderQueries {
             query,
             came,
             committed,
+            is_confirmed,
             until,
             send_at,
             is_abandoned: false,
@@ -173,7 +185,10 @@ impl LeaderQueries {
             if waiting.send_at <= core.now {
                 waiting.send_at = core.now + RETRY_INTERVAL;
                 if let Some(member) = other {
-                    let (requester, query) = (QueryOrigin::Client(waiting.number), waiting.query.clone());
+                    let by =
+                        core.raft.confirming_term().map(|term| Confirmation { member: core.own_id(), term });
+                    let (requester, query) =
+                        (QueryOrigin::Client(waiting.number), waiting.query.clone().confirming(by));
                     core.effects.push_back(NodeEffect::Query { member, requester, query });
                     self.requested.insert(waiting.number, waiting);
                     continue;
@@ -229,7 +244,7 @@ impl LeaderServices<'_> {
     /// queued, because this member does not lead, has not confirmed that or caught up yet, or has spent its work
     /// budget.
     fn respond(&mut self, core: &mut SharedNodeState, waiting: &PendingLeaderQuery) -> bool {
-        let PendingLeaderQuery { recipient, query, came, committed, .. } = waiting;
+        let PendingLeaderQuery { recipient, query, came, committed, is_confirmed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
             || matches!(query, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
@@ -243,7 +258,7 @@ impl LeaderServices<'_> {
             // was not revoked depends on it. A deposed leader could also report such a lease as alive, or a new
             // one as expired.
             PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. }
-                if !self.reads.has_led_since(core, *came) =>
+                if !is_confirmed && !self.reads.has_led_since(core, *came) =>
             {
                 return false;
             }

@@ -447,7 +447,7 @@ impl SequencerNode {
                 }
                 self.membership.promote(core, *member, RequestWaiter::Member(request));
             }
-            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } => {
+            PeerQuery::RenewLease(_) | PeerQuery::LeaseTimeToLive { .. } | PeerQuery::Confirming(..) => {
                 // A member that knows no others may be running on an old copy of the data of the requester's
                 // leader.
                 if self.leases.deadlines.is_none() || core.members().len() == 1 {
@@ -532,6 +532,7 @@ impl SequencerNode {
                 core.has_etcd_voter = voters.iter().any(|(_, capabilities)| capabilities.is_etcd);
                 let of_release = voters.iter().filter(|(_, capabilities)| capabilities.is_same_release);
                 core.voters_of_release = of_release.map(|(id, _)| *id).collect();
+                core.raft.set_confirming_peers(core.voters_of_release.clone());
                 let avoiders = voters.into_iter().filter(|(_, capabilities)| capabilities.avoids_leading);
                 self.transfer.avoiders = avoiders.map(|(id, _)| id).collect();
             }
@@ -1155,13 +1156,9 @@ impl SequencerNode {
         leader_queries.turn(core, leases, read_index, membership)
     }
 
-    /// Serves or queues a query that only the leader can serve. On a leader, a keepalive extends its lease at
-    /// once.
+    /// Serves or queues a query that only the leader can serve.
     fn query_leader(&mut self, recipient: ReplyRecipient, query: PeerQuery) {
         let SequencerNode { core, leader_queries, leases, read_index, membership, .. } = self;
-        if let PeerQuery::RenewLease(id) = query {
-            leases.renew_on_arrival(core, id);
-        }
         leader_queries.serve_or_queue(core, leases, read_index, membership, recipient, query);
     }
 

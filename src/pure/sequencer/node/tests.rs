@@ -33,6 +33,7 @@ mod memory;
 mod policies;
 mod rejections;
 mod reports;
+mod round_trips;
 mod shadow;
 mod space;
 mod stale;

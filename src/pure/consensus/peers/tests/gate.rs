@@ -73,6 +73,7 @@ fn requests_are_checked_in_etcds_order() {
         ("GET /members/hashkv", "", "400", "error unmarshalling request\n"),
         ("GET /leases", "", "405", "Method Not Allowed\n"),
         ("POST /leases", "", "408", "RenewLease(0)\n"),
+        ("POST /leases", "X-Etchd-Follower: a1/x\r\n", "408", "RenewLease(0)\n"),
         ("POST /version", "", "405", "Method Not Allowed\n"),
         ("GET /downgrade/enabled", "", "408", "IsDowngradeEnabled\n"),
     ] {

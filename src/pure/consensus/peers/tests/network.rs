@@ -234,6 +234,7 @@ impl Network {
     fn reply(&self, member: usize, query: &PeerQuery) -> PeerResponse {
         let listed = Member { id: id(member).0, peer_urls: vec![url(member)], ..Member::default() };
         match query {
+            PeerQuery::Confirming(_, query) => self.reply(member, query),
             PeerQuery::Clock => PeerResponse::Clock(self.clock(member)),
             PeerQuery::Members | PeerQuery::Promote { .. } => PeerResponse::Members(vec![listed]),
             PeerQuery::Versions => PeerResponse::ClusterVersion(None),

@@ -76,6 +76,19 @@ fn pipelined_queries_arrive_together_and_each_gets_its_own_response() {
 }
 
 #[test]
+fn a_confirmation_arrives_with_its_query_only() {
+    let mut network = network();
+    let by = Confirmation { member: MemberId(0xabc), term: etchd_stdx::types::Term(26) };
+    let queries = [PeerQuery::RenewLease(1).confirming(Some(by)), PeerQuery::RenewLease(2)];
+    for query in &queries {
+        send_request(&mut network, query.clone());
+    }
+
+    network.run(MOMENT);
+    assert_eq!(arrived(&mut network).into_iter().map(|(_, query)| query).collect::<Vec<_>>(), queries);
+}
+
+#[test]
 fn a_slow_response_holds_up_no_query_of_another_kind() {
     let mut network = network();
     send_request(&mut network, PeerQuery::HashKv { revision: 0 });
