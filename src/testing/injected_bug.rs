@@ -93,11 +93,15 @@ pub enum InjectedBug {
     M87,
     M88,
     M89,
+    M90,
+    M91,
+    M92,
+    M93,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 89] = [
+    pub const ALL: [InjectedBug; 93] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -187,6 +191,10 @@ impl InjectedBug {
         InjectedBug::M87,
         InjectedBug::M88,
         InjectedBug::M89,
+        InjectedBug::M90,
+        InjectedBug::M91,
+        InjectedBug::M92,
+        InjectedBug::M93,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -210,7 +218,7 @@ impl InjectedBug {
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
             M47, M48, M49, M50, M51, M52, M53, M55, M60, M61, M62, M67, M68, M69, M70, M71, M76, M77, M78,
-            M79,
+            M79, M90, M91, M92, M93,
         ];
         OF_CLUSTERS.contains(&self) || self.needs_corruption()
     }
@@ -335,6 +343,10 @@ impl InjectedBug {
             InjectedBug::M87 => ("M87", "C36", "recovery accepts a WAL that ends before its end mark"),
             InjectedBug::M88 => ("M88", "C36", "a member votes with a WAL whose end mark is missing"),
             InjectedBug::M89 => ("M89", "C37", "a forced start leaves a quorum that is running"),
+            InjectedBug::M90 => ("M90", "C38", "a read's floor is only the leader's commit index"),
+            InjectedBug::M91 => ("M91", "C38", "a follower commits an offer that is not on its own disk"),
+            InjectedBug::M92 => ("M92", "C38", "a leader makes offers with more than three voters"),
+            InjectedBug::M93 => ("M93", "C38", "a read's floor is sent as its committed index"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

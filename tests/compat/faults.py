@@ -73,6 +73,9 @@ def make_cluster(options, seed):
     has_peer_tls |= config.mtls
     oracles = dice.randint(1, count - 1) if options.mixed else 0
     binaries = [options.server] * (count - oracles) + [servers.ETCD] * oracles
+    if options.other:
+        # The first member always runs the server under test, and the last one of a mixed cluster etcd.
+        binaries[1] = options.other
 
     def flags(binary):
         # With few entries between checkpoints, faults often meet one, and a member that was away needs a snapshot.
@@ -183,6 +186,7 @@ def parse():
     add("--runs", type=int, default=1, help="each has a new cluster, and the next seed (1)")
     add("--members", type=int, choices=(3, 5))
     add("--mixed", action="store_true", help="some members are real etcd")
+    add("--other", type=os.path.abspath, metavar="SERVER", help="the second member runs this etchd, such as the previous release")
     add("--peer-tls", action=argparse.BooleanOptionalAction, help="whether members speak TLS with each other")
     add("--only", type=fault_names, default=list(FAULTS.values()), metavar="NAME,...", help="only these faults or groups")
     add("--silence", type=int, default=24, metavar="SECONDS", help="the longest silence (24)")

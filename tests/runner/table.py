@@ -221,6 +221,7 @@ def compatibility() -> Iterator[Job]:
     for config in HALVES:
         yield from script(f"api/sizes-{config}", "api/sizes", "", 20, load=Load.CPU, configs=(config,))
     yield from script("applications/watch-clients", "applications/watch_clients", "", 20)
+    yield from script("availability/round-trips", "availability/round_trips", "", 15, retry=True)
     yield from script("auth/tokens", "tokens", "", 20)
     yield from script("tls/random-listeners", "api/listeners", "", 35)
     yield from script("tls/listeners", "tls", "", 90, shards=3)

@@ -29,7 +29,7 @@ pub(super) struct SimClient {
     wire: Option<WireState>,
     ready: bool,
     /// The number of the call on each stream.
-    calls: BTreeMap<u32, usize>,
+    pub(super) calls: BTreeMap<u32, usize>,
     /// The calls of contenders on each stream.
     pub(super) lock_calls: BTreeMap<u32, OpenCall>,
     /// The paths of the calls of operators on each stream.
@@ -572,6 +572,10 @@ impl World {
             }
             call.outcome = CallOutcome::Responded { revision, response };
             call.returned = now;
+            if let RecordedRequest::Put(put) = &call.request {
+                let key = put.key.clone();
+                self.read_elsewhere(id, key);
+            }
         } else {
             self.record_ttl(id, stream, message);
         }

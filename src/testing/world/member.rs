@@ -114,6 +114,7 @@ impl SimMember {
         let Some(mut cores) = self.cores.take() else { return };
         let leak = checkers::permissions::check_text("metrics", &cores.metrics());
         world.borrow_mut().violations.extend(leak);
+        world.borrow_mut().count_shortcuts(cores.node().testing().raft().shortcuts());
         self.is_ready = false;
         self.known = (0, false, LogIndex(0));
         self.leader = None;
@@ -275,12 +276,13 @@ impl SimMember {
     }
 
     /// Records the member's sent votes and acknowledgements, its Raft role and its newly committed entries for
-    /// checker C9, and a lost leader for C26.
+    /// checkers C9 and C38, and a lost leader for C26.
     fn record_raft_state(&mut self, world: &mut World) {
         let node = self.cores.as_mut().expect("it runs").node();
         let member = world.machines[self.number].member_config.as_ref().expect("it runs a member").id;
         let on_disk = world.machines[self.number].on_disk;
         let sent = node.testing().take_sent();
+        world.check_read_indexes(member, node.testing().take_reads());
         if world.plan.corrupts.is_some() {
             world.check_promises(self.number, node.testing().raft(), &sent);
         }
@@ -300,6 +302,7 @@ impl SimMember {
         {
             world.truth.lost_leaders.push((world.now, self.number));
         }
+        world.check_first_commit(member, on_disk.1, raft);
         let known = (raft.term().0, raft.role() == RaftRole::Leader, raft.committed());
         let before = std::mem::replace(&mut self.known, known);
         if known == before {
@@ -478,6 +481,11 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut SimCores) {
             ignores_floor: world.injected_bug == Some(InjectedBug::M80),
             trusts_majority_term: world.injected_bug == Some(InjectedBug::M82),
             responds_without_term: world.injected_bug == Some(InjectedBug::M83),
+            ignores_offers: world.injected_bug == Some(InjectedBug::M90),
+            commits_offer_alone: world.injected_bug == Some(InjectedBug::M91),
+            offers_with_many_voters: world.injected_bug == Some(InjectedBug::M92),
+            sends_floor_as_index: world.injected_bug == Some(InjectedBug::M93),
+            ..raft::RaftBugs::default()
         },
         sends_early: world.injected_bug == Some(InjectedBug::M3),
         reads_alone: world.injected_bug == Some(InjectedBug::M6),

@@ -9,6 +9,7 @@
 
 mod admin_calls;
 mod client;
+mod commits;
 mod conditions;
 mod contests;
 mod cores;
@@ -271,6 +272,7 @@ struct World {
     filling: limits::FillState,
     mistakes: mistakes::OperatorMistakes,
     corruption: corruption::CorruptionState,
+    commits: commits::CommitRecord,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -317,6 +319,9 @@ struct EventCounts {
     forgotten_found: u64,
     read_errors: u64,
     repeated: u64,
+    confirmed_reads: u64,
+    offered_commits: u64,
+    raised_floors: u64,
     lease_times: u64,
     equal_shadows: u64,
     ages: u64,
@@ -404,6 +409,9 @@ impl EventCounts {
             ("leaders", self.leaders),
             ("read errors", self.read_errors),
             ("messages repeated", self.repeated),
+            ("reads confirmed by their requester", self.confirmed_reads),
+            ("commits by an offer", self.offered_commits),
+            ("reads above the commit index", self.raised_floors),
             ("lease times noted", self.lease_times),
             ("segments mapped", self.mapped),
             ("fetches", self.fetches),
@@ -558,6 +566,7 @@ impl World {
             filling: Default::default(),
             mistakes: Default::default(),
             corruption: Default::default(),
+            commits: Default::default(),
             streams: Default::default(),
             auth_seen: (false, 0),
             plan,

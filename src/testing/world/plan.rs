@@ -660,6 +660,7 @@ impl RunPlan {
                 self.make_fault_frequent(FaultKind::Kill);
                 self.make_fault_frequent(FaultKind::Part);
             }
+            Some(InjectedBug::M92) => self.members = 5,
             Some(InjectedBug::M5) => self.make_fault_frequent(FaultKind::Part),
             Some(InjectedBug::M21) => {
                 self.make_fault_frequent(FaultKind::Part);

@@ -67,7 +67,9 @@ impl Member {
             }
             RaftEffect::Apply { entries } => entries.iter().for_each(|entry| self.apply(entry)),
             RaftEffect::ReadReady { context, index } => outcome.reads.push((index.0, context)),
-            RaftEffect::ReadDropped { .. } | RaftEffect::LeaderChanged { .. } => {}
+            RaftEffect::LeaderConfirmed { .. }
+            | RaftEffect::ReadDropped { .. }
+            | RaftEffect::LeaderChanged { .. } => {}
         }
     }
 

@@ -46,10 +46,13 @@ pub(super) fn begin(request: &mut IncomingRequest<'_>) {
         RpcHandler::Read(_, freshness) => freshness(message, request.config().txn_ops_max),
         RpcHandler::Call(_) | RpcHandler::Stream(..) => ViewFreshness::ANY,
     };
-    if let (ViewFreshness::Revision(revision), false) = (freshness, request.is_ahead()) {
+    if freshness != ViewFreshness::Linearizable && !request.is_ahead() {
+        let may_be_behind = match freshness {
+            ViewFreshness::Revision(revision) => revision > view.kv.revision(),
+            _ => view.leader == request.config().member_id,
+        };
         let gets_updates = view.leader != 0 && view.availability.stream_end() == StreamEnd::Never;
-        let may_catch_up = revision > view.kv.revision() && gets_updates;
-        return if may_catch_up { wait_for_revision(request) } else { run(request) };
+        return if may_be_behind && gets_updates { wait_for_revision(request) } else { run(request) };
     }
     let meta = std::mem::take(&mut request.meta);
     let mut call = Call::new(origin, CallState::ReadIndex { message: message.clone(), meta });

@@ -15,6 +15,7 @@ use super::elections::{self, ElectionTimer};
 use super::flow::FlowControl;
 use super::log::RaftLog;
 use super::message::{Message, MessageKind, SnapshotMeta};
+use super::offers::{self, Offers};
 use super::proposals::DeferredProposals;
 use super::reads::PendingReads;
 use super::repair::RepairState;
@@ -35,6 +36,8 @@ pub struct Raft {
     pub(super) elections: ElectionTimer,
     pub(super) sole_voter: SoleVoter,
     pub(super) reads: PendingReads,
+    pub(super) offers: Offers,
+    pub(super) shortcuts: ShortcutCounts,
     pub(super) deferred: DeferredProposals,
     pub(super) flow: FlowControl,
     /// Bytes of proposals that the stream to the leader can still take.
@@ -103,6 +106,39 @@ pub struct RaftBugs {
     pub trusts_majority_term: bool,
     /// M83: such a member responds to a leader before it knows that term.
     pub responds_without_term: bool,
+    /// M90: a read's floor is only the commit index.
+    pub ignores_offers: bool,
+    /// M91: a follower commits an offer that is not on its own disk.
+    pub commits_offer_alone: bool,
+    /// M92: a leader makes offers with more than three voters.
+    pub offers_with_many_voters: bool,
+    /// M93: a read's floor is sent as its committed index.
+    pub sends_floor_as_index: bool,
+    /// The response to a read does not wait for the disk.
+    pub responds_before_barrier: bool,
+    /// A learner's request confirms the leader.
+    pub lets_learners_confirm: bool,
+    /// The request of a member under repair confirms the leader.
+    pub confirms_during_repair: bool,
+    /// A request of another term confirms the leader.
+    pub lets_any_term_confirm: bool,
+    /// A follower keeps an offer when the leader changes.
+    pub keeps_offers: bool,
+    /// A leader makes offers during a membership change.
+    pub offers_across_changes: bool,
+    /// A follower reports its commit index in a round, instead of its durable index.
+    pub reports_commit_in_round: bool,
+}
+
+/// How often this member has saved a round trip. Tests check that their runs get there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShortcutCounts {
+    /// Reads that their requester has confirmed.
+    pub confirmed_reads: u64,
+    /// Commits by an offer.
+    pub offered_commits: u64,
+    /// Reads whose floor was above the commit index.
+    pub raised_floors: u64,
 }
 
 /// Settings that do not change while the member runs.
@@ -287,6 +323,8 @@ impl Raft {
             engine,
             elections,
             reads: PendingReads::default(),
+            offers: Offers::default(),
+            shortcuts: ShortcutCounts::default(),
             deferred: DeferredProposals::default(),
             flow: FlowControl::default(),
             forwarding_budget: usize::MAX,
@@ -315,6 +353,12 @@ impl Raft {
     #[cfg(any(test, feature = "testing"))]
     pub fn inject(&mut self, injected_bugs: RaftBugs) {
         self.injected_bugs = injected_bugs;
+    }
+
+    /// How often this member has saved a round trip.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn shortcuts(&self) -> ShortcutCounts {
+        self.shortcuts
     }
 
     /// True if a test has injected this bug.
@@ -382,7 +426,18 @@ impl Raft {
             {
                 return Err(MessageRejected::Full);
             }
-            MessageKind::HeartbeatResponse => self.elections.record_heartbeat_response(sender),
+            MessageKind::Heartbeat if offers::is_offer(&message) => {
+                self.handle_offer(&message);
+                return Ok(());
+            }
+            MessageKind::ReadIndexResponse if message.commit > message.index => {
+                self.handle_floor(&message);
+                return Ok(());
+            }
+            MessageKind::HeartbeatResponse => {
+                self.elections.record_heartbeat_response(sender);
+                self.lower_floors(&message);
+            }
             _ => {}
         }
         self.handle_accepted_probe(&message);
@@ -490,6 +545,7 @@ impl Raft {
             let before = std::mem::replace(&mut self.leadership, leadership);
             self.leadership_changed(before);
         }
+        self.commit_offered();
         self.subtract_committed_bytes();
         self.serve_reads();
         self.forward_deferred();
@@ -516,7 +572,7 @@ impl Raft {
     }
 
     /// Handles a change of role, leader or term: restarts the election timer and, on a new leader, records the term's
-    /// first index. If the leader or term differs from `before`, also resets flow control, drops the waiting reads, and
+    /// first index. If the leader or term differs from `before`, also resets flow control, drops offers and reads, and
     /// reports the new leader.
     fn leadership_changed(&mut self, before: LeadershipState) {
         let now = self.leadership;
@@ -528,6 +584,7 @@ impl Raft {
         }
         if (before.leader, before.term) != (now.leader, now.term) {
             self.flow.restart();
+            self.drop_offers();
             self.drop_reads();
             if before.leader != 0 || now.leader != 0 {
                 self.events.push_back(RaftEffect::LeaderChanged { term: self.term(), leader: self.leader() });

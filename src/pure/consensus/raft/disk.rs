@@ -34,6 +34,8 @@ pub(super) struct PendingWrites {
     promise: PersistTicket,
     /// A lower bound on the commit index that a restart would find.
     durable_commit: LogIndex,
+    /// The last entry of the last write that is durable as a whole.
+    completed_to: LogIndex,
 }
 
 /// What is tracked about a write in flight.
@@ -76,6 +78,7 @@ impl PendingWrites {
             reported: 0,
             promise: none,
             durable_commit,
+            completed_to: last,
         }
     }
 
@@ -114,7 +117,7 @@ impl PendingWrites {
         let mut snapshot = None;
         while let Some((_, write)) = self.open.front().filter(|(ticket, _)| *ticket <= persisted.ticket) {
             snapshot = write.snapshot.or(snapshot);
-            self.durable_commit = write.commit;
+            (self.durable_commit, self.completed_to) = (write.commit, write.last);
             self.open.pop_front();
         }
         let overridden = self.open.iter().filter_map(|(_, write)| write.overrides).min();
@@ -124,6 +127,10 @@ impl PendingWrites {
 
     pub(super) fn durable_commit(&self) -> LogIndex {
         self.durable_commit
+    }
+
+    pub(super) fn completed_to(&self) -> LogIndex {
+        self.completed_to
     }
 
     /// Returns the commit index that is durable once all writes in flight complete.

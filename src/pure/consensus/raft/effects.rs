@@ -41,6 +41,11 @@ pub enum RaftEffect {
         /// The read index.
         index: LogIndex,
     },
+    /// A quorum has confirmed this member as the leader after a read began, but the read still waits for its index.
+    LeaderConfirmed {
+        /// The context that was passed to [`super::Raft::read_index`].
+        context: u64,
+    },
     /// A read will get no read index, because the leader has changed or too many reads are waiting. Retry with a
     /// new context.
     ReadDropped {

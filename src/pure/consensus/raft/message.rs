@@ -77,12 +77,12 @@ pub struct Message {
     pub term: Term,
     /// Term of the entry at `index`. In a read request: the term of a follower that confirms its leader, or 0.
     pub log_term: Term,
-    /// By kind: the index of the entry before `entries`, the last index that the sender has, or the read
-    /// index.
+    /// By kind: the index of the entry before `entries`, the last index that the sender has, the read index,
+    /// or an offer.
     pub index: LogIndex,
     /// The entries to append, or the proposals.
     pub entries: Vec<Entry>,
-    /// The sender's commit index.
+    /// The sender's commit index. In a read response: a floor that is not committed yet, or 0.
     pub commit: LogIndex,
     /// Only present in messages of kind [`MessageKind::Snapshot`].
     pub snapshot: Option<SnapshotMeta>,

@@ -21,6 +21,7 @@
 //! | an applied entry changed the membership | [`Raft::apply_conf_change`] |
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
 //! | leadership is to be transferred | [`Raft::transfer_leader`] |
+//! | the voters that know of offers changed | [`Raft::set_offer_peers`] |
 //! | a message to a member was lost | [`Raft::handle_unreachable`] |
 //! | the free capacity of the stream to the leader changed | [`Raft::set_forwarding_budget`] |
 //! | a snapshot to a member arrived or was lost | [`Raft::handle_snapshot_sent`] |
@@ -58,6 +59,7 @@ mod elections;
 mod flow;
 mod log;
 mod message;
+mod offers;
 mod progress;
 mod proposals;
 mod reads;
@@ -70,11 +72,14 @@ pub use check::MessageRejected;
 pub use conf::{ConfChange, ConfChangeKind, ConfState};
 #[cfg(any(test, feature = "testing"))]
 pub use core::RaftBugs;
-pub use core::{NoVoterLeft, Raft, RaftConfig, RaftRole, StartRejected, StartState, TransferRejected};
+pub use core::{
+    NoVoterLeft, Raft, RaftConfig, RaftRole, ShortcutCounts, StartRejected, StartState, TransferRejected,
+};
 pub use disk::PersistedRejected;
 pub use effects::{PersistRequest, RaftEffect};
 pub use elections::FollowerContact;
 pub use message::{Message, MessageKind, SnapshotMeta};
+pub use offers::IsOfferable;
 pub use proposals::ProposeRejected;
 pub use reads::ReadRejected;
 pub use repair::{RepairState, VoteFloor};

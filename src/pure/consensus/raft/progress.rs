@@ -7,7 +7,6 @@ use super::core::Raft;
 use super::disk::{PendingWrite, PersistedRejected};
 use super::effects::{PersistRequest, RaftEffect};
 use super::message::{Message, MessageKind};
-use super::reads;
 use super::types::{Entry, PersistTicket, PersistedPosition};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::types::LogIndex;
@@ -224,6 +223,7 @@ impl Raft {
             // Disk effects come first, because the others refer to their tickets.
             self.emit_persist();
             self.emit_messages();
+            self.emit_offers();
             self.emit_read_responses();
             self.effects.append(&mut self.events);
             self.emit_apply();
@@ -321,8 +321,11 @@ impl Raft {
         self.flow.handle_outbox_drained();
         for message in std::mem::take(&mut self.engine.msgs) {
             let mut message = convert::message_from_engine(message);
-            if message.kind == MessageKind::ReadIndexResponse {
-                reads::restore_context(&mut message);
+            if self.repeats_offer(&message) {
+                continue;
+            }
+            if message.kind == MessageKind::HeartbeatResponse {
+                message.index = self.index_for_round(&message);
             }
             let after = self.barrier_for(&message);
             self.effects.push_back(match message.kind {

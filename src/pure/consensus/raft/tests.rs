@@ -3,6 +3,7 @@
 mod cluster;
 mod flow;
 mod member;
+mod offers;
 mod random;
 mod repair;
 mod scenarios;

@@ -101,6 +101,17 @@ impl InjectedBugs {
             ignores_floor: false,
             trusts_majority_term: false,
             responds_without_term: false,
+            ignores_offers: false,
+            commits_offer_alone: false,
+            offers_with_many_voters: false,
+            sends_floor_as_index: false,
+            responds_before_barrier: false,
+            lets_learners_confirm: false,
+            confirms_during_repair: false,
+            lets_any_term_confirm: false,
+            keeps_offers: false,
+            offers_across_changes: false,
+            reports_commit_in_round: false,
         },
         sends_early: false,
         reads_alone: false,
@@ -142,6 +153,8 @@ pub(super) struct MessageLog {
     pub(super) sent: Vec<Message>,
     /// The last messages received, newest first.
     pub(super) received: VecDeque<Message>,
+    /// The contexts of the rounds that have begun since the test last collected them, and of those that got an index.
+    pub(super) reads: Vec<(u64, Option<etchd_stdx::types::LogIndex>)>,
 }
 
 /// The number of recent messages that can be duplicated.
@@ -150,6 +163,11 @@ const RECEIVED_MAX: usize = 16;
 
 #[cfg(any(test, feature = "testing"))]
 impl MessageLog {
+    /// Records that a round has begun, or its index.
+    pub(super) fn record_read(&mut self, context: u64, index: Option<etchd_stdx::types::LogIndex>) {
+        self.reads.extend(self.is_on.then_some((context, index)));
+    }
+
     /// Records an outgoing vote, vote request or acknowledgement, if the log is on.
     pub(super) fn record_sent_message(&mut self, effect: Option<&NodeEffect>) {
         use MessageKind::{AppendResponse, HeartbeatResponse, PreVote, PreVoteResponse, Vote, VoteResponse};

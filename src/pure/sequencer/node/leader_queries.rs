@@ -53,6 +53,8 @@ struct PendingLeaderQuery {
     /// The commit index when the query arrived. Once it is applied, this member knows all leases that were granted
     /// or revoked before.
     committed: LogIndex,
+    /// The read floor then. The entries between the two can change a lease's keys, but nothing else about it.
+    floor: LogIndex,
     /// True if the follower that sent it has confirmed this member as the leader.
     is_confirmed: bool,
     /// When the query times out.
@@ -140,6 +142,7 @@ impl LeaderQueries {
             query,
             came,
             committed,
+            floor: core.raft.read_floor(),
             is_confirmed,
             until,
             send_at,
@@ -244,7 +247,7 @@ impl LeaderServices<'_> {
     /// queued, because this member does not lead, has not confirmed that or caught up yet, or has spent its work
     /// budget.
     fn respond(&mut self, core: &mut SharedNodeState, waiting: &PendingLeaderQuery) -> bool {
-        let PendingLeaderQuery { recipient, query, came, committed, is_confirmed, .. } = waiting;
+        let PendingLeaderQuery { recipient, query, came, committed, floor, is_confirmed, .. } = waiting;
         let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
         let knows_enough = core.applied >= *committed
             || matches!(query, PeerQuery::RenewLease(id) if core.applier.leases().get(*id).is_some()
@@ -285,6 +288,12 @@ impl LeaderServices<'_> {
                     SequencerReply::Rejected(RequestRejection::NotLeader)
                 }
             },
+            // A round finds a lower floor if the followers' disks are slow, or if another leader has replaced the entries.
+            PeerQuery::LeaseTimeToLive { with_keys: true, .. }
+                if core.applied < *floor && !self.reads.has_applied_round_since(core, *came) =>
+            {
+                return false;
+            }
             PeerQuery::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             PeerQuery::LeaseTimeToLive { lease, with_keys } => {
                 // The clock may not have been read since the grant or renewal, but time has passed. etcd

@@ -120,7 +120,7 @@ use etchd_consensus::raft::{
 use etchd_consensus::repair::RepairMarker;
 use etchd_consensus::wal::{BatchBuffer, WalIdentity, WalPoisoned, WalWriter, WriteBatch};
 use etchd_state::api::availability::{Availability, Condition};
-use etchd_state::api::log_payload::RequestIds;
+use etchd_state::api::log_payload::{self, RequestIds};
 use etchd_state::api::requests::{LogOperation, MemberAttributes};
 use etchd_state::api::status;
 use etchd_state::apply::alarms::kind;
@@ -532,7 +532,7 @@ impl SequencerNode {
                 core.has_etcd_voter = voters.iter().any(|(_, capabilities)| capabilities.is_etcd);
                 let of_release = voters.iter().filter(|(_, capabilities)| capabilities.is_same_release);
                 core.voters_of_release = of_release.map(|(id, _)| *id).collect();
-                core.raft.set_confirming_peers(core.voters_of_release.clone());
+                core.raft.set_offer_peers(core.voters_of_release.clone(), log_payload::changes_only_keys);
                 let avoiders = voters.into_iter().filter(|(_, capabilities)| capabilities.avoids_leading);
                 self.transfer.avoiders = avoiders.map(|(id, _)| id).collect();
             }
@@ -1041,7 +1041,12 @@ impl SequencerNode {
                     let entries = core.inject_changed_values_bug(entries);
                     core.committed.extend(entries);
                 }
-                RaftEffect::ReadReady { context, index } => self.read_index.round_confirmed(context, index),
+                RaftEffect::ReadReady { context, index } => {
+                    #[cfg(any(test, feature = "testing"))]
+                    core.message_log.record_read(context, Some(index));
+                    self.read_index.round_confirmed(context, index);
+                }
+                RaftEffect::LeaderConfirmed { context } => self.read_index.leader_confirmed(context),
                 RaftEffect::ReadDropped { context } => self.read_index.round_dropped(context),
                 RaftEffect::LeaderChanged { term, leader } => self.leader_changed(term, leader),
             }

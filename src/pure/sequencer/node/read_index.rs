@@ -1,6 +1,6 @@
 //! ReadIndex: finds the log index from which a read is linearizable, without a write to the log.
 //!
-//! The leader confirms with a round of heartbeats that it still leads, and returns its commit index. All reads
+//! The leader confirms with a round of heartbeats that it still leads, and returns the index. All reads
 //! that are waiting when a round begins share it. A read can't use a round that began before it arrived, so rounds
 //! overlap. A round stays open until its readers time out, because its response may just be late. A sole member
 //! needs no round (see `View::local_read_ok`).
@@ -60,10 +60,12 @@ pub(super) struct ReadIndex {
     frequent_until: Monotonic,
     /// The start time of the last round in which a quorum confirmed the leader.
     confirmed: Monotonic,
+    /// The start time of the last round whose index is applied.
+    applied: Monotonic,
     /// Readers that time out before this time count as one slow ReadIndex, as they would share a round in etcd.
     counted_until: Monotonic,
-    /// Readers whose index is known but not applied yet.
-    known: VecDeque<(LogIndex, Vec<WaitingRead>)>,
+    /// Rounds whose index is known but not applied yet.
+    known: VecDeque<(LogIndex, ReadIndexRound)>,
 }
 
 struct ReadIndexRound {
@@ -144,9 +146,10 @@ impl ReadIndex {
         let is_disk_hung = writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout());
         if is_disk_hung || !core.has_leader() {
             let is_late = |(until, _): &WaitingRead| *until <= core.now;
-            let late = self.known.iter().take_while(|(_, readers)| readers.iter().all(is_late)).count();
-            given_up
-                .extend(self.known.drain(..late).flat_map(|(_, readers)| readers).map(|(_, reader)| reader));
+            let late = self.known.iter().take_while(|(_, round)| round.readers.iter().all(is_late)).count();
+            given_up.extend(
+                self.known.drain(..late).flat_map(|(_, round)| round.readers).map(|(_, reader)| reader),
+            );
         }
         if !given_up.is_empty() && self.counted_until <= core.now {
             self.counted_until = core.now + core.request_timeout();
@@ -169,27 +172,31 @@ impl ReadIndex {
         self.is_wanted = false;
         self.paused_until = (core.now < self.frequent_until).then(|| core.now + KEEPALIVE_SPACING);
         let context = core.requests.next_id();
-        let readers = self.waiting.drain(..).collect();
+        let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
+        let (readers, until) = (self.waiting.drain(..).collect(), core.now + core.request_timeout());
+        let round = ReadIndexRound { context, began: core.now, readers, until };
         if core.bugs().reads_alone && core.leads() {
             self.confirmed = core.now;
-            return self.known.push_back((core.raft.committed(), readers));
+            return self.known.push_back((core.raft.read_floor(), round));
         }
-        let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
+        #[cfg(any(test, feature = "testing"))]
+        core.message_log.record_read(context, None);
         core.raft.read_index(context).expect("there is a leader");
-        self.rounds.push_back(ReadIndexRound {
-            context,
-            began: core.now,
-            readers,
-            until: core.now + core.request_timeout(),
-        });
+        self.rounds.push_back(round);
+    }
+
+    /// Handles a round in which a quorum has confirmed this member as the leader, before its index is known.
+    pub(super) fn leader_confirmed(&mut self, context: u64) {
+        let round = self.rounds.iter().rfind(|round| round.context == context);
+        self.confirmed = round.map_or(self.confirmed, |round| round.began.max(self.confirmed));
     }
 
     /// Handles a round in which a quorum has confirmed the leader. Its readers now wait for `index`, and so do
     /// those of earlier rounds, whose responses may be lost.
     pub(super) fn round_confirmed(&mut self, context: u64, index: LogIndex) {
         let Some(place) = self.rounds.iter().rposition(|round| round.context == context) else { return };
-        self.confirmed = self.rounds[place].began;
-        self.known.extend(self.rounds.drain(..=place).map(|round| (index, round.readers)));
+        self.confirmed = self.rounds[place].began.max(self.confirmed);
+        self.known.extend(self.rounds.drain(..=place).map(|round| (index, round)));
     }
 
     /// Handles a round that will get no response. Its readers wait for another one.
@@ -210,14 +217,14 @@ impl ReadIndex {
         &mut self,
         applied: LogIndex,
     ) -> Option<impl Iterator<Item = ReadIndexRequester> + use<>> {
-        self.known.front().filter(|(index, _)| *index <= applied)?;
-        let (_, readers) = self.known.pop_front()?;
-        Some(readers.into_iter().map(|(_, reader)| reader))
+        let (_, round) = self.known.pop_front_if(|(index, _)| *index <= applied)?;
+        self.applied = round.began;
+        Some(round.readers.into_iter().map(|(_, reader)| reader))
     }
 
     /// Removes and returns all readers, which the caller must fail.
     pub(super) fn take_all(&mut self) -> Vec<ReadIndexRequester> {
-        let known = self.known.drain(..).flat_map(|(_, readers)| readers);
+        let known = self.known.drain(..).flat_map(|(_, round)| round.readers);
         let requested = self.rounds.drain(..).flat_map(|round| round.readers);
         self.waiting.drain(..).chain(known).chain(requested).map(|(_, reader)| reader).collect()
     }
@@ -234,9 +241,19 @@ impl ReadIndex {
     /// the only member. Otherwise requests such a round, unless a recent one is in flight.
     pub(super) fn has_led_since(&mut self, core: &SharedNodeState, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
-        let is_useless =
-            |newest: &ReadIndexRound| newest.began < time || newest.began + ROUND_RETRY <= core.now;
-        self.is_wanted |= !has_led && self.rounds.back().is_none_or(is_useless);
+        self.is_wanted |= !has_led && self.lacks_round_since(time, core.now);
         has_led
+    }
+
+    /// True if the index of a round that began at `time` or later is applied. Otherwise requests such a round, unless a
+    /// recent one is in progress.
+    pub(super) fn has_applied_round_since(&mut self, core: &SharedNodeState, time: Monotonic) -> bool {
+        let is_known = self.known.back().is_some_and(|(_, round)| time <= round.began);
+        self.is_wanted |= self.applied < time && !is_known && self.lacks_round_since(time, core.now);
+        time <= self.applied
+    }
+
+    fn lacks_round_since(&self, time: Monotonic, now: Monotonic) -> bool {
+        self.rounds.back().is_none_or(|newest| newest.began < time || newest.began + ROUND_RETRY <= now)
     }
 }

@@ -88,6 +88,11 @@ impl<'a> TestNode<'a> {
         std::mem::take(&mut self.core.message_log.sent)
     }
 
+    /// The contexts of the reads that have begun since the last call, and of those that got an index, with that index.
+    pub fn take_reads(self) -> Vec<(u64, Option<etchd_stdx::types::LogIndex>)> {
+        std::mem::take(&mut self.core.message_log.reads)
+    }
+
     /// Delivers the `nth` of the recently received messages a second time. The index wraps around.
     pub fn repeat_message(self, nth: usize) {
         let received = &self.core.message_log.received;

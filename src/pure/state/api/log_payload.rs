@@ -192,6 +192,19 @@ pub fn encode_put(header: &EntryHeader<'_>, put: &PutView<'_>) -> Vec<u8> {
     encode_typed(header, put)
 }
 
+/// True if the payload is a put, a delete or a transaction.
+pub fn changes_only_keys(payload: &[u8]) -> bool {
+    let (mut reader, mut has_operation) = (FieldReader::new(payload), false);
+    loop {
+        match reader.next().map(|found| found.map(|found| found.number)) {
+            Ok(Some(field::PUT | field::DELETE_RANGE | field::TXN)) => has_operation = true,
+            Ok(Some(field::HEADER)) => {}
+            Ok(None) => return has_operation,
+            Ok(Some(_)) | Err(_) => return false,
+        }
+    }
+}
+
 /// Encodes the payload of any operation.
 pub fn encode(request: &InternalRequest) -> Vec<u8> {
     let header =

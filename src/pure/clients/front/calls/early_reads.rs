@@ -3,7 +3,8 @@
 //! A client may have just learned that revision from another member, as Go's STM does in every transaction. So the
 //! read waits for one ReadIndex, and then runs whatever the result. It also runs after an election timeout,
 //! because a serializable read must finish even without a quorum. A shard's reads share one ReadIndex, so that
-//! they can't exhaust its credits.
+//! they can't exhaust its credits. Snapshots and hashes at the leader wait in the same way, because a follower may
+//! have acknowledged a write that the leader has not committed yet.
 
 use std::collections::VecDeque;
 

@@ -7,6 +7,8 @@ use etchd_stdx::types::Revision;
 pub(crate) enum ViewFreshness {
     /// It must reflect everything that any client had observed before the request.
     Linearizable,
+    /// At the leader, it should have every write that a follower has acknowledged. Elsewhere any view will do.
+    NewestAtLeader,
     /// It should have this revision. With 0 any view will do.
     Revision(Revision),
 }

@@ -78,9 +78,9 @@ pub(crate) fn handler(rpc: Rpc) -> RpcHandler {
         Rpc::Alarm => Call(maintenance::alarm),
         Rpc::Status => Call(maintenance::status),
         Rpc::Defragment => Call(maintenance::defragment),
-        Rpc::Hash => Call(maintenance::hash),
-        Rpc::HashKV => Call(maintenance::hash_kv),
-        Rpc::Snapshot => Call(maintenance::snapshot),
+        Rpc::Hash => Read(maintenance::hash, |_, _| ViewFreshness::NewestAtLeader),
+        Rpc::HashKV => Read(maintenance::hash_kv, |_, _| ViewFreshness::NewestAtLeader),
+        Rpc::Snapshot => Read(maintenance::snapshot, |_, _| ViewFreshness::NewestAtLeader),
         Rpc::MoveLeader => Call(maintenance::move_leader),
         Rpc::Downgrade => Read(downgrade::downgrade, |_, _| ViewFreshness::Linearizable),
         Rpc::AuthEnable => {

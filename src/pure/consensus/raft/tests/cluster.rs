@@ -22,6 +22,13 @@ pub(super) enum Bug {
     ForgetsPromises,
     /// The leader serves reads without confirming its leadership.
     ReadsAlone,
+    /// A bug in Raft itself.
+    Inside(RaftBugs),
+}
+
+/// Payloads that end in 0 stand for entries such as a lease's revocation.
+pub(super) fn is_offerable(payload: &[u8]) -> bool {
+    payload.last().is_some_and(|last| *last != b'0')
 }
 
 /// A member's durable state, and its writes in flight.
@@ -38,6 +45,11 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn last(&self) -> (Term, LogIndex) {
         self.entries.last().map_or(self.before, |entry| (entry.term, entry.index))
+    }
+
+    fn has(&self, entry: &Entry) -> bool {
+        entry.index <= self.before.1
+            || self.entries.iter().any(|own| (own.index, own.term) == (entry.index, entry.term))
     }
 
     /// Writes the first `count` entries of a write.
@@ -92,6 +104,14 @@ pub(super) struct Cluster {
     pub(super) cuts: BTreeSet<(u64, u64)>,
     bug: Option<Bug>,
     seed: u64,
+    /// The members that make and take offers. If there are any, every first commit is checked.
+    pub(super) offering: Vec<u64>,
+    /// The highest commit index of any member.
+    committed: LogIndex,
+    /// The voters of each term's leader, when it was last seen leading.
+    voters_of: BTreeMap<Term, Vec<MemberId>>,
+    /// For each read, the newest term that had a leader when it began.
+    terms_of_reads: BTreeMap<u64, Term>,
     /// The initial members.
     founders: Vec<u64>,
     /// The entry that was applied first at each index. All members have to agree with it.
@@ -99,7 +119,7 @@ pub(super) struct Cluster {
     /// The entries that leaders have created, each with the term of the entry before it.
     made: BTreeMap<(u64, Term), (Term, Bytes)>,
     pub(super) leaders: BTreeMap<Term, u64>,
-    /// For each read: the last index that any member had applied when it began, and its read index once that
+    /// For each read: the highest commit index of any member when it began, and its read index once that
     /// is known.
     pub(super) reads: BTreeMap<u64, (u64, Option<u64>)>,
     pub(super) dropped_reads: BTreeSet<u64>,
@@ -179,6 +199,22 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, id: u64) {
+        self.create_raft(id);
+
+        let (bug, offering) = (self.bug, self.offering.clone());
+        let raft = self.raft(id).expect("it was just created");
+        if offering.contains(&id) {
+            raft.set_offer_peers(
+                offering.into_iter().filter(|it| *it != id).map(MemberId).collect(),
+                is_offerable,
+            );
+        }
+        if let Some(Bug::Inside(bugs)) = bug {
+            raft.inject(bugs);
+        }
+    }
+
+    fn create_raft(&mut self, id: u64) {
         let bug = self.bug;
         let config = self.config(id, self.members[&id].lives + 1);
         let member = self.members.get_mut(&id).unwrap();
@@ -254,6 +290,7 @@ impl Cluster {
                 }
                 RaftEffect::Apply { entries } => self.members.get_mut(&id).unwrap().backlog.extend(entries),
                 RaftEffect::ReadReady { context, index } => self.read_ready(id, context, index),
+                RaftEffect::LeaderConfirmed { context } => self.check_confirmation(id, context),
                 RaftEffect::ReadDropped { context } => {
                     self.dropped_reads.insert(context);
                 }
@@ -266,6 +303,59 @@ impl Cluster {
                 seen.iter().fold(self.hash, |hash, number| (hash ^ number).wrapping_mul(0x100_0000_01b3));
         }
         self.check_leader(id);
+        self.check_first_commit(id);
+    }
+
+    /// An entry is durable on a quorum when it is first committed anywhere. A follower may be the first only for entries
+    /// that can be offered.
+    fn check_first_commit(&mut self, id: u64) {
+        let Some(raft) = &self.members.get(&id).and_then(|member| member.raft.as_ref()) else { return };
+        let leads = raft.role() == RaftRole::Leader;
+        if leads {
+            self.voters_of.insert(raft.term(), raft.conf_state().voters.clone());
+        }
+        let before = self.committed;
+        self.committed = before.max(raft.committed());
+        let Some(voters) = self.voters_of.get(&raft.term()).filter(|_| !self.offering.is_empty()) else {
+            return;
+        };
+
+        for entry in raft.committed_since(before) {
+            let has = |voter: &&MemberId| self.members.get(&voter.0).is_some_and(|it| it.disk.has(entry));
+            if voters.iter().filter(has).count() <= voters.len() / 2 {
+                self.violation =
+                    Some(format!("member {id} has committed {entry:?} without a quorum of {voters:?}"));
+            }
+            if !leads && (entry.kind != EntryKind::Normal || !is_offerable(&entry.payload)) {
+                self.violation = Some(format!("follower {id} was the first to commit {entry:?}"));
+            }
+        }
+    }
+
+    /// With two voters, nobody learns of a membership change's commit before it is on the leader's disk. The other voter
+    /// could leave, and a leader that restarts would wait for it forever.
+    fn check_revealed_commit(&mut self, id: u64, message: &Message) {
+        let Member { disk, state, .. } = &self.members[&id];
+        let revealed = match message.kind {
+            MessageKind::ReadIndexResponse => message.index,
+            MessageKind::Append | MessageKind::Heartbeat => message.commit,
+            _ => return,
+        };
+        let is_early = |entry: &Entry| {
+            entry.kind != EntryKind::Normal && disk.hard_state.commit < entry.index && entry.index <= revealed
+        };
+        if state.conf.voters.len() == 2 && disk.entries.iter().any(is_early) {
+            self.violation = Some(format!("member {id} reveals a commit that it could forget: {message:?}"));
+        }
+    }
+
+    /// No leader is confirmed for a read that began after its successor was elected.
+    fn check_confirmation(&mut self, id: u64, context: u64) {
+        let term = self.raft(id).expect("it has had an effect").term();
+        if self.terms_of_reads.get(&context).is_some_and(|newest| term < *newest) {
+            self.violation =
+                Some(format!("read {context} of member {id} is served in the past term {}", term.0));
+        }
     }
 
     fn persist(&mut self, id: u64, order: PersistRequest) {
@@ -354,7 +444,10 @@ impl Cluster {
     fn send(&mut self, id: u64, message: Message, after: Option<PersistTicket>) {
         match after.filter(|_| self.bug != Some(Bug::SendsEarly)) {
             Some(after) => self.members.get_mut(&id).unwrap().held.push_back((after, message)),
-            None => self.network.push_back(message),
+            None => {
+                self.check_revealed_commit(id, &message);
+                self.network.push_back(message);
+            }
         }
     }
 
@@ -436,7 +529,8 @@ impl Cluster {
 
     /// Begins a linearizable read.
     pub(super) fn read(&mut self, id: u64, context: u64) {
-        let begun = self.history.last_key_value().map_or(0, |(index, _)| *index);
+        let begun = self.committed.0;
+        self.terms_of_reads.extend(self.leaders.last_key_value().map(|(term, _)| (context, *term)));
         let bug = self.bug;
         let Some(raft) = self.raft(id) else { return };
         if bug == Some(Bug::ReadsAlone) && raft.role() == RaftRole::Leader {
@@ -451,6 +545,7 @@ impl Cluster {
     }
 
     fn read_ready(&mut self, id: u64, context: u64, index: LogIndex) {
+        self.check_confirmation(id, context);
         let Some((begun, response)) = self.reads.get_mut(&context) else {
             self.violation = Some(format!("read {context} of member {id} was never asked"));
             return;

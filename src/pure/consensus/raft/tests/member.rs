@@ -53,6 +53,7 @@ fn show(effect: &RaftEffect) -> String {
         }
         RaftEffect::Apply { entries } => format!("apply [{}]", list(entries)),
         RaftEffect::ReadReady { context, index } => format!("read {context} at {}", index.0),
+        RaftEffect::LeaderConfirmed { context } => format!("read {context} confirmed"),
         RaftEffect::ReadDropped { context } => format!("read {context} dropped"),
         RaftEffect::LeaderChanged { term, leader } => {
             format!("leader {} of term {}", leader.map_or(0, |l| l.0), term.0)

@@ -27,6 +27,8 @@ impl Run {
         let mut prng = Prng::new(seed);
         let mut cluster = Cluster::new(seed, bug);
         let voters: Vec<u64> = (1..=1 + prng.below(5)).collect();
+        // In some runs, member 1 stands for etcd.
+        cluster.offering = (1 + u64::from(prng.chance(1, 4))..=MEMBERS_MAX).collect();
         cluster.bootstrap(&voters);
         voters.iter().for_each(|id| cluster.drain(*id));
         Run { cluster, prng, next: 0 }
@@ -199,6 +201,8 @@ struct Tally {
     leaders: usize,
     reads: usize,
     snapshots: usize,
+    /// The sum of each kind of [`ShortcutCounts`], over the members that run in the end.
+    shortcuts: [u64; 3],
     /// A hash of all states that all members went through.
     hash: u64,
 }
@@ -218,6 +222,13 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<Tally, String> {
         leaders: cluster.leaders.len(),
         reads: cluster.reads.values().filter(|(_, response)| response.is_some()).count(),
         snapshots: cluster.snapshots,
+        shortcuts: cluster.members.values().filter_map(|it| it.raft.as_ref()).fold(
+            [0; 3],
+            |[a, b, c], raft| {
+                let ShortcutCounts { confirmed_reads, offered_commits, raised_floors } = raft.shortcuts();
+                [a + confirmed_reads, b + offered_commits, c + raised_floors]
+            },
+        ),
         hash: cluster.hash,
     };
     cluster.violation.map_or(Ok(tally), Err)
@@ -236,9 +247,11 @@ fn what_raft_promises_holds_by_chance() {
         all.leaders += tally.leaders;
         all.reads += tally.reads;
         all.snapshots += tally.snapshots;
+        all.shortcuts = std::array::from_fn(|kind| all.shortcuts[kind] + tally.shortcuts[kind]);
     }
     println!("{all:?}");
     assert!(all.applied > 0 && all.leaders > 0 && all.reads > 0 && all.snapshots > 0, "{all:?}");
+    assert!(!all.shortcuts.contains(&0), "{all:?}");
 }
 
 #[test]
@@ -251,7 +264,18 @@ fn a_seed_repeats_bit_for_bit() {
 /// The bug is found by a check, or by an assertion before that.
 #[test]
 fn injected_bugs_are_found() {
-    for bug in [Bug::SendsEarly, Bug::ReportsEarly, Bug::ForgetsPromises, Bug::ReadsAlone] {
+    // `offers.rs` has the bugs that random runs do not reach.
+    let none = RaftBugs::default();
+    let inside = [
+        RaftBugs { ignores_offers: true, ..none },
+        RaftBugs { commits_offer_alone: true, ..none },
+        RaftBugs { offers_with_many_voters: true, ..none },
+        RaftBugs { sends_floor_as_index: true, ..none },
+        RaftBugs { responds_before_barrier: true, ..none },
+        RaftBugs { offers_across_changes: true, ..none },
+    ];
+    let of_driver = [Bug::SendsEarly, Bug::ReportsEarly, Bug::ForgetsPromises, Bug::ReadsAlone];
+    for bug in of_driver.into_iter().chain(inside.map(Bug::Inside)) {
         let finds =
             |seed: &u64| !matches!(catch_unwind(AssertUnwindSafe(|| run(*seed, Some(bug)))), Ok(Ok(_)));
         let seed = (0..400).find(finds).unwrap_or_else(|| panic!("{bug:?} is not found"));

@@ -196,7 +196,9 @@ fn a_follower_acknowledges_entries_and_probes_but_not_a_commit_update() {
     fixture.is_led_by(8);
     let (term, first) = (fixture.node.core.raft.term(), fixture.node.core.raft.last_index());
     let mut has_response = |kind, entries: u64, commit: u64| {
-        let (from, to, index) = (MemberId(8), MemberId(MEMBER), fixture.node.core.raft.last_index());
+        let (from, to) = (MemberId(8), MemberId(MEMBER));
+        let index =
+            if kind == MessageKind::Append { fixture.node.core.raft.last_index() } else { LogIndex(0) };
         let entries =
             (1..=entries).map(|nth| Entry { index: LogIndex(index.0 + nth), term, ..Entry::default() });
         let (entries, commit) = (entries.collect(), LogIndex(first.0 + commit));

@@ -42,3 +42,18 @@ fn a_query_needs_a_round_unless_its_follower_is_in_the_leaders_term() {
         assert_eq!(fixture.responses.len(), 2);
     }
 }
+
+#[test]
+fn the_keys_of_a_lease_include_a_put_that_only_a_follower_may_have_committed() {
+    let mut fixture = leader_with_lease();
+    fixture.propose(2, LogOperation::Put(PutRequest { key: "a".into(), lease: 5, ..PutRequest::default() }));
+    fixture.settle();
+    assert!(fixture.node.core.raft.read_floor() > fixture.node.core.raft.committed());
+
+    receive(&mut fixture, PeerQuery::LeaseTimeToLive { lease: 5, with_keys: true }, 0);
+    receive(&mut fixture, PeerQuery::RenewLease(5), 0);
+    assert!(matches!(fixture.responses[..], [PeerResponse::LeaseRenewed { .. }]), "{:?}", fixture.responses);
+
+    fixture.hear(MessageKind::AppendResponse);
+    assert!(matches!(&fixture.responses[1], PeerResponse::LeaseTimeToLive { keys, .. } if keys == &["a"]));
+}

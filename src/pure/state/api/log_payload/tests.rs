@@ -289,3 +289,18 @@ fn shares_of_request_ids_have_no_id_in_common() {
     }
     assert!(seen.iter().all(|id| id >> 48 == 7));
 }
+
+#[test]
+fn only_puts_deletes_and_transactions_change_only_keys() {
+    let payload = |operation| encode(&entry(1, operation));
+    let put = payload(LogOperation::Put(put("a", "1")));
+    let grant = payload(LogOperation::LeaseGrant(LeaseGrantRequest::new(60, 5)));
+
+    let delete = payload(LogOperation::DeleteRange(DeleteRangeRequest::default()));
+    for payload in [&put, &delete, &payload(LogOperation::Txn(TxnRequest::default()))] {
+        assert!(changes_only_keys(payload), "{payload:?}");
+    }
+    for payload in [&grant[..], &[&put[..], &grant].concat(), &put[..put.len() - 1], &[]] {
+        assert!(!changes_only_keys(payload), "{payload:?}");
+    }
+}
